@@ -6,7 +6,10 @@ import { withDeployments } from './requests/deployment.mjs';
 /** The payload is small, because a leak shows with the number of requests. */
 const WORKLOAD = { path: 'idempotent', lines: 0, isIdempotent: true };
 const READINGS = 10;
-/** Keeps Redis small. A short retention would do that too, but could hide what Node keeps for as long as a record. */
+/**
+ * A Lua script that deletes the idempotency records, to keep Redis small. A short retention would do that too, but
+ * could hide a leak in which Node keeps memory until a record expires.
+ */
 const DELETE_RECORDS = `
   for _, key in ipairs(redis.call('KEYS', '*')) do
     if redis.call('TYPE', key).ok == 'hash' then redis.call('DEL', key) end

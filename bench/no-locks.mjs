@@ -49,7 +49,7 @@ export async function measure(effort) {
 
 /** @param {'plain' | 'guarded'} kind @param {string} url @param {number} redisPort */
 export async function contender(kind, url, redisPort) {
-  // The plain application does not even load the library.
+  // Import the library only for the `guarded` variant, so that the baseline is measured without it.
   const library = kind === 'guarded' && {
     ...(await import('nestjs-distributed-lock')),
     ...(await import('nestjs-distributed-lock/typeorm')),

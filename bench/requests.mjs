@@ -1,5 +1,5 @@
-// What the README shows, behind HTTP: routes without a database, a locked update and two payments. Each has a baseline
-// that does the same work without this library.
+// Measures the README's examples over HTTP: routes without a database, a locked update and two kinds of payment. Each
+// is compared with a baseline that does the same work without this library.
 import { withDeployments } from './requests/deployment.mjs';
 import { figureOf, interleave, median, warmUp, warmUpText } from './setup/rounds.mjs';
 
@@ -30,7 +30,7 @@ import { figureOf, interleave, median, warmUp, warmUpText } from './setup/rounds
  * @property {import('./setup/rounds.mjs').WarmUp} warmUp
  */
 
-/** 2 KB in the request, and again in the response. */
+/** The number of order lines in the body. They make up 2 KB in the request, and again in the response. */
 const lines = 20;
 const baseline = 'plain_routes';
 
@@ -121,7 +121,8 @@ export async function measure(effort) {
 /** @param {Table} table @param {Effort} effort @returns {Promise<Row[]>} */
 function measureTable({ hasDatabase, warmUpFactor, comparisons }, effort) {
   const names = comparisons.flatMap(({ labels }) => Object.keys(labels));
-  // With a database, a client needs a large part of a slice to get its first response. So those rounds are not sliced.
+  // With a database, each round runs in one piece instead of several short slices. A client would spend a large part of
+  // each slice waiting for its first response.
   const own = { ...effort, warmUpMs: effort.warmUpMs * warmUpFactor, ...(hasDatabase && { slices: 1 }) };
   return withDeployments(names, { hasDatabase }, async (deployments) => {
     const rows = [];

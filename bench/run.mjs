@@ -11,7 +11,7 @@ import { tableOf } from './report/tables.mjs';
 import { describeMachine } from './setup/machine.mjs';
 import { installPeers } from './setup/peers.mjs';
 
-/** The pages show these, and they run by default. */
+/** The measurements whose results the documentation shows. They run by default. */
 const PUBLISHED = ['requests', 'no-locks'];
 const MEASUREMENTS = [...PUBLISHED, 'payload', 'memory'];
 /** @type {import('./setup/rounds.mjs').Effort} */
@@ -44,7 +44,7 @@ async function print(...paragraphs) {
   console.log(await format(paragraphs.join('\n\n'), { parser: 'markdown' }));
 }
 
-/** Exits with 2 for a bad argument. */
+/** Parses the command line. Exits with code 2 if an argument is invalid. */
 function readArguments() {
   const texts = ['json', 'rounds', 'round-ms', 'warm-up-ms'];
   try {

@@ -1,7 +1,7 @@
 // Decides which specs of the full suite a CI run includes. ci-specs.mjs prints them for `.ci/run`.
 import { createHash } from 'node:crypto';
 
-/** These run every time, besides those that the guarantees need. Each is a spec or a folder. */
+/** The specs and folders of specs that every CI run includes, besides those that test the documented guarantees. */
 export const ALWAYS = [
   'test/architecture',
   'test/compatibility',
@@ -11,7 +11,7 @@ export const ALWAYS = [
   'test/typeorm/typeorm-0.3.full.spec.ts',
 ];
 
-/** These can take many minutes each, so they are left out of the rotation. */
+/** Specs that can take many minutes each. They are left out of the rotating sample of specs that CI runs. */
 export const TOO_LONG = [
   'simulation/simulation.full.spec.ts',
   'test/demo/database-locks.full.spec.ts',
@@ -27,7 +27,7 @@ export const TOO_LONG = [
   'test/soak',
 ];
 
-/** Two for each of Jest's workers. */
+/** How many further specs a CI run samples: two for each of Jest's workers. */
 export const ROTATED_SPECS = 6;
 export const ROTATED_MISTAKES = 8;
 
@@ -50,7 +50,8 @@ export function guaranteesIn(markdown) {
 }
 
 /**
- * The full specs of every run. A guarantee adds the first test that it names, unless another of its tests runs already.
+ * The full-suite specs that every CI run includes. For each documented guarantee, the first test that it names is
+ * added, unless another of its tests is already included.
  *
  * @param {readonly Guarantee[]} guarantees
  * @param {readonly string[]} specs the paths of all specs
@@ -70,7 +71,7 @@ export function requiredSpecs(guarantees, specs) {
 }
 
 /**
- * A sample of the other full specs. The same commit always gets the same sample.
+ * Picks a sample of the full-suite specs that are not in `required`. The same commit always gets the same sample.
  *
  * @param {string} commit
  * @param {readonly string[]} required

@@ -14,7 +14,8 @@ export default class SummaryReporter {
    */
   onRunComplete(_contexts, results) {
     const reasons = skipsByReason(results).map(([reason, count]) => `Skipped ${count}: ${reason}\n`);
-    // A suite that could not even be loaded has no tests to count, and must not pass for none failed.
+    // Count a suite that could not be loaded as a failure. It has no failed tests, so the run would otherwise report "0
+    // failed".
     const failed = results.numFailedTests + results.numRuntimeErrorTestSuites;
     const skipped = results.numPendingTests + results.numTodoTests;
     const verdict = `${results.numPassedTests} passed, ${failed} failed, ${skipped} skipped\n`;
@@ -25,7 +26,8 @@ export default class SummaryReporter {
 }
 
 /**
- * No lines for a run of only a few files. A file's time includes its waits for servers and for the processor.
+ * The summary lines that list the slowest spec files. Empty for a run of only a few files. A file's time includes its
+ * waits for servers and for the processor.
  *
  * @param {AggregatedResult} results
  */

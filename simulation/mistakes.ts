@@ -1,10 +1,10 @@
 import type { SourceChange } from './load-world.js';
 import type { Story } from './world/story.js';
 
-/** A mistake that a developer could make in the library, and the rule that it breaks. */
+/** A deliberate bug in the library's source, for mutation testing, and the rule that it breaks. */
 export interface Mistake extends SourceChange {
   readonly rule: string;
-  /** In stories like these it shows soon. Absent: in any. */
+  /** The simulation settings under which this bug is found quickly. If absent, any settings will do. */
   readonly among?: Partial<Story>;
 }
 
@@ -17,14 +17,17 @@ const DEPLOYMENT: Partial<Story> = {
   calmAtMs: 8_000,
 };
 
-/** Payments with steps at this kind of provider. */
+/** Simulation settings for payments with steps, with this kind of provider and these faults. */
 function billing(provider: Story['provider'], faults: Story['faults']): Partial<Story> {
   return { provider, faults, ttlMs: 1_000, latencyMs: 5, calmAtMs: 12_000 };
 }
 
-/** The simulation finds each of them. If it does not, it is blind for one of the rules. */
+/**
+ * The deliberate bugs that the simulation must detect. If one goes undetected, the simulation does not check the rule
+ * that it breaks.
+ */
 export const MISTAKES: readonly Mistake[] = [
-  // When a lease ends
+  // Bugs in lease expiry and renewal
   {
     rule: 'the deadline of a lock counts from the request, not from the response',
     file: 'core/renewal/lease-monitor.ts',
@@ -124,7 +127,7 @@ export const MISTAKES: readonly Mistake[] = [
     instead: "this.#apply({ type: 'release-started' });",
     write: '',
   },
-  // Who is let in
+  // Bugs in deciding which caller gets the lock
   {
     rule: 'one caller of a process at a time has the turn',
     file: 'core/runtime/concurrency-limit.ts',
@@ -171,7 +174,7 @@ export const MISTAKES: readonly Mistake[] = [
     instead: 'const end = await turns.take(this.hold.clock, limit);',
     write: "const end = await Promise.resolve('woken' as WaitEnd);",
   },
-  // How a lock ends
+  // Bugs in releasing a lock or reporting its loss
   {
     rule: 'a lock is released at the end of its work',
     file: 'core/renewal/releases.ts',
@@ -212,7 +215,7 @@ export const MISTAKES: readonly Mistake[] = [
     write: 'return onFailure(cause);',
     among: { payments: 0, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'request-lost': 0.1 } },
   },
-  // Late writes
+  // Bugs in rejecting stale writes
   {
     rule: 'the work begins when the database knows of its owner',
     file: 'core/acquisition/acquiring.ts',
@@ -339,7 +342,7 @@ export const MISTAKES: readonly Mistake[] = [
     among: { payments: 1, onCrash: 'rerun', faults: { 'machine-stops': 0.1 } },
   },
 
-  // The scripts of Redis
+  // Bugs in the Redis scripts
   {
     rule: 'the script of Redis takes no key that is taken',
     file: 'stores/redis/redis-store.ts',
@@ -371,7 +374,7 @@ export const MISTAKES: readonly Mistake[] = [
     write: '',
   },
 
-  // Shutdown, nested calls and ticks
+  // Bugs in shutdown, nested calls and scheduled ticks
   {
     rule: 'a busy inner lock does not make started work "not started"',
     file: 'core/context/outcomes.ts',

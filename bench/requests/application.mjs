@@ -1,4 +1,5 @@
-// A Nest application on Express with the routes of one contender. `deployment.mjs` starts it.
+// A Nest application on Express that serves the routes of one implementation under benchmark. `deployment.mjs` starts
+// it.
 import 'reflect-metadata';
 
 import { Body, Controller, Headers, Param, Post } from '@nestjs/common';
@@ -27,7 +28,7 @@ import { effects } from './work.mjs';
 /** @param {string} name of an export of library.mjs, or else of plain.mjs @param {Urls} urls */
 export async function contender(name, urls) {
   const roundTrips = countRoundTrips();
-  // A baseline does not even load the library.
+  // Import the library only if this application uses it, so that baselines are measured without it.
   const create =
     (await import('./plain.mjs')).CONTENDERS[name] ?? (await import('./library.mjs')).CONTENDERS[name];
   const { tokenColumn, imports = [], providers, routes } = create(urls);
@@ -79,7 +80,11 @@ function typeOrmModule(url, tokenColumn) {
   });
 }
 
-/** PostgreSQL ends each response with ReadyForQuery. This also counts the library's own connections. @returns {() => number} */
+/**
+ * Counts the round trips to PostgreSQL by its ReadyForQuery messages, one of which ends each response. It patches the
+ * driver, so the library's own connections are counted too.
+ * @returns {() => number}
+ */
 function countRoundTrips() {
   let count = 0;
   const { connect } = pg.Client.prototype;

@@ -8,7 +8,9 @@ import { setTimeout as sleep } from 'node:timers/promises';
 /** @typedef {{ firstId: number, ids?: number, inFlight: number, forMs: number }} Load After `ids` requests, the ids repeat. */
 /** @typedef {{ sent: number, rate: number }} Responses */
 
-/** The clients start within this time, so that they do not all wait for the provider at once. */
+/**
+ * The starts of the clients are spread over this time, so that they do not all wait for the payment provider at once.
+ */
 const START_MS = 50;
 /** The open connections, by port. @type {Map<number, Connection[]>} */
 const connections = new Map();
@@ -22,10 +24,12 @@ export function contender() {
 }
 
 /**
- * The timed part begins when each client has had a response, so the queues are full. Responses come in waves, so it ends after a
- * multiple of `inFlight` responses. All clients keep sending until then.
- *
- * @param {Target} target @param {Load} load @returns {Promise<Responses>}
+ * Sends load and measures the response rate. Timing begins when each client has had a response, so that the queues are
+ * full. Responses come in waves, so timing ends only after a multiple of `inFlight` responses. All clients keep sending
+ * until then.
+ * @param {Target} target
+ * @param {Load} load
+ * @returns {Promise<Responses>}
  */
 async function run(target, { firstId, ids = Infinity, inFlight, forMs }) {
   let [sent, timed, starting, fromMs, rate] = [0, 0, inFlight, NaN, NaN];
@@ -48,7 +52,11 @@ async function run(target, { firstId, ids = Infinity, inFlight, forMs }) {
   return { sent, rate };
 }
 
-/** A second request with the same id is a retry. @param {Target} target @returns {(id: number) => string} */
+/**
+ * Returns a function that builds the HTTP request for an id. A second request with the same id is a retry.
+ * @param {Target} target
+ * @returns {(id: number) => string}
+ */
 function requestsFor({ path, lines }) {
   const lineOf = (_, i) => ({
     sku: `sku-${i}`,
@@ -74,7 +82,7 @@ async function connectionsTo(port, count) {
   return open.slice(0, count);
 }
 
-/** Has one request in flight at a time. Each response must have a Content-Length. */
+/** One client's HTTP connection, with one request in flight at a time. Each response must have a Content-Length. */
 class Connection {
   #socket;
   #received = '';

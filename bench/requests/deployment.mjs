@@ -1,4 +1,5 @@
-// The applications of the HTTP measurements: each has its process and its database. This sends them load, and reads what that has cost.
+// Starts the applications of the HTTP measurements, each with its own process and database. Also sends load to them,
+// and reads what the load has cost.
 import { join } from 'node:path';
 
 import pg from 'pg';
@@ -20,7 +21,7 @@ import { startRedis } from '../setup/redis-server.mjs';
 /** @typedef {import('./clients.mjs').Responses & Counters} Sample The counters are per request. */
 
 const IN_FLIGHT = 64;
-/** More than any round uses. */
+/** The minimum number of unused invoices in the table before each benchmark round. It is more than any round pays. */
 const SPARE_INVOICES = 20_000;
 const REPLAYED_IDS = 1_000;
 
@@ -104,7 +105,10 @@ async function deploy(name, { postgres, redis, clients }) {
       if (paid && paid.rows[0].count !== sent)
         throw new Error(`${name}: ${sent} requests paid ${paid.rows[0].count} invoices.`);
     },
-    /** After a full garbage collection. @returns {Promise<NodeJS.MemoryUsage>} */
+    /**
+     * The application's memory usage after a full garbage collection.
+     * @returns {Promise<NodeJS.MemoryUsage>}
+     */
     memory: () => application.call('memory'),
     async stop() {
       await database?.end();

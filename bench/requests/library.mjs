@@ -1,4 +1,5 @@
-// The contenders of this library, for `application.mjs`. They are written as the documentation teaches them.
+// The benchmarked implementations that use this library, written as the documentation recommends. `application.mjs`
+// serves them.
 import { Injectable } from '@nestjs/common';
 import { CurrentAttempt, DistributedLockModule, Idempotent, Locked } from 'nestjs-distributed-lock';
 import { DistributedLockTypeOrmModule, lockTokenColumn } from 'nestjs-distributed-lock/typeorm';
@@ -49,7 +50,7 @@ function methodOf(instance, name) {
 
 /** @param {string} store @param {object} [idempotency] @returns {unknown} */
 function libraryModule(store, idempotency) {
-  // Each contender has its own namespace, because they share Redis.
+  // Each benchmarked application has its own namespace, because all of them share one Redis server.
   return DistributedLockModule.forRoot({
     store,
     namespace: `shop-${process.pid}`,

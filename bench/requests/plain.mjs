@@ -1,4 +1,4 @@
-// The contenders without this library, for `application.mjs`.
+// The baselines of the benchmark: implementations that do not use this library. `application.mjs` serves them.
 import { UseInterceptors } from '@nestjs/common';
 import { Redis } from 'ioredis';
 import { DataSource } from 'typeorm';

@@ -1,4 +1,5 @@
-// Interleaved rounds and their statistics, for every measurement. Contenders alternate, so a slow phase of the machine affects all of them.
+// Runs benchmark rounds and computes their statistics. The compared implementations ("contenders") take turns, so a
+// slow phase of the machine affects all of them.
 
 /**
  * @typedef {object} Effort
@@ -13,16 +14,21 @@
 /** @typedef {{ sent: number, isWarm: boolean }} WarmUp */
 
 const MOST_TURNS = 15;
-/** With fewer, noise often looks like a cost that has stopped falling. */
+/**
+ * The minimum number of warm-up runs for each benchmarked implementation. With fewer, noise often makes it look as if
+ * its cost per call had stopped falling.
+ */
 const FEWEST_TURNS = 9;
-/** A cost that has fallen by less than this share counts as stable. */
+/** The warm-up counts as finished once the cost per call falls by less than this fraction. */
 const TOLERANCE = 0.03;
 
 /**
- * Runs the contenders in turns. Each stops when its cost no longer falls, or after `warmUpMs`.
- *
+ * Warms up the contenders, which take turns running. A contender is finished when its cost no longer falls, or after
+ * `warmUpMs`.
  * @template {{ name: string }} Contender
- * @param {Contender[]} contenders @param {Effort} effort @param {(contender: Contender, forMs: number) => Promise<Cost>} run
+ * @param {Contender[]} contenders
+ * @param {Effort} effort
+ * @param {(contender: Contender, forMs: number) => Promise<Cost>} run
  * @returns {Promise<Record<string, WarmUp>>}
  */
 export async function warmUp(contenders, { warmUpMs }, run) {
@@ -39,7 +45,11 @@ export async function warmUp(contenders, { warmUpMs }, run) {
   return Object.fromEntries([...turns].map(([{ name }, own]) => [name, outcomeOf(own)]));
 }
 
-/** Compares the last third of the turns with the third before it. @param {Cost[]} turns @returns {boolean} */
+/**
+ * True if the mean cost in the last third of the warm-up turns is no longer clearly below that in the third before it.
+ * @param {Cost[]} turns
+ * @returns {boolean}
+ */
 function hasStoppedFalling(turns) {
   if (turns.length < FEWEST_TURNS) return false;
   const costs = turns.map(({ nodeMs }) => nodeMs);
@@ -75,7 +85,12 @@ function sum(list) {
   return list.reduce((total, one) => total + one, 0);
 }
 
-/** Of numbers, or of each field of objects. @template {number | Record<string, number>} Sample @param {Sample[]} list @returns {Sample} */
+/**
+ * The mean of a list of numbers. For a list of objects, the mean of each field.
+ * @template {number | Record<string, number>} Sample
+ * @param {Sample[]} list
+ * @returns {Sample}
+ */
 function mean(list) {
   if (typeof list[0] === 'number') return sum(list) / list.length;
   return Object.fromEntries(

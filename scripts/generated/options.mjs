@@ -5,7 +5,10 @@ import ts from 'typescript';
 
 const REPOSITORY = dirname(dirname(import.meta.dirname));
 
-/** Each heading with its option types. A shared option is described in the first section that has it. */
+/**
+ * Maps each heading of docs/options.md to the option types that it documents. An option that several types share is
+ * described in the first section that has it.
+ */
 const SECTIONS = {
   '`DistributedLockModule.forRoot()`': ['DistributedLockOptions', 'StaticLockOptions'],
   '`forRoot({ store: { url } })`': ['StoreUrlOptions'],
@@ -104,11 +107,13 @@ export function optionsPage() {
 }
 
 /**
- * Describes the options that are new, and refers to earlier sections for the others.
+ * Renders one section of the page. An option that an earlier section has already described gets only a reference to
+ * that section.
  *
  * @param {string} heading
  * @param {{ option: string, type: string, isRequired: boolean, text: string }[]} options
- * @param {Map<string, string>} described the heading of each entry so far; this section's are added
+ * @param {Map<string, string>} described maps each entry so far to its section's heading; this section's entries are
+ * added
  */
 function section(heading, options, described) {
   const entries = [];
@@ -144,7 +149,7 @@ function optionsOf(checker, symbol, name) {
     .filter((property) => !property.getJsDocTags(checker).some((tag) => HIDDEN_TAGS.includes(tag.name)));
   return [...new Set(properties.map((property) => property.name))].map((option) => {
     const variants = properties.filter((property) => property.name === option);
-    // Of several forms, one has the text.
+    // An option can occur in several members of a union type. Use the first docstring among them.
     const text = variants
       .map((property) => ts.displayPartsToString(property.getDocumentationComment(checker)).trim())
       .find(Boolean);
@@ -182,7 +187,8 @@ function alternativesOf(checker, property) {
 }
 
 /**
- * The members of a union, as the source writes them. A type parameter or a short alias tells a reader nothing, so it gives way to what it stands for.
+ * The members of a union, as the source writes them. A type parameter is replaced by its constraint, and a short alias
+ * by its definition, because their names tell a reader nothing.
  *
  * @param {ts.TypeChecker} checker
  * @param {ts.TypeNode} node

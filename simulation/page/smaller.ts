@@ -7,15 +7,22 @@ import type { Plugin } from 'esbuild';
  * them.
  */
 
-/** Other users and other stories than those of the account, and what the library does only for `lockAll()`, for outer transactions, for idempotency, for wait queues, for warnings, for the dashboard, and for metrics. */
+/**
+ * The source files that the page's bundle does not need: simulated users and scenarios other than the account example,
+ * and the library's code for `lockAll()`, outer transactions, idempotency, wait queues, warnings, the dashboard and
+ * metrics.
+ */
 const UNUSED =
   /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease|wait-queue))\.ts$/;
 
-/** In the place of each thing that such a file exports, there is something that does nothing. */
+/**
+ * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
+ */
 export const withoutUnused: Plugin = {
   name: 'nothing that the page does not use',
   setup(bundler) {
-    // The options of the page are valid, and none is a string from the environment.
+    // Stub out option validation and conversion. The page's options are valid, and none is a string from the
+    // environment.
     bundler.onLoad({ filter: /validation\/read-options\.ts$/ }, async ({ path }) => ({
       contents: `${(await readFile(path, 'utf8')).replace(/export function (readOptions|convertOptions)\b/g, 'function unused$1')}
         export const readOptions = (_, given) => given, convertOptions = (given) => given;`,
@@ -36,12 +43,16 @@ export const withoutUnused: Plugin = {
   },
 };
 
-/** What is passed to these, or is in them, is only read by people, and the page never shows it. */
+/**
+ * Matches the functions, classes and constants whose arguments or values are only messages for people. The page never
+ * shows those messages, so the bundle omits them.
+ */
 const PROSE = /Error$|^warnDeprecated$|^note$|^expect$|^KEEP_CONTEXT_ADVICE$|^PASS_(?:INNER_)?LEASE$/;
 
 /**
- * Methods for operators, requests, transactions, warnings, permits, several keys, shared raises, waiting, failover, shutdown and the
- * system clock. A bundler removes no methods.
+ * The methods that the page never calls, by class. They are listed here because a bundler does not remove unused
+ * methods. They serve operators, requests, transactions, warnings, permits, several keys, shared raises, waiting,
+ * failover, shutdown and the system clock.
  */
 const UNUSED_METHODS: Readonly<Record<string, string>> = {
   AcquirePolicy: 'help timedOut waited raiseDelayMs',

@@ -6,7 +6,10 @@ import { docstringExamples } from './docstring-examples.js';
 import { type CodeBlock, filesBefore, stepsOf } from './document-code.js';
 import { documents, REPOSITORY } from './repository-files.js';
 
-/** Entities have fields without initialisers, and examples have parameters that they do not use. */
+/**
+ * Compiler options for the examples in the docs. Their entities have fields without initialisers, and their functions
+ * have unused parameters.
+ */
 const OPTIONS: ts.CompilerOptions = {
   noEmit: true,
   strictPropertyInitialization: false,
@@ -19,7 +22,8 @@ describe('the code of documents and docstrings', () => {
     jest.spyOn(LockTesting, 'setup').mockImplementation(); // it registers a hook, and the tests of documents do not run here
   });
 
-  // Decisions show parts of code. The Prisma recipe needs a generated client, so orm-recipes.full.spec.ts compiles and runs it.
+  // Skip the ADRs, which show only fragments of code. Skip the Prisma recipe too: it needs a generated client, so
+  // orm-recipes.full.spec.ts compiles and runs it.
   const pages = documents.filter(
     (path) => !path.startsWith('docs/adr/') && path !== 'docs/recipes/prisma.md',
   );
@@ -59,7 +63,10 @@ describe('the code of documents and docstrings', () => {
   });
 });
 
-/** The files are in memory only, beside the packages of this repository. */
+/**
+ * Creates a TypeScript program from in-memory files. They can import the packages that are installed in this
+ * repository.
+ */
 function programOf(files: ReadonlyMap<string, string>): ts.Program {
   const file = join(REPOSITORY, 'tsconfig.json');
   const { config } = ts.readConfigFile(file, (path) => ts.sys.readFile(path));
@@ -77,9 +84,10 @@ function programOf(files: ReadonlyMap<string, string>): ts.Program {
 }
 
 /**
- * Decorators check their keys when a class is loaded. No compiler sees that `<id>` names no parameter.
+ * Executes the code blocks as modules, because decorators validate their keys when a class is loaded. Compiling alone
+ * would not show that `<id>` names no parameter.
  *
- * @param others are loaded only if one of the blocks needs them
+ * @param others blocks that are loaded only if one of `blocks` imports them
  */
 function loadAll(blocks: readonly CodeBlock[], others: readonly CodeBlock[] = []): void {
   const loaded = new Map<string, object>();

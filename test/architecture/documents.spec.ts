@@ -55,7 +55,10 @@ describe('the pages that messages cite', () => {
   });
 });
 
-/** The texts of a source file's strings and templates, if it names a page at all. Comments are for contributors, who have the repository. */
+/**
+ * The string and template literals of a source file. Empty if the file never mentions `docs/`. Comments are left out,
+ * because their readers are contributors, who have the repository.
+ */
 function stringsOf(path: string): string[] {
   const code = readFileSync(join(REPOSITORY, path), 'utf8');
   const texts: string[] = [];
@@ -78,7 +81,7 @@ function anchorsOf(path: string): string[] {
   return [...headingsOf(path), ...[...explicit].map(([, id = '']) => id)];
 }
 
-/** As GitHub and the site name them in links. */
+/** The link anchors of a page's headings, as GitHub and the documentation site generate them. */
 function headingsOf(path: string): string[] {
   const headings = readFileSync(join(REPOSITORY, path), 'utf8').matchAll(/^#+ (.+)$/gm);
   return [...headings].map(([, heading = '']) =>

@@ -64,7 +64,10 @@ const commands = {
     app = undefined;
   },
 
-  /** Lets the real timer of the job fire for the tick. */
+  /**
+   * Sets the wall clock to just before the tick, so that the job's real timer fires for it, and waits until the replica
+   * is idle.
+   */
   async fire(tickMs: number, fails = false) {
     [nowMs, isFailing] = [tickMs - 20, fails];
     cronJob().start();

@@ -15,7 +15,8 @@ async function deploy() {
   const shop = await start();
   const { db, locks, bank } = shop;
   const old = Object.assign(new Withdrawals(bank), { db, locks, entity: page.Withdrawal });
-  // The flow above belongs to a second copy of the page, but books on the entities of the first.
+  // `old` uses the 0.6 flow in a second compiled copy of docs/pending-payments.md, which has its own entity classes.
+  // Give it the current flow's hooks, so that both flows write through the same entity classes.
   for (const hook of ['reserve', 'release']) old[hook] = shop.flow[hook];
   return { ...shop, old };
 }

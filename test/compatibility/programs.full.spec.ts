@@ -1,5 +1,6 @@
-// Compiles a program of each release, which implements our interfaces and switches on our unions. Each one has what its
-// release added or changed. It is compiled against that release, too, which shows that it was valid there.
+// Checks that code written for earlier releases still compiles. Each release has a sample program that implements our
+// interfaces and switches on our unions, covering what that release added or changed. Each program is also compiled
+// against its own release, to show that it was valid there.
 import { join } from 'node:path';
 
 import ts from 'typescript';
@@ -7,8 +8,9 @@ import ts from 'typescript';
 import { type Release, RELEASES, REPOSITORY, sourcesOf } from './releases.js';
 
 /**
- * The declarations that no longer compile. docs/upgrading.md has the step for each one, and the program of 0.5 shows it. Only the
- * growth of a union that the page lists as open may add to this.
+ * For each release, the declarations in its program that no longer compile. docs/upgrading.md has the fix for each, and
+ * the program of 0.5 shows the fixed code. Add an entry only when a union that docs/upgrading.md lists as open gains a
+ * member.
  */
 const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
   '0.1': ['fakeAttempt', 'partAsPrimitive', 'switchOnLoss', 'switchOnCode'],
@@ -21,7 +23,10 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');
 
-/** Returns a function that gives the errors of a program, by the name of the declaration that has them. */
+/**
+ * Compiles the sample programs of `releases` against the library in `root`. Returns a function that gives one program's
+ * compile errors, keyed by the declaration that contains them.
+ */
 function compile(root: string, releases: readonly Release[]) {
   const { config } = ts.readConfigFile(join(root, 'tsconfig.json'), ts.sys.readFile);
   const { options } = ts.parseJsonConfigFileContent({ ...config, include: [], files: [] }, ts.sys, root);

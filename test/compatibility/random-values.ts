@@ -3,7 +3,7 @@ import { runInNewContext } from 'node:vm';
 
 import type { ResultClasses } from 'nestjs-distributed-lock';
 
-/** The calls of user code, in order: getters, `toJSON()`, `store` and `onPlain`. */
+/** A log of the serializer's calls to user code, in order: getters, `toJSON()`, `store` and `onPlain`. */
 export const calls: string[] = [];
 
 class Registered {}
@@ -155,7 +155,8 @@ export function randomValue(random: () => number): unknown {
 
   let value = valueAt(0);
   if (random() < 0.02) value = nested(value, 90 + below(20));
-  // After this much text, the serializer reuses the text of a repeated object.
+  // Sometimes put a long string before a repeated value. Only after that much output does the serializer reuse the text
+  // of a repeated object.
   return random() < 0.02 ? ['x'.repeat(100_001), value, valueAt(1), value] : value;
 }
 

@@ -19,7 +19,7 @@ export const RELEASES = Object.keys(COMMITS) as Release[];
 export const REPOSITORY = join(import.meta.dirname, '../..');
 const APPLICATION = 'test/compatibility/replica-process.ts';
 
-/** The application in a process of its own. It takes one command at a time. */
+/** A test application that runs in a child process, and executes one command at a time. */
 export class Replica<Commands extends Record<string, (...args: never[]) => unknown> = SharedCommands> {
   readonly #child;
   readonly #exited;
@@ -71,7 +71,7 @@ export function sourcesOf(release: Release) {
   return root;
 }
 
-/** Puts the application beside the sources of a release. */
+/** Copies the test application into the folder with a release's sources, so that it runs on that release. */
 function checkOut(release: Release, application: string) {
   const root = sourcesOf(release);
   const { paths } = JSON.parse(readFileSync(join(root, 'tsconfig.json'), 'utf8')).compilerOptions;

@@ -54,7 +54,7 @@ const classes = {
     revive: (cents: unknown) => new Amount(cents as number),
   },
 };
-/** A body that runs again returns another one. */
+/** A unique result for each run, so that a test can tell a replay from a second run. */
 const receipt = () => ({ receipt: randomUUID() });
 const HOUR_MS = 3_600_000;
 
@@ -79,7 +79,10 @@ const INSTANCES = {
 
 let isSlow = false;
 
-/** Fails a request whose handler has run, and lets a replay pass. */
+/**
+ * Throws a request timeout if `isSlow` is set, and clears that flag. So the request whose handler has just run fails,
+ * but its retry gets the replay.
+ */
 function timeOut(): void {
   if (!isSlow) return;
   isSlow = false;
@@ -135,7 +138,10 @@ class Routes {
     return INSTANCES.entity();
   }
 
-  /** An entity is stored as the bytes that were sent, and plain data as the handler's result. */
+  /**
+   * Covers both forms of a stored response: an entity is stored as the response bytes that were sent, and plain data as
+   * the handler's return value.
+   */
   @Post('job/:id')
   @Idempotent(process.argv[2] === 'present' ? { replayHeaders: ['X-Job-Id'] } : {})
   async job(
@@ -157,7 +163,7 @@ let app: INestApplication;
 let database: DataSource | undefined;
 const paused = new Map<string, () => Promise<unknown>>();
 
-/** Resolves when the work reaches its pause. The command `resume` lets it finish. */
+/** Starts `work`, and resolves when it calls `pause`. The command `resume` then lets it finish. */
 function untilPause<T>(name: string, work: (pause: (value: T) => Promise<void>) => Promise<unknown>) {
   return new Promise<T>((reached, failed) => {
     const ended = work(
@@ -180,7 +186,8 @@ const commands = {
   ],
 
   async open(places: { locks: string; records?: string; database?: string }) {
-    // 0.1 numbers its parameters, which libsql accepts and the strict driver of the other tests does not.
+    // Use libsql for SQLite. Release 0.1 sends numbered SQL parameters, which the stricter driver of the other tests
+    // rejects.
     const driver = places.database?.startsWith('/') ? { driver: Libsql } : {};
     database = places.database
       ? await databaseAt(places.database, { entities: [Account], ...driver }).initialize()
@@ -250,7 +257,10 @@ const commands = {
         attempt,
       })),
 
-  /** Whether the work ran, and whether each part of the result has the class that this process imports. */
+  /**
+   * Makes an idempotent call that returns a class instance. Reports whether the work ran, and whether each part of the
+   * result has the class that this process imports.
+   */
   async instance(kind: keyof typeof INSTANCES, id: string) {
     let ran = false;
     const result = await app
@@ -260,7 +270,7 @@ const commands = {
     return { ran, hasClasses: isDeepStrictEqual(classesOf(result), classesOf(INSTANCES[kind]())) };
   },
 
-  /** Returns the key for the provider of an attempt that has failed. */
+  /** Runs an attempt that fails, and returns its `idempotencyKey`, which an application would send to its provider. */
   fail: (key: string) =>
     app
       .get(IdempotencyService)
@@ -272,7 +282,10 @@ const commands = {
       app.get(IdempotencyService).runOnce(key, { leaseMs: HOUR_MS }, () => pause(null).then(receipt)),
     ),
 
-  /** Takes the lock of an account, and returns the fencing token. When it is resumed, it writes if it has a `writer`. */
+  /**
+   * Takes the lock of an account, returns the fencing token, and pauses while holding the lock. After the command
+   * `resume`, it saves the account if `writer` is given.
+   */
   hold: (
     id: string,
     { writer, ...options }: { writer?: string; permits?: number; ttlMs?: number; waitMs?: number } = {},
@@ -296,7 +309,7 @@ const commands = {
     return finish?.();
   },
 
-  /** Resolves with the tokens of concurrent calls for one key. */
+  /** Makes `calls` concurrent locked calls on `key`, and resolves with their fencing tokens. */
   contend(key: string, calls: number) {
     const work = ({ token }: { token: number }) => new Promise<number>((done) => setTimeout(done, 5, token));
     const options = { waitMs: HOUR_MS, ttlMs: HOUR_MS };
@@ -307,7 +320,10 @@ const commands = {
 
   list: () => app.get(LockService).list(),
 
-  /** Moves the wall clock to New Year's Eve, lets the schedule fire, and returns how often the job ran here. */
+  /**
+   * Sets the wall clock to just before `year` begins, lets the cron job `report` fire, and returns how often it ran in
+   * this process.
+   */
   async tick(year: number) {
     const job = app.get(SchedulerRegistry).getCronJob('report');
     const RealDate = Date;

@@ -18,7 +18,7 @@ const DIRECTIONS = RELEASES.flatMap((release) => [
 ]);
 const BEFORE_0_4 = ['0.1', '0.2', '0.3'];
 const INSTANCES = ['entity', 'decimals', 'cycle'] as const;
-/** What 0.1 cannot be taught. docs/upgrading.md lists it. */
+/** Matches the test cases that release 0.1 cannot handle. docs/upgrading.md lists these limits. */
 const UNKNOWN_TO_0_1 = /registered class|capitals|accent/;
 const UNCOMPARED_BY_0_1 = /written key on a route|fingerprint of its own/;
 
@@ -86,7 +86,8 @@ describeOnEachStore('a rolling deploy', (store) => {
         expect(await first.do('resume', `slow-${id}`)).toEqual(await second.do('runOnce', `slow-${id}`));
       });
 
-      // 0.4 is the first release that stores instances. 0.1 stored one without a cycle as a plain object.
+      // Releases from 0.4 on store a result that is a class instance. Release 0.1 stored it as a plain object, unless
+      // it had a cycle.
       const storesInstances = [from, to].every((version) => !BEFORE_0_4.includes(version));
       const isReplayed = (kind: string) => storesInstances || (from === '0.1' && kind !== 'cycle');
 
@@ -224,7 +225,8 @@ describeWithServers(['redis'], 'a busy key on Redis', () => {
         .sort((a, b) => a - b)
         .map((token) => tokens[0]!.includes(token));
       const handOffs = order.filter((isOlder, i) => i > 0 && isOlder !== order[i - 1]);
-      // There are 39, unless a process stalls for half a second and so misses turns.
+      // If the two replicas took strict turns, the lock would pass between them 39 times. The bound is lower because a
+      // process that stalls for half a second misses turns.
       expect(handOffs.length).toBeGreaterThanOrEqual(10);
     } finally {
       for (const replica of [holder, ...waiters]) await replica.do('close');

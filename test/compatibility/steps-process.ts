@@ -1,4 +1,5 @@
-// Payments with steps, written for 0.5 and 0.6. A test can make them fail at any of their points.
+// A test application with payments that use steps, written for 0.5 and 0.6. A test can make a payment fail at named
+// points in its code.
 import 'reflect-metadata';
 
 import { type INestApplicationContext, Injectable, Module } from '@nestjs/common';
@@ -36,7 +37,7 @@ let app: INestApplicationContext;
 let database: DataSource;
 let provider: string;
 let failedRecoveries = 0;
-/** By invoice: the points at which its attempts fail in this process, separated by commas. */
+/** Maps an invoice id to the names of the points at which its payment throws in this process, separated by commas. */
 const failures = new Map<string, string | undefined>();
 
 async function pay(id: string, flow: Flow, card: string, { step, transaction }: Attempt) {
@@ -133,7 +134,7 @@ const commands = {
     await database.destroy();
   },
 
-  /** `paid`, or the code or class of the error. */
+  /** Runs a payment. Returns `paid`, or the code or class of the error. */
   pay(id: string, flow: Flow, card: string, failure?: string): Promise<string> {
     failures.set(id, failure);
     return app

@@ -23,11 +23,14 @@ interface Case {
   readonly flow: Flow;
   readonly card: 'good' | 'bad';
   readonly failure?: string;
-  /** What the first request is told, if the call ends with it. */
+  /** The error that the first request gets, if that error ends the call. */
   readonly told?: string;
-  /** True if no recovery pays, so the client comes again with a good card. */
+  /** True if recovery alone does not complete the payment, so the client has to retry with a good card. */
   readonly needsClient?: boolean;
-  /** The ends of the keys that the provider gets for transfers. The last one moves the money. */
+  /**
+   * The suffixes of the idempotency keys that the provider gets for transfers. The request with the last key moves the
+   * money.
+   */
   readonly keys: readonly string[];
 }
 
@@ -169,7 +172,9 @@ describeOnEachStore('calls with steps', (store) => {
       it.each(CASES)('with %s', async (_, one) => {
         const { flow, card, failure, told } = one;
         const id = await begin(replicas[from], one);
-        // Each version also continues what the other has continued. A further refusal would count in the key.
+        // Retry with the same failure on both versions, so that each continues a call that the other has retried. Skip
+        // the cases in which a retry would be refused again, because each refusal changes the provider's idempotency
+        // key.
         const failing = told || flow === 'set up first' ? [] : [to, from];
         for (const version of failing)
           expect(await replicas[version].do('pay', id, flow, card, failure)).toBe(UNFINISHED);

@@ -355,7 +355,8 @@ describe('a hurried program is listed with a log line', () => {
     await recover();
     expect(provider.charges).toEqual([{ id: '1', card: 'wallet' }]);
     expect(await invoice()).toMatchObject({ status: 'OPEN' });
-    // Not `refused`: a retry would then send the card again, although the wallet has paid.
+    // The call must stay unfinished, with the reason `refusal-final`. If it ended as refused, a retry would charge the
+    // card again, although the fallback step has already charged the wallet.
     expect(await report()).toEqual({
       listed: ['refusal-final'],
       logged: ['CALL_UNFINISHED', 'REFUSAL_CLASS_UNKNOWN'],

@@ -3,7 +3,7 @@ import { Test, type TestingModule } from '@nestjs/testing';
 import { CurrentLease, currentLease, Locked, LockContext, type Lease } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-/** A class decorator of another package that puts functions of its own in the place of all methods. */
+/** A class decorator that replaces every method with its own wrapper, as another package might. */
 function wrapAll(
   call: (method: (...args: unknown[]) => unknown, self: unknown, args: unknown[]) => unknown,
 ): ClassDecorator {
@@ -70,7 +70,7 @@ describe('at boot', () => {
         ),
       ],
     ]);
-    // This one calls the method that it found, so the lock is still there.
+    // This wrapper calls the original method, so the lock is still taken despite the warning.
     await expect(module.get(Wrapped).run()).resolves.toBe('x');
     await module.close();
   });

@@ -109,7 +109,7 @@ function emptyStore() {
   store = Object.assign(memoryStore(), { close: () => Promise.resolve() });
 }
 
-/** Writes the markers that release 0.6 leaves after a run. */
+/** Writes the `due` and `done` keys that release 0.6 leaves in the lock store after it has run the tick at `time`. */
 async function ranOnEarlierRelease(time: string, schedule = DAILY) {
   for (const marker of ['due', 'done']) {
     const key = `shop:report (${schedule}) @ ${utc(time).toISOString()} ${marker}`;

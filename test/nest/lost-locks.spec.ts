@@ -30,7 +30,7 @@ describe('The log of a process that has lost a lock while its work hangs', () =>
     warned.mockRestore();
   });
 
-  /** The lease learns of its loss when it is renewed. */
+  /** Acquires the lock, lets `takeAway` remove it, and renews the lease so that the owner notices the loss. */
   async function loses(key: string, takeAway: (token: number) => Promise<unknown>): Promise<void> {
     const lease = await application.get(LockService).acquire(key);
     await takeAway(lease.token);

@@ -72,7 +72,10 @@ describeWithServers(['redis'], 'The hooks in queue libraries', () => {
     return app.init();
   }
 
-  /** After a failed boot, `close()` would throw the error of the boot, and close nothing. */
+  /**
+   * Closes an application whose boot may have failed. It clears `initializationPromise` first, because `close()` would
+   * otherwise rethrow the boot's error and close nothing.
+   */
   function close(app: TestingModule) {
     return Object.assign(app, { initializationPromise: undefined }).close();
   }

@@ -13,7 +13,7 @@ let runs: number;
 let log: string[];
 const requested = () => log.filter((line) => line.includes('RUN_REPEAT_REQUESTED'));
 
-/** Its first run fails at once. The others succeed after 20 seconds. */
+/** A scheduled job whose first run fails at once. Later runs succeed after 20 seconds. */
 class Reports {
   @Cron('0 6 * * *', { timeZone: 'UTC' })
   @Locked('report', { waitMs: 8_000 })
@@ -23,7 +23,10 @@ class Reports {
   }
 }
 
-/** Calls the route with all requests together, and returns the responses after a minute. */
+/**
+ * Sends one concurrent request to the `repeat` route for each entry of `changes`, which overrides the default payload.
+ * Returns the responses after a minute.
+ */
 async function post(...changes: object[]) {
   const [controller] = [...app.get(ModulesContainer).values()].flatMap((one) => [
     ...one.controllers.values(),

@@ -19,9 +19,9 @@ function Monitored(handsOnArguments = true): MethodDecorator {
 
 @Injectable()
 class Jobs {
-  /** By method, what this process held while it ran. */
+  /** For each method, the lock keys that this process held during each of its runs. */
   readonly seen: Record<string, string[][]> = {};
-  /** Of each run of `stalled()`. A run that counts as a direct call has none. */
+  /** The planned time of each run of `stalled()`. Undefined for a run that counts as a direct call. */
   readonly plannedTimes: (number | undefined)[] = [];
 
   constructor(private readonly locks: LockService) {}
@@ -65,7 +65,10 @@ class Jobs {
     return this.#note('stalled');
   }
 
-  /** No tick is due during the test. Its locks would make a direct run look like a scheduled one. */
+  /**
+   * Scheduled for 29 February, so that no tick is due during the test. The test calls this method directly, and the
+   * locks of a real tick would make that call look like a scheduled run.
+   */
   @Cron('0 0 29 2 *', { name: 'by hand' })
   @Locked('by hand')
   async byHand(): Promise<void> {
@@ -130,7 +133,8 @@ describe('a scheduled method with @Locked', () => {
     const job = registry.getCronJob('stalled');
     const getTimeout = job.cronTime.getTimeout.bind(job.cronTime);
     const before = job.lastDate();
-    // The next time passes while `cron` computes its timeout, just after the timer has fired.
+    // Simulate a stall just after the timer has fired: the next tick passes while `cron` computes its timeout, so the
+    // timeout is negative.
     const stall = jest.spyOn(job.cronTime, 'getTimeout').mockImplementation(() => {
       if (job.lastDate() === before) return getTimeout();
       stall.mockRestore();

@@ -1,4 +1,4 @@
-// What the boot says about keys that cannot work, and that its advice does.
+// Tests the boot errors for keys that cannot work, and checks that following their advice fixes the key.
 import { Injectable, type Type } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { Test, type TestingModule } from '@nestjs/testing';

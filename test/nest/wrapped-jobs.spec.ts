@@ -1,4 +1,5 @@
-// Scheduled jobs under the decorators of other libraries, and the boot check that each locked job is armed.
+// Tests scheduled jobs under the decorators of other libraries, and the boot check that each locked job is really
+// scheduled and runs on only one replica.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
@@ -236,7 +237,8 @@ describe('a timeout above @Locked', () => {
     }
     await advance(120_000);
     expect([new Set(runs).size, [...seen], await isDone()]).toEqual([1, ['1 running, done: false'], true]);
-    // No attempt of the holder succeeds without running the job.
+    // On the replica that ran the job, every successful attempt must have returned the job's result, and not been
+    // skipped.
     expect(results.filter(([name, result]) => name === runs[0] && result !== 'sent')).toEqual([]);
   });
 });

@@ -40,7 +40,10 @@ import { eventually } from '../support/eventually.js';
 import { instanceDecorator, PassThrough, TimeLimit } from '../support/wrappers.js';
 
 const Nothing: MethodDecorator = () => undefined;
-/** Copies neither the name nor the metadata. Nest's own decorators must be above it. */
+/**
+ * A wrapping decorator that copies neither the method's name nor its metadata. So Nest's own decorators must be above
+ * it.
+ */
 const Bare: MethodDecorator = (_target, _name, descriptor: PropertyDescriptor) => {
   const method = descriptor.value;
   descriptor.value = function (...args: unknown[]) {
@@ -74,7 +77,7 @@ beforeEach(() => {
   log = [];
   for (const level of ['warn', 'error'] as const)
     jest.spyOn(Logger.prototype, level).mockImplementation((...[text]: unknown[]) => {
-      // The audit advises on these small methods with or without a wrapper.
+      // Ignore these two warnings. The audit logs them for these small methods with or without a wrapper.
       if (!/SHUTDOWN_HOOKS_OFF|ONE_LOCK_FOR_ALL/.test(String(text))) log.push(String(text));
     });
 });
@@ -100,7 +103,7 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
   }
 
   function moduleOf(type: Type | null, imports: DynamicModule[], controllers: Type[] = []) {
-    // Under instrumentation, an alias has its own proxy of the same instance.
+    // Also provide the class under an alias. With instrumentation, the alias gets its own proxy of the same instance.
     const providers = type ? [type, { provide: 'alias', useExisting: type }] : [];
     @Module({ imports, providers, controllers })
     class App {}
@@ -304,7 +307,8 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
     await expect(boot(Unfilled)).rejects.toThrow('nothing would fill it');
   });
 
-  // A wrapper above ours may defer the call, so there the boot only warns.
+  // If another decorator wraps `@Locked`, the boot only warns about the deadlock instead of failing. That wrapper may
+  // defer the inner call, which would avoid the deadlock.
   it('the boot reports a method that waits for itself', async () => {
     class Deadlock {
       @Above

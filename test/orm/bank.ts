@@ -117,7 +117,10 @@ export class Bank {
   }
 }
 
-/** Shortens the TTL only after the fence was raised, because a raise times out after a third of it. */
+/**
+ * Acquires a lock, and only then shortens its TTL. Raising the fence times out after a third of the TTL, so a short TTL
+ * from the start could fail the acquisition.
+ */
 export async function acquireShort(locks: LockService, key: string, ttlMs: number): Promise<Lease> {
   const lease = await locks.acquire(key);
   await lease.extend(ttlMs);

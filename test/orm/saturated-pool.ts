@@ -1,4 +1,5 @@
-// What a saturated pool does to fence raises. TypeORM and each adapter run these tests on a real pool.
+// Tests that fence raises are delayed and batched while the connection pool is saturated. TypeORM and each adapter run
+// these tests on a real pool.
 import timers from 'node:timers';
 
 import type { LockOptions, LockService, Timer } from 'nestjs-distributed-lock';
@@ -22,7 +23,8 @@ export interface Application {
 export function adapterUnderSaturation(name: string, library: Library): void {
   describeOnDatabases(['postgres', 'mariadb'], `a fence raise with ${name}`, (_start, _dialect, kind) => {
     const bank = new Bank(kind, library);
-    // Nested, so that the transactions have ended before the bank closes their pool.
+    // The nested `describe` makes its cleanup run first, so that the transactions have ended before `bank` closes their
+    // pool.
     describe('on a busy pool', () =>
       raisesUnderSaturation(kind, async () => {
         const { locks, db } = await bank.replica({ poolSize: POOL_SIZE });
@@ -35,7 +37,10 @@ export function raisesUnderSaturation(kind: DatabaseKind, start: () => Promise<A
   let lastId = 0;
   let finish: () => Promise<unknown>;
 
-  /** Ends with all connections in use, and `queued` transactions waiting. Delays only pass on the returned clock. */
+  /**
+   * Saturates the pool: all connections are in use, and `queued` more transactions wait. The library then delays fence
+   * raises to batch them. That delay elapses only when the test advances the returned clock.
+   */
   async function setUp(queued: number) {
     const app = await start();
     const [locked, warmedUp, ended] = [gate(), gate(), gate()];
@@ -55,7 +60,8 @@ export function raisesUnderSaturation(kind: DatabaseKind, start: () => Promise<A
     await until('the pool is full again', () => begunCount === 2 * POOL_SIZE);
 
     const clock = new ManualClock();
-    // The drivers and the library's timeouts use the global timers, so these spies affect only the delay.
+    // Mock only `node:timers`, which the delay of a fence raise uses. The drivers and the library's timeouts use the
+    // global timers, so they are not affected.
     jest
       .spyOn(timers, 'setTimeout')
       .mockImplementation((run, delayMs = 0) => clock.schedule(delayMs, run) as never);

@@ -8,7 +8,7 @@ const OUTER = { requireLock: false, isolation: 'READ COMMITTED' } as const;
 const PINS =
   "SELECT FROM pg_locks WHERE relation = 'lock_fence'::regclass AND mode = 'RowShareLock' AND " +
   'database = (SELECT oid FROM pg_database WHERE datname = current_database())';
-/** For tests of warnings, and of calls that resume a lock through their async context. */
+/** Turns `strict` off, for tests of warnings and of calls that resume a lock through their async context. */
 const WITHOUT_STRICT = { service: { strict: false } } as const;
 const DECLINED = new Error('declined');
 const fail = () => Promise.reject(DECLINED);
@@ -127,7 +127,8 @@ export function innerCalls(bank: Bank): void {
   it('ties a record to a write that follows a SET in the same text', async () => {
     const { db, idempotency, client, id, key, balance } = await setUp(bank);
     const update = `UPDATE account SET balance = balance + 100 WHERE id = ${id}`;
-    // Prisma prepares each statement, and PostgreSQL prepares only one at a time.
+    // Put a SET before the UPDATE in the same SQL text, except with Prisma on PostgreSQL. Prisma prepares each query,
+    // and PostgreSQL does not allow two statements in a prepared query.
     const prefix =
       bank.kind === 'postgres'
         ? '$connect' in (client.main as object)
@@ -191,7 +192,8 @@ export function endedSessions(bank: Bank): void {
       const { db, locks, idempotency, client, id, key, pay, held, balance } = await setUp(bank, {
         poolSize: 1,
       });
-      // MyISAM shows the row to others at once.
+      // The transaction writes its connection id to this table. MyISAM is not transactional, so other sessions can read
+      // the id before COMMIT.
       if (bank.kind !== 'postgres') await bank.admin.query('CREATE TABLE victim (id int) ENGINE = MyISAM');
       const [written, resume] = [gate(), gate()];
       let late: Promise<unknown> | undefined;

@@ -253,7 +253,9 @@ for (const [name, library] of Object.entries({
       },
     );
 
-    // The async context cannot tell such a branch from separate work, such as an audit entry. Only an ended lock rejects it.
+    // A branch of `Promise.all()` may begin a new transaction after the enclosing one has rolled back. The library
+    // cannot tell that from deliberately separate work, such as an audit entry. So it rejects the new transaction only
+    // if the branch runs under a lock that has ended.
     it.each([
       ['lockFirst', 'LOCK_NOT_HELD', 0],
       ['fee', 'LOCK_NOT_HELD', 0],
@@ -578,7 +580,7 @@ describeOnDatabases(['postgres'], 'the wiring of @Transactional()', () => {
     expect(emitWarning.mock.calls.map(([message]) => message)).toEqual([
       expect.stringContaining('"timeout" is unknown'),
     ]);
-    // The process remembers the mistake until a strict service is created.
+    // The process remembers the unknown option, so the next service that is created with `strict` fails.
     await expect(bank.replica()).rejects.toThrow('rejects OPTION_UNKNOWN');
   });
 

@@ -9,7 +9,10 @@ import { stepsOf } from '../architecture/document-code.js';
 import { REPOSITORY } from '../architecture/repository-files.js';
 import { run, type PackedLibrary } from './packed-library.js';
 
-/** `@nestjs/observe` would report to its vendor. The guide's own `npm install` installs the template's packages. */
+/**
+ * Flags for `nest new`. `--no-observe` leaves out `@nestjs/observe`, which would report to its vendor. `--skip-install`
+ * is safe because the guide's own `npm install` also installs the template's packages.
+ */
 const NEST_NEW_FLAGS = '--no-observe --skip-skills --skip-git --skip-install </dev/null';
 
 export class GuideProject {
@@ -84,7 +87,7 @@ export class GuideProject {
     for (const child of this.#children.splice(0)) child.kill('SIGKILL');
   }
 
-  /** The line that a diff in the guide adds. */
+  /** Returns the first line of the guide that matches `pattern`, without the leading `+` of its diff. */
   #added(pattern: RegExp): string {
     const line = this.#text.split('\n').find((each) => pattern.test(each));
     if (line === undefined) throw new Error(`The guide adds no line like ${String(pattern)}`);

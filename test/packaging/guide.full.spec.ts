@@ -9,7 +9,7 @@ import {
 import { GuideProject } from './guide-project.js';
 import { packLibrary, type PackedLibrary } from './packed-library.js';
 
-/** For an installation, or the build: seconds, and minutes on a busy machine. */
+/** Installing or building takes seconds, but can take minutes on a busy machine. */
 jest.setTimeout(600_000);
 
 const WARNING = /WARN|ERROR/;
@@ -35,7 +35,7 @@ describeWithServers(['postgres', 'redis'], 'the guide, in a project from the new
   afterEach(() => project.killReplicas());
   afterAll(() => Promise.all([postgres.stop(), redis.stop()]));
 
-  // This comes first, because the guide's commands order product 1.
+  // This test must run first, because the guide's commands order product 1 and expect its initial stock.
   it('replays an order to its user, and sends each report once, on two replicas', async () => {
     const one = await project.startReplica();
     const two = await project.startReplica();

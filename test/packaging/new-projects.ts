@@ -7,7 +7,10 @@ import { REPOSITORY } from '../architecture/repository-files.js';
 import { describeWithServers, startRedis, type RedisServer } from '../support/servers/index.js';
 import { NewProject, NODES } from './new-project.js';
 
-/** Each row is a new project, in which a reader follows the README. From git, npm installs the last commit. */
+/**
+ * Each row describes a new project that is set up by following the README. With `from: 'git'`, npm installs the last
+ * commit.
+ */
 const PROJECTS = [
   { nest: 10, node: 20, typeorm: '0.3', ioredis: '5', from: 'the tarball' }, // CommonJS, tested by ts-jest
   { nest: 11, node: 22, typeorm: '1', ioredis: '6', from: 'git' }, // the same
@@ -20,7 +23,10 @@ const [LOCKED, SCHEDULED, IDEMPOTENT] = [...README.matchAll(/^```typescript\n(.*
 );
 const [IMPORT, ...FOR_ROOT] = README.match(/(?<=^\+).*/gm) ?? [];
 
-/** A program that starts the application, and prints the value of `body` with all warnings. */
+/**
+ * Generates a source file that boots the application, runs the code in `body`, and prints its result and all logged
+ * warnings.
+ */
 const program = (name: string, body: string, imports = '') => ({
   name: `src/${name}.ts`,
   code: `
@@ -112,7 +118,10 @@ function addToModule(project: NewProject, imports: string, list: string, entries
   project.change('src/app.module.ts', `${list}: [`, `${list}: [\n${entries}\n`);
 }
 
-/** `made()` is the library as it is published, and the folder of `installTools()`. */
+/**
+ * Defines the tests of new projects. `made()` returns the tarball of the library as it is published, and the folder
+ * that `installTools()` has filled.
+ */
 export function describeNewProjects(made: () => { readonly tarball: string; readonly tools: string }): void {
   const readme = stepsOf('README.md').flat();
   const guide = stepsOf('docs/payment-guide.md').at(-1) ?? [];
@@ -201,7 +210,7 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
         );
       });
 
-      // guide.full.spec.ts runs its application.
+      // This test does not start the guide's application, because guide.full.spec.ts does.
       it("compiles the payment guide's files, and passes its unit tests", () => {
         project.write(guide);
         expect(() => project.compile()).not.toThrow();

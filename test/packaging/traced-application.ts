@@ -1,7 +1,9 @@
-// The application of tracing-agents.full.spec.ts: what `nest new --observe` generates, plus the README and a payment.
+// Builds the application for tracing-agents.full.spec.ts: what `nest new --observe` generates, plus the README's code
+// and a payment.
 //
-// Each agent reports only to `MOCK_URL`, on loopback. Without it, Observe would report to its vendor. Sentry's cloud
-// detection is switched off, and the OpenTelemetry SDK is set up by hand, so it has no resource detectors.
+// Each tracing agent reports only to `MOCK_URL`, on loopback. Without that setting, Observe would report to its vendor.
+// Sentry's cloud detection is switched off, and the OpenTelemetry SDK is set up manually, so it has no resource
+// detectors.
 
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -30,7 +32,10 @@ const PACKAGES = {
   typeorm: '1.1.4',
 };
 
-/** Node loads it before the application. It starts the agents that `AGENTS` names. */
+/**
+ * The source of a script that Node preloads before the application. It starts the tracing agents that the environment
+ * variable `AGENTS` names.
+ */
 const START_AGENTS = `
   import { register } from 'node:module';
 
@@ -205,7 +210,8 @@ function addReadme(folder: string): void {
       return { result: await this.appService.settle(id) };
     }`,
   );
-  // The job runs every second and prints its tick. The locked method calls the provider, which counts overlaps.
+  // Edit the README's code: the job runs every second and prints its tick, and the locked method calls the mock
+  // provider, which counts overlapping calls.
   change(folder, 'src/app.service.ts', /@Cron\('[^']+'/, `@Cron('* * * * * *'`);
   change(
     folder,

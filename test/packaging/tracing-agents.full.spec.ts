@@ -18,7 +18,7 @@ import { describeWithServers, startPostgres, startRedis } from '../support/serve
 import { packLibrary, type PackedLibrary } from './packed-library.js';
 import { buildTracedApplication } from './traced-application.js';
 
-/** For an installation, or the build: seconds, and minutes on a busy machine. */
+/** Installing or building takes seconds, but can take minutes on a busy machine. */
 jest.setTimeout(600_000);
 
 /** What each agent must have reported, to show that it was active: the application's methods, routes and drivers. */
@@ -70,7 +70,8 @@ async function startMock() {
 
 async function spawnReplica(folder: string, variables: Record<string, string>) {
   const port = await freePort();
-  // It inherits no variable, because one could give an agent another endpoint, a proxy or a cloud provider.
+  // The child inherits no environment variables, because one of them could give an agent another endpoint, a proxy or a
+  // cloud provider.
   const env = { ...variables, PORT: `${port}`, NO_COLOR: '1' };
   const child = spawn(process.execPath, ['--import', './start-agents.mjs', 'dist/main.js'], {
     cwd: folder,
@@ -145,7 +146,7 @@ describeWithServers(['redis', 'postgres'], 'two replicas of the application of `
         await replica.started();
         return replica;
       };
-      // One after the other, because each synchronizes the schema.
+      // Start the replicas one after the other, because each synchronizes the schema.
       [first, second] = [await start(), await start()];
       await database.query(`CREATE TABLE review (id text PRIMARY KEY);
         INSERT INTO invoice (id, status) SELECT generate_series(1, 3), 'OPEN'`);

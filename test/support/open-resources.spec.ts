@@ -13,7 +13,10 @@ interface FileResult {
   readonly message: string;
 }
 
-/** Runs a full spec with each of these bodies, in one Jest process. That process is killed, because it may never exit. */
+/**
+ * Runs one generated spec file for each of these test bodies, in one Jest process. That process is killed at the end,
+ * because it may never exit by itself.
+ */
 async function runSpecs(bodies: Record<string, string>, closeLimitMs: number): Promise<FileResult[]> {
   const rootDir = mkdtempSync(join(tmpdir(), 'open-resources-'));
   const report = join(rootDir, 'report.json');

@@ -2,11 +2,11 @@ import { LockService, type Clock, type LockStore } from 'nestjs-distributed-lock
 
 import { NEWEST_STRICT, type StrictOption } from './strict.js';
 
-/** What a test opens: closed after it, the last first, also when it failed. */
+/** Collects the resources that a test opens, and closes them in reverse order after the test, even if it has failed. */
 export class Opened {
   readonly #ends: (() => Promise<unknown>)[] = [];
 
-  /** For the tests of the block that makes it. */
+  /** Registers an `afterEach` hook, so the instance serves the tests of the `describe` block that creates it. */
   constructor() {
     afterEach(async () => {
       for (const end of this.#ends.splice(0).reverse()) await end();
@@ -17,7 +17,7 @@ export class Opened {
     this.#ends.push(end);
   }
 
-  /** Or a proxy, which is stopped alike. */
+  /** Stops this server or proxy after the test. */
   server<T extends { stop(): Promise<void> }>(server: T): T {
     this.atEnd(() => server.stop());
     return server;
@@ -28,7 +28,7 @@ export class Opened {
     return store;
   }
 
-  /** Closes its store as well. */
+  /** Creates a `LockService` that is closed after the test, together with its store. */
   service(store: LockStore, clock?: Clock, { strict = NEWEST_STRICT }: StrictOption = {}): LockService {
     const service = new LockService({ stores: { default: store }, clock, strict });
     this.atEnd(() => service.close(0));

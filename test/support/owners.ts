@@ -21,7 +21,7 @@ import type { TestDatabase } from './databases.js';
 import { Invoice, InvoiceLine, Label } from './invoices.js';
 import { NEWEST_STRICT, type StrictOption } from './strict.js';
 
-/** What one process has: its connections, its locks, and the events that it emitted. */
+/** One simulated process: its connections, its locks, and the events that it has emitted. */
 export interface Owner {
   readonly dataSource: DataSource;
   readonly locks: LockService;
@@ -38,7 +38,7 @@ export interface OwnerOptions extends GuardOptions, StrictOption {
 
 const outside = new AsyncResource('another process');
 
-/** Runs `work` in a call chain of its own, as another process would. */
+/** Runs `work` in a separate async context, without the caller's locks, as another process would. */
 export function elsewhere<T>(work: () => T): T {
   return outside.runInAsyncScope(work);
 }
@@ -138,7 +138,7 @@ export async function empty({ dataSource }: Owner): Promise<void> {
   });
 }
 
-/** Rows that predate all locks: an invoice with a line for each id. */
+/** Inserts an invoice with one line for each id, without taking a lock. */
 export async function seed(owner: Owner, ...ids: string[]): Promise<void> {
   await unfenced('rows that are there already', async () => {
     await owner.repository(Invoice).insert(ids.map((id) => ({ id, address: { city: 'Rome' } })));

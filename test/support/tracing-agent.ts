@@ -1,4 +1,4 @@
-// What tracing agents do to the queries of `pg`, for specs that run in Jest's process.
+// Simulates how tracing agents patch the queries of `pg`, for specs that run in Jest's process.
 // test/packaging/tracing-agents.full.spec.ts runs the real agents.
 
 import { randomBytes } from 'node:crypto';
@@ -17,11 +17,13 @@ export function instrumentPg(before: (query: Query, send: Send) => Query): void 
   });
 }
 
-/** As `enableTraceContextPropagation` of OpenTelemetry: a SET is queued ahead of each query. */
+/**
+ * Simulates OpenTelemetry's `enableTraceContextPropagation`, which queues a `SET application_name` ahead of each query.
+ */
 export function overwriteApplicationName(): void {
   instrumentPg((query, send) => {
     const traceparent = `00-${randomBytes(16).toString('hex')}-${randomBytes(8).toString('hex')}-01`;
-    // It fails in a failed transaction, which the agent only logs.
+    // The SET fails in an aborted transaction. Ignore that error, since the real agent only logs it.
     (send(`SET application_name = '${traceparent}'`) as Promise<unknown>).catch(() => undefined);
     return query;
   });

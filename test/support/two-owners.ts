@@ -10,7 +10,10 @@ export interface TwoOwners {
   readonly id: string;
 }
 
-/** Calls `receive` once the owners have connected, and again before each test. */
+/**
+ * Sets up two owners on one database, and a new invoice before each test. Passes this fixture to `receive` once the
+ * owners have connected, and again before each test.
+ */
 export function useTwoOwners(
   start: () => Promise<TestDatabase>,
   receive: (fixture: TwoOwners) => void,

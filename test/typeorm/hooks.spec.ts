@@ -12,7 +12,9 @@ import { Owners, type Owner } from '../support/owners.js';
 
 type Methods = Record<string, (...args: unknown[]) => unknown>;
 
-/** As if a version of TypeORM had renamed `method`: its `callers` no longer call it under this name. */
+/**
+ * Simulates a TypeORM version that has renamed `method`: its `callers` bypass any override of it, and run the original.
+ */
 function rename(type: { prototype: object }, method: string, callers: readonly string[]) {
   const prototype = type.prototype as Methods;
   const hidden = prototype[method]!;
@@ -158,7 +160,8 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
     },
   );
 
-  // These come last, because an application takes the warnings of the process for its logger.
+  // These tests come last, because booting a Nest application redirects the process's warnings to that application's
+  // logger.
   it.each<['0.6' | '0.7', GuardOptions['mode'], RegExp]>([
     ['0.7', 'enforce', /^strict: '0.7' rejects TYPEORM_HOOK_MISSING\. .* did not call afterInsert\. /],
     ['0.7', 'observe', /^booted$/],

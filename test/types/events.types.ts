@@ -1,4 +1,4 @@
-// The type checker runs on this file. The `type` of an event tells lock events and events of idempotent calls apart.
+// A compile-time test: checking an event's `type` narrows it to either a lock event or an event of an idempotent call.
 import type { ApplicationEvent, IdempotentCallEvent, LockEvent } from 'nestjs-distributed-lock';
 
 type SharedType = Extract<LockEvent['type'], IdempotentCallEvent['type']>;

@@ -19,7 +19,8 @@ DistributedLockModule.forRootAsync({
   useFactory: () => ({ idempotency: { caller: (request) => request.user.id } }),
 });
 
-// A program may have copied the `never` parameters of an earlier release.
+// Functions with `never` parameters must still compile, because an application may have copied those types from an
+// earlier release.
 declare const ofRequest: (request: never) => string | undefined;
 declare const ofArguments: (...args: never[]) => string | undefined;
 export const caller: CallerOfRequest = ofRequest;

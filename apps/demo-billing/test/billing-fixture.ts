@@ -20,7 +20,7 @@ import { PaymentGateway } from '../src/gateway/payment-gateway.js';
 
 export type BillingFixture = Awaited<ReturnType<typeof startBilling>>;
 
-/** It has one invoice, `42`, of 100 EUR. Call `close()` after the test. */
+/** Starts the billing application with one invoice, `42`, of 100 EUR. Call `close()` on the result after the test. */
 export async function startBilling(status: Invoice['status'], config: Partial<AppConfig> = {}) {
   const folder = mkdtempSync(join(tmpdir(), 'billing-'));
   const gateway = { charge: jest.fn().mockResolvedValue({ chargeId: 'ch_1' }), refund: jest.fn() };

@@ -24,7 +24,7 @@ const EXIT_FAILED = 1;
 /** The exit code that shells use for Ctrl-C. */
 const EXIT_INTERRUPTED = 130;
 const SAME_KEYSTROKE_MS = 500;
-/** Reading a file of this size takes seconds, so a line announces it. */
+/** For an invoice file this large, a progress message is printed first, because reading it takes seconds. */
 const LARGE_FILE_BYTES = 4_000_000;
 
 async function main(args: readonly string[]): Promise<number> {
@@ -64,7 +64,8 @@ async function settle(options: DemoOptions, invoices: readonly InvoiceLine[]): P
   endWithSignals(() => checkouts ?? run);
   const account = await run.settleAll(...place(options.store));
 
-  // Programs that read --json need no comparison, and should not wait for one.
+  // Select the invoices that got a fault, to run them again without the library for comparison. With --json that second
+  // run is skipped: a program that reads the output does not need it, and should not wait for it.
   const struck = invoices.filter(({ id }) => hasFault(plan, id));
   let baseline: Account | undefined;
   if (!options.unsafe && !options.json && struck.length > 0 && addsUp(account)) {
@@ -105,7 +106,10 @@ function temporaryFolder(): string {
   return folder;
 }
 
-/** The first signal stops the run gracefully, and a later one exits at once. npm may forward one Ctrl-C a second time. */
+/**
+ * The first SIGINT or SIGTERM stops the run gracefully, and a later one exits at once. A signal right after the first
+ * does not count as a second one, because npm may forward the same Ctrl-C again.
+ */
 function endWithSignals(currentRun: () => { interrupt(): void; fail(reason: string): void }): void {
   let firstAtMs = Infinity;
   for (const signal of ['SIGINT', 'SIGTERM'] as const) {

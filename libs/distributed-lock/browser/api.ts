@@ -14,7 +14,10 @@ const isWatching = (): boolean => !state.paused && !document.hidden;
 let stream: EventSource | undefined;
 let lastEventAtMs = 0;
 
-/** Subscribes to the views of the current query, unless the page is paused or hidden. */
+/**
+ * Opens the server's event stream of dashboard updates for the current search and filters, and closes the previous
+ * stream. Opens none while the page is paused or hidden.
+ */
 export function connect(): void {
   stream?.close();
   if (!isWatching()) return;
@@ -33,8 +36,8 @@ export function connect(): void {
 }
 
 /**
- * Opens the best match of the search. An unfinished call wins over the lock with its key. A pasted log line opens only
- * an exact match.
+ * Opens the lock or call that best matches the search text. If an unfinished call and a lock have the same key, the
+ * call is opened. If the text is a pasted log line, only an exact match of the key in it is opened.
  */
 async function openMatch({ rows }: DashboardView): Promise<void> {
   const { find } = state.query;
@@ -130,8 +133,8 @@ export function repeatTick(
 }
 
 /**
- * Calls a route of the dashboard, and never rejects. The status tells success from failure, because the application's
- * guards and filters may send any body.
+ * Calls a route of the dashboard. On failure it resolves with an `Error`, and never rejects. Only the HTTP status
+ * decides what is a failure, because the application's Nest guards and exception filters may send any body.
  */
 async function request<Result>(
   path: string,

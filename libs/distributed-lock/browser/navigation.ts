@@ -13,8 +13,8 @@ export function search(find: string, only = state.query.only): void {
 }
 
 /**
- * Opens the first match once the server has sent the results of this search. The rows shown may still be those of an
- * earlier one.
+ * Submits the search text, and opens the first match once the server has sent the results. It cannot use the rows on
+ * screen, which may still belong to an earlier search.
  */
 export function openFirstMatch(): void {
   changeQuery({ find: searchField().value });
@@ -25,7 +25,10 @@ function focusRow(link: HTMLElement | undefined): void {
   (link ?? searchField()).focus({ preventScroll: true });
 }
 
-/** A row loses the focus when `render` moves or removes it. Focuses it again, or its replacement. */
+/**
+ * Runs `render` and restores the keyboard focus, which a row loses when it is moved or removed. If the focused row is
+ * gone, the row now in its place gets the focus.
+ */
 export function keepRowFocus(render: () => void): void {
   const focused = document.activeElement as HTMLElement;
   const index = rowLinks().indexOf(focused);

@@ -1,4 +1,4 @@
-// Lets tests of applications cause an unknown outcome, and see which calls the dashboard lists for it.
+// Test helpers that give an idempotent call the outcome `unknown`, and read which calls the dashboard then lists.
 
 import { markOutcomeUnknown, type LockService } from '../src/core/index.js';
 import { CallWatch } from '../src/dashboard/call-watch.js';

@@ -41,7 +41,7 @@ export function outcomeOf<T>(promise: Promise<T>): Promise<T | Error> {
   return promise.catch((error: Error) => error);
 }
 
-/** A turn of the event loop: long enough for every chain of promises that waits for no timer. */
+/** Waits one turn of the event loop. That is long enough for every promise chain that does not wait for a timer. */
 export function settled(): Promise<void> {
   return new Promise((resolve) => setImmediate(resolve));
 }

@@ -1,3 +1,3 @@
-// Gives the shared test harnesses the name of the newest `strict` set, which no entry point exports.
+// Re-exports the newest `strict` version for the shared test harnesses, because no entry point exports it.
 
 export { NEWEST_STRICT } from '../src/core/validation/strict.js';

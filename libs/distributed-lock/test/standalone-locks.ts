@@ -12,7 +12,7 @@ import { memoryStore } from '../src/stores/memory/index.js';
 
 export interface StandaloneLocks {
   readonly locks: LockService;
-  /** The default store. */
+  /** The default lock store of the service. */
   readonly store: LockStore;
 }
 
@@ -44,7 +44,7 @@ export function recordEvents(locks: LockService): LockEvent[] {
   return events;
 }
 
-/** Whether the store rejects another owner for `key`. */
+/** True if `key` is locked in `store`. It finds out by trying to acquire the key as another owner. */
 export async function isTakenIn(store: LockStore, key: string): Promise<boolean> {
   const claim = { key, ownerId: 'another owner', ttlMs: 1_000 };
   const response = await store.tryAcquire(claim, 100);

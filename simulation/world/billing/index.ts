@@ -16,12 +16,18 @@ import { Provider, RateLimited, type Payment } from './provider.js';
 
 const METHOD = 'pay';
 const CLASSES = { Declined: { type: Declined }, RateLimited: { type: RateLimited } };
-/** The longest pause before a recovery is 1,280 seconds. */
+/**
+ * The most simulated time to wait for unfinished calls to end. It exceeds the longest pause before a recovery, which is
+ * 1,280 seconds.
+ */
 const SETTLE_MS = 3_600_000;
 
-/** What has really become of a bill. */
+/** The true state of a bill, whatever its customers were told. */
 interface Bill {
-  /** `reserves`: it reserves stock first, and releases it after a refusal. `wallet`: a refusal leads to the wallet. */
+  /**
+   * The variant of the payment method. `reserves` reserves stock first, and releases it after a refusal. `wallet` falls
+   * back to the wallet after a refusal.
+   */
   readonly method: 'plain' | 'reserves' | 'wallet';
   charge: (Payment & { readonly chargeId: string }) | undefined;
   isBooked: boolean;
@@ -34,7 +40,7 @@ interface Bill {
 interface Customer {
   readonly name: string;
   readonly bill: string;
-  /** All that the customer was told says that nothing is charged. */
+  /** True if the responses that the customer has received imply that nothing was charged. */
   isDenied: boolean;
 }
 
@@ -44,7 +50,7 @@ export class Billing {
   readonly books: Books;
   readonly bills = new Map<string, Bill>();
   readonly customers = new Map<string, Customer>();
-  /** The customers who will retry, at any machine. */
+  /** The queue of customers who will retry their payment. Any simulated machine may take the next one. */
   readonly retries: Customer[] = [];
   #replica: Replica | undefined;
 
@@ -95,7 +101,10 @@ export class Billing {
     );
   }
 
-  /** Called when the faults are over. Waits for the recoveries and the operator, and then pays the open bills. */
+  /**
+   * The final check, after fault injection has stopped. Waits until recoveries and the operator have ended all calls,
+   * and checks the books. Then it checks that each open bill can still be paid.
+   */
   audit(): void {
     const { witness, recordServer, story } = this.around;
     const { world } = witness;
@@ -163,7 +172,8 @@ class Replica {
       isRefusal: (error) => error instanceof Declined,
       isStoredRefusal: (error) => story.provider === 'keys' && error?.constructor === Declined,
       keyTtlMs: ttlMs * 20,
-      // A message is up to four TTLs late, and the wall clocks differ by some seconds.
+      // How long a request may be in flight. The simulation delays a message by up to four TTLs, and the wall clocks
+      // differ by some seconds.
       inFlightMs: ttlMs * 5 + 5_000,
     };
   }
@@ -199,7 +209,7 @@ class Replica {
       const customer =
         (dice.chance(0.6) && billing.retries.shift()) ||
         billing.newCustomer(dice.pick(['good', 'bad']), bill);
-      // A customer whose process dies may retry too.
+      // Queue the customer's retry from a timer, so that it also happens if this process dies during the payment.
       const { life } = machine;
       let isOver = false;
       const retry = (): void => {
@@ -232,7 +242,8 @@ class Replica {
     } catch (error) {
       witness.note(call.who, () => `${call.what} ends with ${String(error)}`);
       witness.saw(bill, (error as { code?: string }).code ?? 'declined');
-      // "Not started" says nothing about an earlier try. A decline does.
+      // Track whether the customer may believe that nothing was charged. A decline means that. A "not started" error
+      // says nothing about earlier tries, so the previous belief stands.
       customer.isDenied = error instanceof Declined || (wasDenied && !isUnknown(error));
       billing.checkDenial(customer);
     } finally {
@@ -240,7 +251,10 @@ class Replica {
     }
   }
 
-  /** As `@Idempotent('<bill>', { recover: true })` and `@Locked('<bill>')` call the method. */
+  /**
+   * Runs the payment method in the same way as `@Idempotent('<bill>', { recover: true })` and `@Locked('<bill>')`
+   * would.
+   */
   #run({ name, bill }: Customer, recovery?: Recovery): Promise<string> {
     const describe = () => ({ method: METHOD, args: JSON.stringify({ name, bill }) });
     const options = {
@@ -298,11 +312,14 @@ class Replica {
     return chargeId;
   }
 
-  /** An operator, who sees only the list and the provider's statement. */
+  /**
+   * Simulates an operator who resolves unfinished calls, using only the list of those calls and the provider's
+   * statement.
+   */
   async #operate(): Promise<void> {
     for (;;) {
       await this.machine.sleep(this.billing.around.story.ttlMs * 2);
-      // After a failure, the call is still listed in the next round.
+      // Ignore failures: an unresolved call is still listed in the next round.
       const calls = await this.#records.unfinished().catch(() => []);
       await Promise.allSettled(calls.map((call) => this.#resolve(call)));
     }
@@ -326,7 +343,10 @@ class Replica {
   }
 }
 
-/** A client takes any other error as proof that its request has had no effect. */
+/**
+ * True if the error tells the client that the work may have run. A client takes any other error as proof that its
+ * request has had no effect.
+ */
 function isUnknown(error: unknown): boolean {
   return !didNotRun(error) && (error as { outcome?: unknown }).outcome !== undefined;
 }

@@ -1,4 +1,5 @@
-// What a struck replica does, what another does meanwhile, and what must be true of the books in the end.
+// The fault-injection cases: the command that gets a fault on one replica, what a healthy replica does meanwhile, and
+// what must be true of the database in the end.
 import type { EntityManager } from 'typeorm';
 
 import { BankAccount } from '../../../apps/demo-billing/src/bank/bank-account.entity.js';
@@ -23,14 +24,14 @@ export const SCENARIOS = [
 
 const OPENING_CENTS = 1_000;
 const CENTS = 300;
-/** Longer than `visibleAfterMs`. */
+/** How far a payment's creation time is moved back to simulate waiting. It is longer than `visibleAfterMs`. */
 const AGE_MS = 20 * 60_000;
 
 export interface World {
   readonly db: EntityManager;
-  /** The second takes the payouts to French accounts. */
+  /** The mock payment providers. The second one handles the payouts to French accounts. */
   readonly providers: readonly MockProvider[];
-  /** It meets no fault. */
+  /** The healthy replica, into which no fault is injected. */
   readonly survivor: Replica;
 }
 
@@ -42,7 +43,7 @@ export class Case {
     readonly id: string,
   ) {}
 
-  /** Returns the command to strike. */
+  /** Sets up the scenario's rows, and returns the command into which the fault will be injected. */
   async prepare(): Promise<Command> {
     const { id, scenario, world } = this;
     const invoice = { tenant: 't', customer: 'c', amountMinor: 300n, currency: 'EUR', dueDate: '2026-01-31' };
@@ -54,7 +55,11 @@ export class Case {
     return { call: `${scenario.flow}.${scenario.action}`, args: [this.#payments[0]?.reference] };
   }
 
-  /** Much time passes, and the survivor settles what it finds, maybe an unknown status. Then the customer retries, tries anew, or voids. */
+  /**
+   * Runs other work while the faulty replica's command is interrupted. It backdates the payments, and the healthy
+   * replica settles them, sometimes with an unknown provider status. Then the customer retries the request, starts a
+   * new payment, or voids the invoice.
+   */
   async interfere(random: () => number): Promise<void> {
     const { survivor } = this.world;
     if (random() < 0.3) this.#replaceState('open', 'in_review');
@@ -65,7 +70,10 @@ export class Case {
     if (random() < 0.5) this.#finishAtProvider('paid');
   }
 
-  /** The provider ends what is open, without a webhook. Returns whether the poller still has to look at a row. */
+  /**
+   * Makes the provider finish its open payments without sending a webhook. Returns true if the poller still has a row
+   * to update.
+   */
   async windUp(random: () => number, sinceMs: number): Promise<boolean> {
     this.#finishAtProvider(random() < 0.5 ? 'paid' : 'failed');
     const rows = await this.#rows();
@@ -82,7 +90,10 @@ export class Case {
     return (await this.#rows()).every(({ status }) => status !== 'PENDING');
   }
 
-  /** What is wrong and not listed, and how many conflicts are listed. */
+  /**
+   * Compares the database with the provider. Returns the inconsistencies that the application has not flagged, and the
+   * number of conflicts that it has flagged.
+   */
   async judge(): Promise<{ wrong: string[]; conflicts: number }> {
     const [rows, payments] = [await this.#rows(), this.#payments];
     const wrong = payments
@@ -145,7 +156,10 @@ export class Case {
     for (const payment of this.#payments) if (payment.state === from) Object.assign(payment, { state });
   }
 
-  /** Makes the rows old and due. It skips those that a held transaction has locked. */
+  /**
+   * Moves the payments' timestamps back, so that they are due for a check. It skips rows that a paused transaction has
+   * locked.
+   */
   async #age(): Promise<PendingPayment[]> {
     const table = this.world.db.getRepository(this.#entity).metadata.tableName;
     await this.world.db.query(

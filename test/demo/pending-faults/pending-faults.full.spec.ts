@@ -1,5 +1,6 @@
-// Strikes the demo's checkouts and payouts at each of their statements and provider calls, in real replicas on
-// PostgreSQL and Redis. A replica holds many commands, each at another call, so one kill or pause strikes them all.
+// Injects faults into the demo's checkouts and payouts, at each of their SQL statements and provider calls, in real
+// replicas on PostgreSQL and Redis. A replica suspends many commands at once, each at a different point, so that one
+// kill or pause tests all those points.
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { SCHEMA } from '../../../apps/demo-billing/src/database/schema.js';
@@ -17,7 +18,7 @@ type Trouble = 'error' | 'kill' | 'pause' | 'emptied Redis';
 type Point = { scenario: number; name: string } & Omit<NonNullable<Command['fault']>, 'how'>;
 
 const TTL_MS = 3_000;
-/** Each may hold a connection. */
+/** How many commands get a fault at once. Each of them may occupy a database connection. */
 const BATCH = 36;
 const SLOW_MS = 900_000;
 /** Indexes into `SCENARIOS`. */
@@ -74,7 +75,10 @@ async function start(isGuarded: boolean) {
       return calls;
     }, SLOW_MS / 4);
 
-  /** The first use of a table checks the database, in statements that all commands share. */
+  /**
+   * Runs each scenario once beforehand. The first use of a table sends extra statements that check the database, and
+   * concurrent commands would share those statements.
+   */
   async function warmUp(): Promise<void> {
     await victim.ready;
     await Promise.all([...SCENARIOS.keys()].map(callsOf));
@@ -89,7 +93,9 @@ async function start(isGuarded: boolean) {
       );
       for (const [at, name] of calls.entries()) {
         points.push({ scenario, name, at, when: 'before' });
-        // Otherwise, to be held after one call is to be held before the next.
+        // Also inject a fault after this SQL statement or provider call, if the fault is an error, or if this is a
+        // provider call or a COMMIT. Otherwise, suspending the command after this statement equals suspending it before
+        // the next.
         if (trouble === 'error' || /^provider|COMMIT/.test(name))
           points.push({ scenario, name, at, when: 'after' });
       }
@@ -97,7 +103,7 @@ async function start(isGuarded: boolean) {
     return points;
   }
 
-  /** Returns the cases, and the points that their commands did not reach. */
+  /** Injects the fault at each of these points. Returns the cases, and the points that their commands did not reach. */
   async function strike(trouble: Trouble, points: Point[]) {
     const prepared = await Promise.all(
       points.map(({ scenario, when, at, name }) => prepare(scenario, `${trouble} ${when} ${at} ${name}`)),
@@ -108,7 +114,8 @@ async function start(isGuarded: boolean) {
     const arrivals = sent.map(async ({ struck, outcome }, i) => {
       reached[i] = await Promise.race([struck.then(() => true), outcome.then(({ error }) => !error)]);
     });
-    // A command may wait for a statement that it shares with a held one. It is then tried again in a later batch.
+    // Wait until no more commands reach their fault points. A command can be stuck on a statement that it shares with a
+    // suspended command. Its point is then retried in a later batch.
     for (let before = -1; before < Object.keys(reached).length;) {
       before = Object.keys(reached).length;
       await Promise.race([Promise.all(arrivals), sleep(2 * TTL_MS, undefined, { ref: false })]);
@@ -132,7 +139,7 @@ async function start(isGuarded: boolean) {
 
   await warmUp();
 
-  /** Freezes the victim for good in many bookings, each at another statement. */
+  /** Suspends many payout bookings, each at a different statement, and then pauses their replica permanently. */
   async function freeze(): Promise<Case[]> {
     const points = (await pointsFor('pause')).filter(
       ({ scenario }) => scenario === PAID_PAYOUT || scenario === FAILED_PAYOUT,
@@ -148,7 +155,7 @@ async function start(isGuarded: boolean) {
     return prepared.map(({ each }) => each);
   }
 
-  /** Strikes each point, lets the poller finish, and returns what is wrong. */
+  /** Injects the fault at each chosen point, lets the poller finish, and returns the inconsistencies. */
   async function run(trouble: Trouble, isChosen = (_: Point) => true) {
     const order = seededRandom(trouble);
     const queue = (await pointsFor(trouble))

@@ -1,4 +1,5 @@
-// A replica with the demo's checkouts and payouts. It runs the test's commands, and strikes each at one of its calls.
+// A replica with the demo's checkouts and payouts. It runs the test's commands, and injects a fault into each at a
+// chosen SQL statement or provider call.
 import 'reflect-metadata';
 
 import { AsyncLocalStorage } from 'node:async_hooks';
@@ -29,7 +30,10 @@ import { ProviderModule } from '../../../apps/demo-billing/src/provider/provider
 export interface Command {
   readonly call: `${'checkouts' | 'payouts' | 'invoices' | 'poller'}.${string}`;
   readonly args: readonly unknown[];
-  /** `at` counts the command's statements and provider calls. `hold` waits for the message `wake`. */
+  /**
+   * The fault to inject. `at` is an index into the command's SQL statements and provider calls. `hold` suspends the
+   * command until the message `wake` arrives.
+   */
   readonly fault?: { readonly at: number; readonly when: 'before' | 'after'; readonly how: 'error' | 'hold' };
 }
 
@@ -55,11 +59,13 @@ async function struck<T>(name: string, call: () => Promise<T>): Promise<T> {
   return call().finally(strike);
 }
 
-// In the driver, so that a statement is held after all checks of the library.
+// Inject faults in the `pg` driver, so that a statement is suspended only after it has passed all checks of the
+// library.
 const { query } = pg.Client.prototype as { query: (...args: unknown[]) => Promise<unknown> };
 Object.assign(pg.Client.prototype, {
   query(this: pg.Client, ...args: [string | { text: string; submit?: unknown }, ...unknown[]]) {
-    // The module's first write locks the payment's row, which also stops a stale booking.
+    // In runs without the guard, make the UPDATE that sets a payment's `fingerprint` match no row. Otherwise it would
+    // lock the payment's row, and that row lock alone would stop a stale booking.
     if (GUARD !== 'true' && typeof args[0] === 'string' && args[0].includes('SET "fingerprint"'))
       args[0] += ' AND false';
     const [first] = args;
@@ -73,7 +79,7 @@ Object.assign(pg.Client.prototype, {
 const send = fetch;
 globalThis.fetch = (url, init) => struck(`provider ${init?.method ?? 'GET'}`, () => send(url, init));
 
-/** One flow for two banks, as the manual advises. Each bank knows only its own transfers. */
+/** One payout flow that serves two banks, as the docs advise. Each bank knows only its own transfers. */
 @Injectable()
 class TwoBankPayouts extends Payouts {
   protected override send(row: Payout) {

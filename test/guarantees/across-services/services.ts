@@ -60,7 +60,7 @@ export class Gate {
   #open: () => void = () => undefined;
   #opened = Promise.resolve();
 
-  /** The next call that passes will wait; resolves once it is there. */
+  /** Closes the gate, so that the next call waits there. Resolves once that call has arrived. */
   close(): Promise<void> {
     this.#opened = new Promise((resolve) => (this.#open = resolve));
     return new Promise((resolve) => (this.#arrive = resolve));
@@ -78,10 +78,13 @@ export class Gate {
 
 export const ledgerGate = new Gate();
 
-/** For the positive control: the same database, without a guard. */
+/**
+ * The injection token of a DataSource on the same database, but without a guard. Control tests use it to show that a
+ * stale write then succeeds.
+ */
 export const UNGUARDED = Symbol('a DataSource without guards');
 
-/** Service B: it holds no lock, and is called by those who do. */
+/** Service B. It takes no lock itself, and is called by the lock's owner, service A. */
 @Controller('ledger/:id')
 export class Ledger {
   constructor(
@@ -97,7 +100,7 @@ export class Ledger {
     return { token: this.lock.token };
   }
 
-  /** What was there before the decision may be old when the write comes. */
+  /** Waits between accepting the token and writing, so that a test can make the token stale in between. */
   @Post('settle-slowly')
   @AcceptFencingToken('invoice:<id>')
   async settleSlowly(@Param('id') id: string, @Body('by') by: string): Promise<void> {
@@ -105,7 +108,10 @@ export class Ledger {
     await this.settleUnder(id, by);
   }
 
-  /** Not opted in: it believes no token that its fence does not know. */
+  /**
+   * Uses `withExpectedLockToken()` instead of `@AcceptFencingToken`, so it rejects any token that its own fence does
+   * not have.
+   */
   @Post('settle-strictly')
   async settleStrictly(
     @Param('id') id: string,
@@ -115,7 +121,7 @@ export class Ledger {
     await withExpectedLockToken({ [InvoiceKey({ id })]: Number(token) }, () => this.settleUnder(id, by));
   }
 
-  /** The positive control: no decorator, no guard. */
+  /** The control case: it writes without a token check or a guard, so a stale write succeeds. */
   @Post('settle-unchecked')
   async settleUnchecked(@Param('id') id: string, @Body('by') by: string): Promise<void> {
     await this.unguarded.database.getRepository(Invoice).update({ id }, { status: `settled by ${by}` });
@@ -159,7 +165,7 @@ export class Billing {
     return post(`${ledger}/${id}/settle`, headers, { by });
   }
 
-  /** As {@link settle}, to another route of service B. */
+  /** Like {@link settle}, but posts to the given `route` of service B. */
   @Locked(InvoiceKey, { ttlMs: 120_000, waitMs: 0 })
   async settleBy(route: string, id: string, by: string, ledger: string): Promise<ServiceResponse> {
     return post(`${ledger}/${id}/${route}`, fencingHeaders(InvoiceKey), { by });
@@ -193,12 +199,15 @@ export async function startService({
   return { url: `http://127.0.0.1:${port}`, app, stop: () => app.close() };
 }
 
-/** A stale owner in a test still believes that it holds its lock at the end, so closing does not wait for it. */
+/**
+ * The lock module, with no grace period at shutdown. A stale owner in a test never releases its lock, so closing must
+ * not wait for it.
+ */
 export function locksOf(store: LockStore, { strict = NEWEST_STRICT }: StrictOption = {}): DynamicModule {
   return DistributedLockModule.forRoot({ store: () => store, shutdownGraceMs: 0, strict });
 }
 
-/** A guarded DataSource, and one without guards that Nest does not see. */
+/** Modules that provide two DataSources: a guarded one, and one without a guard under the token `UNGUARDED`. */
 export async function guarded(database: TestDatabase): Promise<DynamicModule[]> {
   const dataSource = await database.connect({ entities: [Invoice] });
   const plain = await database.connect({ entities: [Invoice] });
@@ -229,7 +238,7 @@ export async function createTables(database: TestDatabase): Promise<DataSource> 
   return dataSource;
 }
 
-/** What the database has for the invoice. */
+/** Reads the invoice's status and fencing token from the database. */
 export async function rowOf(dataSource: DataSource, id: string): Promise<{ status: string; token: number }> {
   const select = { id: true, status: true, lockToken: true };
   const { status, lockToken } = await dataSource
@@ -238,7 +247,7 @@ export async function rowOf(dataSource: DataSource, id: string): Promise<{ statu
   return { status, token: lockToken };
 }
 
-/** Drivers give texts and numbers as they like. */
+/** Reads the fence row of a key. It converts the values, because drivers return text and numbers in different types. */
 export async function fenceOf(
   dataSource: DataSource,
   key: string,

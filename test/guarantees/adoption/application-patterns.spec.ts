@@ -54,7 +54,7 @@ describeOnEachDialect('An application', (start, dialect) => {
   let owners: Owners;
   let owner: Owner;
   let other: Owner;
-  /** Without strict, it resumes a retained lock for a call that does not pass its transaction. */
+  /** An owner without `strict`. It resumes a retained lock even for a call that does not pass its transaction. */
   let guessing: Owner;
   let db: EntityManager;
   let lastShop = 0;
@@ -394,7 +394,8 @@ describeOnEachDialect('An application', (start, dialect) => {
       }
       setFlagsFromString('--expose-gc');
       (runInNewContext('gc') as () => void)();
-      // The remembered reads of the last rounds refer to their runners.
+      // Some query runners survive garbage collection, because the stale-read tracking still refers to those of the
+      // last rounds.
       expect(runners.filter((runner) => runner.deref()).length).toBeLessThan(20);
     },
   );
@@ -410,7 +411,9 @@ describeOnEachDialect('An application', (start, dialect) => {
       );
       const waiting =
         "SELECT pid FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()";
-      // The first raise and the first read find out that the table is locked. A session that has sent a batch stops waiting by itself.
+      // At most two sessions may be blocked: the first fence raise and the first fence read, which discover that the
+      // table is locked. A session that raises several fences at once may wait too, but gives up by itself, hence
+      // `eventually`.
       await eventually(async () =>
         expect((await db.query<unknown[]>(waiting)).length).toBeLessThanOrEqual(2),
       );
@@ -433,7 +436,7 @@ describeOnEachDialect('An application', (start, dialect) => {
 
   it('may prepare a transaction in observing mode', async () => {
     const observer = await owners.add({ mode: 'observe' });
-    // Outside a transaction, the server only warns.
+    // No prepared transaction is left behind: outside a transaction, PostgreSQL only warns about this statement.
     await locked(() => observer.dataSource.query("PREPARE TRANSACTION 'payment'"), observer);
     expect(observer.events).toContainEqual(expect.objectContaining({ type: 'guard-violation' }));
   });

@@ -27,7 +27,7 @@ export type GuardMode = Exclude<Mode, 'unguarded'>;
 export interface Difference {
   readonly mode: GuardMode;
   readonly program: string;
-  /** Only the parts that differ. */
+  /** The trace of the run without the guard, reduced to the parts that differ from the guarded run. */
   readonly unguarded: Partial<Trace>;
   readonly guarded: Partial<Trace>;
 }
@@ -36,7 +36,10 @@ export interface Difference {
 export class Comparison {
   private constructor(
     private readonly owners: Owners,
-    /** Only programs with latency pay for the proxy. */
+    /**
+     * The replicas for each mode. The `delayed` ones connect through a proxy, which is slower, so only programs with
+     * latency use them.
+     */
     private readonly replicas: Record<'direct' | 'delayed', Record<Mode, Owner>>,
     private readonly tables: Tables,
     private readonly log: StatementLog,
@@ -50,20 +53,27 @@ export class Comparison {
       database.dialect === 'sqlite' ? undefined : new URL(database.place.replace('mariadb:', 'mysql:'));
     const proxy = url && (await startProxy(Number(url.port)));
     if (url && proxy) url.port = String(proxy.port);
-    // On SQLite, TypeORM lets a cached statement overtake an uncached one, so the order would depend on earlier programs.
+    // Turn off the statement cache on SQLite. TypeORM lets a cached statement overtake an uncached one, so the order
+    // would depend on earlier programs.
     const direct = await replicasOf(owners, { logger: log, ...(!url && { statementCacheSize: 0 }) });
     const delayed = url ? await replicasOf(owners, { logger: log, url: url.href }) : direct;
     return new Comparison(owners, { direct, delayed }, await Tables.of(database), log, proxy);
   }
 
-  /** Generates program number `index`, and returns the simplest form of its difference, if it has one. */
+  /**
+   * Generates and runs program number `index`. If the guard changes its behaviour, returns that difference for the
+   * smallest program that still shows it.
+   */
   async check(index: number): Promise<(Difference & { readonly index: number }) | undefined> {
     const program = generateProgram(this.owners.database.dialect, index);
     const found = await this.difference(program);
     return found && { index, ...(await this.shrink(program, found)) };
   }
 
-  /** The first mode in which the guard changes what `program` does. */
+  /**
+   * Runs `program` without the guard and then in each of `modes`. Returns how the first differing run deviates from the
+   * unguarded one, or undefined if none does.
+   */
   async difference(
     program: Program,
     modes: readonly GuardMode[] = this.modesFor(program),
@@ -85,7 +95,8 @@ export class Comparison {
     const { dialect } = this.owners.database;
     const modes: GuardMode[] = ['observing', 'enforcing'];
     if (dialect !== 'sqlite' && hasSave(program)) modes.push('single-statement saves');
-    // What strict changes depends on whether calls share one connection, and not on the kind of server.
+    // Skip this mode on MySQL. The effect of `strict` depends only on whether calls share one connection, so SQLite and
+    // PostgreSQL cover it.
     if (dialect !== 'mysql') modes.push('without strict');
     return modes;
   }
@@ -106,7 +117,7 @@ export class Comparison {
     if (program.newConnections) await emptyPool(dataSource);
     const reads: Promise<string>[] = [];
     const subscriber = program.subscriber && subscriberOf(program.subscriber, reads);
-    // An application's subscribers are registered before those of the guard.
+    // Put the subscriber first, because an application's subscribers are registered before those of the guard.
     if (subscriber) dataSource.subscribers.unshift(subscriber);
     this.proxy?.delayReplies(program.latencyMs);
     const outcome = await runProgram(replica, program);
@@ -131,7 +142,10 @@ export class Comparison {
   }
 }
 
-/** A single-statement save omits BEGIN and COMMIT on purpose. */
+/**
+ * True if this part of the trace must equal the unguarded run. The SQL statements are not compared in the mode
+ * `single-statement saves`, which omits BEGIN and COMMIT on purpose.
+ */
 function isCompared(part: keyof Trace, mode: GuardMode): boolean {
   return part !== 'statements' || mode !== 'single-statement saves';
 }
@@ -144,7 +158,7 @@ async function replicasOf(owners: Owners, source: Partial<DataSourceOptions>): P
     'single-statement saves': await owners.add(MODES['single-statement saves'], source),
     'without strict': await owners.add(MODES['without strict'], source),
   };
-  // The guard's self-test runs before its first lock.
+  // Take one lock now, so that the guard's self-test, which precedes the first lock, does not run during a program.
   for (const { locks } of Object.values(replicas)) await locks.withLock('invoice:a', () => undefined);
   return replicas;
 }

@@ -1,6 +1,6 @@
-// Under `strict`, a program that loads a row before its lock loses no update. It is only rejected after a second writer,
-// and under '0.7' only if both set the same column.
-// `PROGRAMS`, `FIRST_PROGRAM` and `SEED` choose the programs.
+// Checks that under `strict`, a program that loads a row before its lock loses no update. Its write may be rejected
+// only if a second writer has changed the row, and under '0.7' only if both set the same column. `PROGRAMS`,
+// `FIRST_PROGRAM` and `SEED` choose the programs.
 import { isDeepStrictEqual } from 'node:util';
 
 import { Controller, Global, Module, Post, UseGuards } from '@nestjs/common';
@@ -69,7 +69,10 @@ describeOnDatabases(
       return { name, status, balance, visits, tags };
     }
 
-    /** The row without the library: after the second writer, and after the whole program has run behind it. */
+    /**
+     * The reference result, from a serial run without the library. `untouched` is the row after the second writer, and
+     * `written` is the row after the whole program has then run too.
+     */
     async function serialRun(program: EarlyRead) {
       const scene = await newRow(program);
       if (program.secondWriter) await SECOND_WRITERS[program.secondWriter](scene);
@@ -172,7 +175,8 @@ describeOnDatabases(
             ...simple,
             entity: 'Wallet',
             reader: 'a job',
-            // A copy also writes the tenant, so comparing it is a compare-and-set, which '0.5' only reports.
+            // Under '0.5', select a copy's row by id only. The copy also writes the tenant column, so criteria with the
+            // tenant would make it a compare-and-set, which '0.5' reports but does not reject.
             criteria: strict === '0.5' && write.includes('copy') ? 'id' : 'id and tenant',
             write,
           } as const;

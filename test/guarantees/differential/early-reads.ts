@@ -1,4 +1,5 @@
-// Generates programs that load a row before its lock and write under the lock, as plain data, and has their steps.
+// Generates programs that load a row before its lock and write under the lock. Each program is plain data that names
+// its steps, and this file implements those steps.
 import { Column, Entity, type EntityManager, PrimaryColumn, UpdateDateColumn, VersionColumn } from 'typeorm';
 
 import type { StrictVersion } from 'nestjs-distributed-lock';
@@ -20,7 +21,7 @@ abstract class WalletColumns {
 @FencedBy('wallet:<id>')
 export class Wallet extends WalletColumns {}
 
-/** Its other columns are objects, or are set by TypeORM. */
+/** A wallet with extra columns whose values are objects, or are set by TypeORM. */
 @Entity()
 @FencedBy('wallet:<id>')
 export class RichWallet extends WalletColumns {
@@ -38,7 +39,7 @@ export interface Scene {
   readonly id: number;
 }
 
-/** Who loads the row. */
+/** The kinds of code that can load the row before the lock. */
 export const READERS = ['an ownership guard', 'a webhook', 'a job', 'a locked job', 'a test'] as const;
 
 export const SECOND_WRITERS = {
@@ -66,7 +67,7 @@ export const CRITERIA = {
 
 type Write = (scene: Scene, old: Wallet, criteria: object) => Promise<unknown>;
 
-/** They use no value of the early read. */
+/** Writes that use no value from the read before the lock. */
 export const BLIND_WRITES = {
   'updates to a constant': ({ manager, entity }, _old, where) =>
     manager.update(entity, where, { status: 'CLOSED' }),
@@ -93,7 +94,8 @@ export const STALE_WRITES = {
   'saves the old object': ({ manager }, old) => manager.save(Object.assign(old, { name: 'new' })),
   'updates from the old balance': ({ manager, entity }, old, where) =>
     manager.update(entity, where, { balance: old.balance - 10 }),
-  // After a second writer's withdrawal, these two find nothing to change.
+  // The second writer also withdraws 30. After that, `save()` finds nothing to change in the next two cases, and sends
+  // no UPDATE.
   'saves a withdrawal from the old balance': ({ manager, entity, id }, old) =>
     manager.save(entity, { id, balance: old.balance - 30 }),
   'saves a withdrawal in the old object': ({ manager }, old) =>
@@ -119,7 +121,7 @@ export const WRITES: Record<keyof typeof BLIND_WRITES | keyof typeof STALE_WRITE
 export interface EarlyRead {
   readonly entity: keyof typeof ENTITIES;
   readonly reader: (typeof READERS)[number];
-  /** It has the lock between the early read and the locked method. */
+  /** Another writer, which takes the lock and changes the row between the early read and the locked method. */
   readonly secondWriter?: keyof typeof SECOND_WRITERS | undefined;
   /** True if the code that has loaded the row calls the second writer itself. */
   readonly isInSameContext?: boolean;
@@ -129,7 +131,10 @@ export interface EarlyRead {
   readonly inTransaction?: boolean;
 }
 
-/** A model of the rule: true if the write sets a column that the second writer has changed, and that it has not read again. */
+/**
+ * Predicts the guard's decision: true if the program's write sets a column that the second writer has changed, and that
+ * the program has not read again.
+ */
 export function overwritesChange({ secondWriter, write, opening }: EarlyRead): boolean {
   if (!secondWriter) return false;
   if (/copy|object/.test(write)) return true;
@@ -138,21 +143,27 @@ export function overwritesChange({ secondWriter, write, opening }: EarlyRead): b
   return /constant|status/.test(write) && secondWriter.includes('freezes');
 }
 
-/** Program number `index` of the current `SEED`, without the lost updates that this set does not reject. */
+/**
+ * Generates program number `index` of the current `SEED`. It avoids programs with a lost update that this `strict`
+ * version is known not to reject.
+ */
 export function generateEarlyRead(index: number, strict: StrictVersion): EarlyRead {
   const random = seededRandom(`early read ${index}`);
   const pick = <T>(values: readonly T[]): T => values[Math.floor(random() * values.length)] as T;
   const keyOf = <T extends object>(object: T) => pick(Object.keys(object) as (keyof T)[]);
   const write = keyOf(WRITES);
   const opening = keyOf(OPENINGS);
-  // After a new read of the balance, the guard cannot tell which of the two reads a computed value comes from.
-  // Nor can it tell a copy without a `Date` or JSON value from a write that sets values back on purpose.
+  // Avoid two lost updates that the guard cannot detect. If the balance is read again under the lock, the guard cannot
+  // tell which read a computed value comes from. Nor can it tell a copy without a `Date` or JSON value from a write
+  // that sets values back on purpose.
   const entity = keyOf(ENTITIES);
   const isUnprovenCopy = write.includes('copy') && entity === 'Wallet';
-  // Under '0.5', a new read or a comparison of any column lets such a write pass.
+  // Under '0.5', reading any column again, or comparing any column in the criteria, is enough to let a stale write
+  // pass.
   const isReadAgain = opening === 'loads the row' || (opening === 'loads the id' && strict === '0.5');
   const hidesSource = isReadAgain && (write.includes('from the old balance') || isUnprovenCopy);
-  // A copy would undo the method's own visit, with or without the library.
+  // Avoid a method that increments `visits` and then saves the old row. That undoes its own increment, with or without
+  // the library.
   const undoesOwnWrite = opening === 'counts a visit' && /copy|object/.test(write);
   return {
     entity,

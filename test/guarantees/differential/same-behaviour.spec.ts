@@ -1,4 +1,5 @@
-// The guard leaves correct programs alone. `PROGRAMS`, `FIRST_PROGRAM` and `SEED` choose how many programs run on each database, and which.
+// Checks that the guard does not change the behaviour of correct programs. `PROGRAMS`, `FIRST_PROGRAM` and `SEED`
+// choose how many programs run on each database, and which.
 import {
   type DatabaseKind,
   describeBehindPgBouncer,
@@ -10,14 +11,18 @@ import type { Step } from './programs.js';
 
 const PROGRAMS = Number(process.env['PROGRAMS'] ?? 100);
 const FIRST = Number(process.env['FIRST_PROGRAM'] ?? 0);
-/** Shrinking is slow, so a short run ends at its first difference. */
+/**
+ * How many differences to collect before stopping. Shrinking a failing program is slow, so a short run stops at the
+ * first.
+ */
 const MAX_DIFFERENCES = Math.ceil(PROGRAMS / 100);
 const PROGRESS_EVERY = 250;
 
 const call = (name: string, n: number): Step => ({ kind: 'call', call: name, id: 'a', n });
 
 describeOnEachDialect('generated programs', (start, _, kind) => testPrograms(start, kind, PROGRAMS));
-// These programs have run on PostgreSQL above. The pooler only changes how connections are shared, which all of them exercise.
+// Run fewer programs behind PgBouncer, since they have all run on PostgreSQL above. The pooler only changes how
+// connections are shared, which every program exercises.
 describeBehindPgBouncer('generated programs', (start, _, kind) =>
   testPrograms(start, kind, Math.ceil(PROGRAMS / 4)),
 );
@@ -34,7 +39,7 @@ function testPrograms(start: () => Promise<TestDatabase>, kind: DatabaseKind, pr
       for (let done = 1; done <= programs && differences.length < MAX_DIFFERENCES; done++) {
         const difference = await comparison.check(FIRST + done - 1);
         if (difference) differences.push(difference);
-        // A long run reports as it goes.
+        // Print each difference at once, so that a long run shows it before the end.
         if (difference) process.stderr.write(`${JSON.stringify(difference)}\n`);
         if (done % PROGRESS_EVERY === 0)
           process.stderr.write(`${kind}: ${done} programs, ${differences.length} differ\n`);
@@ -44,11 +49,12 @@ function testPrograms(start: () => Promise<TestDatabase>, kind: DatabaseKind, pr
     90_000 + PROGRAMS * 2_000,
   );
 
-  // A long run has found this, and the first hundred programs do not contain it.
+  // Runs a fixed program, for regression tests of cases that a long run found but the first hundred generated programs
+  // do not contain.
   const differenceOf = (step: Step) =>
     comparison.difference({ ids: ['a'], newConnections: false, latencyMs: 0, steps: [step] });
 
-  // On SQLite, concurrent transactions get in each other's way without the guard too.
+  // Skip SQLite, where concurrent transactions interfere with each other even without the guard.
   if (kind !== 'sqlite')
     it('do not take a job that created its runner beside BEGIN for a part of that transaction', async () => {
       const first: Step = {

@@ -1,4 +1,5 @@
-// The guard leaves correct programs alone, also when they meet another writer on their row. `PROGRAMS`, `FIRST_PROGRAM` and `SEED` choose them.
+// Checks that the guard does not change the behaviour of correct programs, even when another writer changes the same
+// row. `PROGRAMS`, `FIRST_PROGRAM` and `SEED` choose the programs.
 import { isDeepStrictEqual } from 'node:util';
 
 import { describeBehindPgBouncer, describeOnDatabases, type TestDatabase } from '../../support/databases.js';
@@ -15,7 +16,8 @@ const setCity: MemberStep = { call: 'load, change and save', values: { city: 'v:
 describeOnDatabases(['postgres', 'mariadb'], 'writers that meet on one row', (start) =>
   testWriters(start, PROGRAMS),
 );
-// These programs have run on PostgreSQL above. The pooler only changes how connections are shared, which all of them exercise.
+// Behind PgBouncer, repeat programs that have already run on PostgreSQL above. The pooler only changes how connections
+// are shared, which every program exercises.
 describeBehindPgBouncer('writers that meet on one row', (start) =>
   testWriters(start, Math.ceil(PROGRAMS / 4)),
 );

@@ -8,7 +8,7 @@ const MODES = ['first', 'inside'] as const;
 type Mode = (typeof MODES)[number];
 
 interface Outcome {
-  /** Which call, and which of its requests met what. */
+  /** Describes the call: which of its requests lost the connection, and how. */
   readonly what: string;
   readonly reported: string;
   readonly retryResult: string;
@@ -24,7 +24,8 @@ class Replicas {
     const begun: Promise<Outcome[]>[] = [];
     for (const mode of MODES) {
       const places = Array.from({ length: await this.#requestsOf(mode) }, (_, i) => i + 1);
-      // What is left behind: a claim, a completed record, a COMMIT.
+      // Test a long outage only at the call's first database request and its last two. Only these leave state behind:
+      // they claim the record, complete it, and COMMIT.
       const last = places.slice(-2);
       for (const place of [1, ...last])
         begun.push((await this.#replica()).suffer(mode, [place], 'before the response arrives', 12_000));
@@ -65,7 +66,10 @@ class LinkedReplica {
     return elsewhere(() => this.replica.service.runOnce(key, options, effect(key, 'paid')));
   };
 
-  /** One call after the other, each of which meets a break at its own request. */
+  /**
+   * Makes one call for each number in `places`, in sequence, and breaks the connection at that request of the call.
+   * Each call is then retried until it succeeds.
+   */
   async suffer(mode: Mode, places: readonly number[], how: Break, outageMs: number): Promise<Outcome[]> {
     const outcomes: Outcome[] = [];
     await untilPaid(() => this.send(mode, `warm: ${mode} ${how} ${outageMs} ${places.join()}`));

@@ -25,7 +25,9 @@ describeOnEachStore('a busy lock after many ordinary failures', (start) => {
     await place.stop();
   });
 
-  /** Returns what the retry on another replica gets. */
+  /**
+   * Makes several attempts fail, and then one more meet a busy lock. Returns what a retry on another replica then gets.
+   */
   async function retryAfter(options: RunOnceOptions<unknown>, beforeBusyLock?: Error) {
     const [one, other] = replicas;
     const key = `order:${newId()}`;

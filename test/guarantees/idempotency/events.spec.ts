@@ -33,7 +33,7 @@ class Billing {
 }
 
 let app: TestingModule;
-/** No lease ends, and none is renewed, before a test says so. */
+/** A manual clock, so that no lease expires or is renewed until a test advances it. */
 let clock: ManualClock;
 let store: IdempotencyStore;
 let billing: Billing;

@@ -8,11 +8,14 @@ const ROUNDS = 40;
 const ROUNDS_AT_ONCE = 20;
 const CALLERS = 4;
 const LIMIT_MS = 600_000;
-/** 80 of them are under way at once: on a busy machine the last ones wait for long. No lease ends meanwhile. */
+/**
+ * The timeout of a store command. It is long because 80 commands run at once, so on a busy machine the last ones are
+ * slow. It is still short enough that no lease expires meanwhile.
+ */
 const TIMEOUT_MS = 60_000;
 const LONG = { leaseMs: LIMIT_MS, keepMs: LIMIT_MS };
 
-/** Races for one record, between callers of two processes. */
+/** Defines the tests in which callers on two store connections compete for one idempotency record. */
 export function raceForRecords(start: () => Promise<RecordPlace>): void {
   let place: RecordPlace;
   let stores: readonly [IdempotencyStore, IdempotencyStore];
@@ -26,7 +29,10 @@ export function raceForRecords(start: () => Promise<RecordPlace>): void {
     await place.stop();
   });
 
-  /** Callers of two processes that claim concurrently. */
+  /**
+   * Sends `CALLERS` concurrent claims of record `id`, alternating between two store connections. Returns each claim's
+   * owner and response.
+   */
   function claimConcurrently(id: string): Promise<{ ownerId: string; response: ClaimAnswer }[]> {
     const claims = Array.from({ length: CALLERS }, () => claimOn(id, LONG));
     const sent = claims.map(async (claim, i) => {

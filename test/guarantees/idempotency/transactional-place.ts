@@ -20,7 +20,7 @@ import { eventually } from '../../support/eventually.js';
 import type { TestDatabase } from '../../support/databases.js';
 import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
-/** What one process has. */
+/** The connections and services of one simulated application process. */
 export interface Replica {
   readonly dataSource: DataSource;
   readonly locks: LockService;
@@ -30,7 +30,10 @@ export interface Replica {
   stop(): Promise<void>;
 }
 
-/** A body with one effect in the database, which it tells apart from those of other attempts by `mark`. */
+/**
+ * Returns an idempotent call's body that inserts one row into the table `effect`. `mark` identifies the attempt that
+ * wrote the row.
+ */
 export function effect(key: string, mark = 'effect'): (attempt: Attempt) => Promise<string> {
   return async (attempt) => {
     await write(managerOf(attempt), key, mark);
@@ -88,7 +91,7 @@ export class TransactionalPlace {
     return replica;
   }
 
-  /** What is in the database for this key, whoever wrote it. */
+  /** The marks of all rows in the table `effect` for this key, whichever replica wrote them. */
   async effectsOf(key: string): Promise<string[]> {
     const rows: { readonly mark: string }[] = await this.plain.query(
       `SELECT mark FROM effect WHERE k = '${key.replaceAll("'", "''")}'`,
@@ -96,7 +99,7 @@ export class TransactionalPlace {
     return rows.map(({ mark }) => mark).sort();
   }
 
-  /** What the end of a lease comes to, for the record of an owner whose process stands still. */
+  /** Expires the leases of all running records, as would happen if their owners' processes were frozen. */
   async lapse(): Promise<void> {
     const past = {
       postgres: `leased_until = statement_timestamp() - interval '1 second'`,
@@ -104,7 +107,8 @@ export class TransactionalPlace {
       sqlite: 'leased_until = 1',
     }[this.database.dialect];
     const running = `UPDATE idempotency_record SET ${past} WHERE state = 'running'`;
-    // Over all rows, beside calls that have some of them locked: whom the database picks as its victim tries again.
+    // This UPDATE can deadlock with running calls that have locked some of the rows. Retry it if the database aborts
+    // it.
     await eventually(() => this.plain.query(running));
   }
 

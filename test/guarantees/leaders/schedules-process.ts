@@ -16,7 +16,7 @@ export interface Run {
 
 const places = process.argv.slice(2);
 
-/** An application with a job each second on each of the stores. */
+/** Boots an application that has one locked cron job for each lock store. Each job runs every second. */
 async function boot(): Promise<void> {
   const stores: Record<string, LockStore> = {};
   const jobs = places.map((place, i) => {

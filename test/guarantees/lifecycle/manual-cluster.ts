@@ -22,12 +22,15 @@ export const TTL_MS = 6_000;
 export const WAIT_MS = 100;
 export const GRACE_MS = 2_000;
 
-/** Replicas that share a manual clock and stores in memory. All cells run in them at once. */
+/**
+ * Replicas that share a manual clock and in-memory stores. They run all cells at once. A cell is a method with one
+ * decorator that calls a method with another.
+ */
 export class ManualCluster {
   readonly clock = new ManualClock(Date.now());
   readonly store = memoryStore({ clock: this.clock });
   readonly records = memoryIdempotencyStore({ clock: this.clock });
-  /** Entries such as `lock-keys outer committed`, in order. */
+  /** A log of what has happened, in order, with entries such as `lock-keys outer committed`. */
   readonly history: string[] = [];
   readonly replicas: Replica[] = [];
 
@@ -62,9 +65,11 @@ export class Replica {
   app!: INestApplication;
   isConnected = true;
   openTransactions = 0;
-  /** Bodies of this level wait for {@link proceed} after their effect. */
+  /**
+   * Whether the outer or the inner method of each nested pair pauses after its effect, until {@link proceed} is called.
+   */
   parksAt: Level | undefined;
-  /** The first result of each cell's entry point. */
+  /** For each cell (a pair of nested methods), the first result of calling its outer method. */
   readonly results = new Map<Cell, string>();
   readonly agent = new Agent();
   readonly #parked: ((error?: Error) => void)[] = [];
@@ -103,7 +108,7 @@ export class Replica {
     replicas.push(this);
   }
 
-  /** Leaders start by themselves. */
+  /** Calls the outer method of each nested pair. Leader methods are skipped, because they start by themselves. */
   start() {
     const { cells, entry } = this.cluster;
     for (const cell of cells) {
@@ -165,7 +170,10 @@ export class Replica {
     return { ...link, watch: watch?.bind(store) } as Store;
   }
 
-  /** A database cannot follow the manual clock. Here a transaction is a list of writes; processes.full.spec.ts has real ones. */
+  /**
+   * Adds fake transactions, each a list of writes, to the store, because a real database cannot follow the manual
+   * clock. processes.full.spec.ts tests real transactions.
+   */
   #withTransactions(store: IdempotencyStore): IdempotencyStore {
     return {
       ...store,

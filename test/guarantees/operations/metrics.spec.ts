@@ -100,7 +100,7 @@ async function valuesOf(registry: Registry): Promise<Values> {
   return values;
 }
 
-/** A metric of the lock `invoice:<id>` that is a time. */
+/** The value of a duration metric for the lock `invoice:<id>`, in seconds. */
 async function secondsIn(registry: Registry, name: string): Promise<number> {
   const [, seconds] = new RegExp(`^${name}\\{${LOCK}\\} (\\S+)$`, 'm').exec(await scrape(registry)) ?? [];
   return Number(seconds);
@@ -154,7 +154,8 @@ describe('the metrics of locks', () => {
 
   it('count a wait that timed out, and a caller that gave up, and show who waits meanwhile', async () => {
     const free = await LockTesting.holdElsewhere('invoice:42');
-    // Long enough for a first response on a busy machine: without one, no call has begun to wait.
+    // `waitMs` must allow for the store's first response on a busy machine. Before that response, the call does not
+    // count as waiting.
     const timedOut = () =>
       expect(app.locks.acquire(invoice, { waitMs: 300 })).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
     const waits = `distributed_lock_waits_total{${LOCK}}`;
@@ -408,7 +409,7 @@ describeWithServers(['redis'], 'the metrics of a process that Redis does not res
       [of('idempotency_calls_total', 'outcome="key-reused"')]: 1,
     });
 
-    // The process goes on, but Redis receives nothing from it. So does one that has crashed.
+    // Simulate a crash: the process keeps running, but its proxy is frozen below, so Redis receives nothing from it.
     const hangs = new Promise((resolve) => ends.push(async () => resolve('too late')));
     const work = jest.fn(() => hangs);
     for (const key of ['payment:3', 'payment:4'])
@@ -416,7 +417,8 @@ describeWithServers(['redis'], 'the metrics of a process that Redis does not res
         .get(IdempotencyService)
         .runOnce(key, { leaseMs: 2_000 }, work)
         .catch(() => undefined);
-    // Redis may show a claim whose response is still in the proxy. If that were frozen, there would be no lease to lose.
+    // Wait until both calls are running, not just until Redis shows their claims. If the proxy froze while it still
+    // held a claim's response, that call would have no lease to lose.
     await eventually(() => expect(work).toHaveBeenCalledTimes(2));
     expect((await other.inspect('payment:4'))?.state).toBe('running');
     way.freeze();
@@ -687,7 +689,7 @@ describe('the metrics of unfinished calls', () => {
   });
 });
 
-// It needs all tests above, so it comes last, and is skipped if any of them are.
+// This test checks the metrics that all tests above have emitted. So it comes last, and is skipped if any of them are.
 describeWithServers(['redis'], 'the tests of this file', () =>
   describeOnDatabases(['sqlite'], 'together', () => {
     it('have seen every metric emitted', () => {

@@ -172,7 +172,8 @@ describe('an unknown status', () => {
   it.each(reports.filter(Boolean))('such as %j from send() releases nothing', async (report) => {
     const { withdraw, bank, after, cents, problems } = await start();
     bank.send.mockResolvedValueOnce(report as never);
-    // A replica of 0.6 would book any other stored status as a failure.
+    // An unknown status must be stored as PENDING, because a replica of 0.6 would treat any other stored status as a
+    // failure.
     expect(await withdraw()).toMatchObject({ status: 'PENDING', providerStatus: 'PENDING' });
     await after(20 * MINUTE);
     expect([await cents(), await problems()]).toEqual([700, ['unknown-status']]);
@@ -367,7 +368,8 @@ describe('a reused request id', () => {
     },
   );
 
-  // Each form meets random changes of its cart, deploys that add an input field, lost requests and lost responses.
+  // Simulates users who submit payment forms under random events: cart changes, deploys that add an input field, lost
+  // requests and lost responses.
   it('lets a client that follows the manual pay each form exactly once', async () => {
     const { bank, transfers, flow, skip } = await start();
     const random = seededRandom('forms');

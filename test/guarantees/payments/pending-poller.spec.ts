@@ -39,7 +39,10 @@ describe('two providers', () => {
   @FencedBy('invoice:<subjectId>')
   class Transfer extends PendingPayment {}
 
-  /** Each provider charges, times out, and knows only its own payments. */
+  /**
+   * Creates a payment flow with its own provider. The provider charges and then times out, and it knows only the
+   * payments of this flow.
+   */
   function flowOn(entity: new () => Payment, name: string, scope = Scope.DEFAULT) {
     const charged = new Set<string>();
     @Injectable({ scope })

@@ -42,10 +42,10 @@ export const addRefund = (id: string, amount: number) => (manager: EntityManager
 export interface Setup extends ModuleMetadata {
   readonly kind?: DatabaseKind;
   readonly entities?: (new () => object)[];
-  /** Inserts rows before the guard is there. */
+  /** Inserts rows before the guard is installed. */
   readonly seed?: (db: DataSource) => Promise<unknown>;
   readonly lockOptions?: Parameters<typeof LockTesting.module>[0];
-  /** In place of `LockTesting.module()`. */
+  /** Creates the lock module to use instead of `LockTesting.module()`. */
   readonly lockModule?: (db: DataSource) => DynamicModule;
   readonly guard?: DynamicModule;
   readonly override?: (builder: TestingModuleBuilder) => TestingModuleBuilder;
@@ -109,7 +109,7 @@ export async function boot({
   };
 }
 
-/** `'ok'`, or the code or the message of the error. */
+/** Awaits the call. Returns `'ok'`, or the code or the message of its error. */
 export const told = (call: Promise<unknown>): Promise<string> =>
   call.then(
     () => 'ok',
@@ -117,14 +117,20 @@ export const told = (call: Promise<unknown>): Promise<string> =>
   );
 
 export interface MethodSetup extends Setup {
-  /** Some warnings come once per key and process. */
+  /**
+   * The idempotency key template. A test may need its own, because some warnings are logged only once per key and
+   * process.
+   */
   readonly key?: string;
   readonly options?: Record<string, unknown>;
   readonly above?: MethodDecorator[];
   readonly below?: MethodDecorator[];
 }
 
-/** Makes `body` the method `pay()`, with `recover` and the lock of its invoice. */
+/**
+ * Boots an application whose method `pay()` runs `body`, under `@Idempotent` with `recover` and under
+ * `@Locked('invoice:<id>')`.
+ */
 export async function shop<Data = string>(
   body: (id: string, data: Data, attempt: Attempt) => Promise<unknown>,
   { key = 'payment:<id>', options, above = [], below = [], ...setup }: MethodSetup = {},

@@ -25,7 +25,7 @@ const STATUS_OF_METHOD: Record<string, string> = {
 };
 
 export class StripeMock {
-  /** One for each of the next requests. */
+  /** A queue of faults to inject. Each of the next requests takes one. */
   readonly faults: Fault[] = [];
   readonly keys: unknown[] = [];
   /** The paths of the GET requests. */
@@ -56,7 +56,7 @@ export class StripeMock {
     return this.objects.find((each) => each.id === id)!;
   }
 
-  /** The customer submits the Checkout page. A declined card leaves it open. */
+  /** Simulates the customer submitting the Checkout page. A declined card leaves the session open. */
   submit(sessionId: string, method: string): StripeObject {
     const session = this.get(sessionId);
     const status = STATUS_OF_METHOD[method]!;
@@ -107,7 +107,7 @@ export class StripeMock {
     return [200, Object.assign(found, { status, url: null })];
   }
 
-  /** Newest first, and one per page, so that the SDK has to follow the pages. */
+  /** Responds to a list request, newest object first. Each page has one object, so that the SDK has to paginate. */
   #list(prefix: string, parameters: URLSearchParams): object {
     const matches = (each: StripeObject) =>
       each.id.startsWith(prefix) &&

@@ -50,7 +50,7 @@ async function start(sdk: object = {}, code = recipe) {
         intent: (await invoice()).intent,
       }),
     after: (ms: number) => (clock.skip(ms), poll(payments, refunds)),
-    /** Delivers an event about this object, and returns the status. */
+    /** Delivers a webhook event about this Stripe object, and returns the response's status. */
     async deliver(object: object, secret = SECRET) {
       const payload = JSON.stringify({ object: 'event', data: { object } });
       const signature = stripe.webhooks.generateTestHeaderString({ payload, secret });

@@ -38,7 +38,7 @@ export async function start(kind: DatabaseKind = 'sqlite') {
     flow,
     db,
     tick: () => app.get(PendingPayments).poll(),
-    /** Lets time pass, and settles the rows that are due. */
+    /** Advances the clock by `ms`, and runs the poller, which settles the pending payments that are due. */
     after: (ms: number) => (skip(ms), poll(flow)),
     skip,
     withdraw: (requestId = 'a', cents = 300, subjectId = 'w') => flow.start({ subjectId, requestId, cents }),

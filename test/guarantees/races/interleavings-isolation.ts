@@ -6,7 +6,7 @@ import { Invoice } from '../../support/invoices.js';
 import { Owners, type Owner } from '../../support/owners.js';
 import { waitingSessionsOf } from '../../support/waiting-sessions.js';
 
-/** What the interleavings need to know about a database. */
+/** The isolation levels to test on one kind of database, and how they behave. */
 interface Setting {
   readonly levels: readonly WayOfWorking['isolation'][];
   /**
@@ -31,7 +31,10 @@ const REJECTIONS = ['FENCED_OUT', '40001', 'ER_LOCK_DEADLOCK'];
 
 const DEFAULT_LEVEL = { sqlite: 'SERIALIZABLE', postgres: 'READ COMMITTED', mysql: 'REPEATABLE READ' };
 
-/** `basic` is a read inside `transaction()` at the database's default isolation level. */
+/**
+ * Defines the interleaving tests. The part `basic` covers a read inside `transaction()` at the database's default
+ * isolation level, and `remaining` covers all other combinations.
+ */
 export function describeInterleavings(part: 'basic' | 'remaining', kinds: readonly DatabaseKind[]): void {
   describeOnDatabases(
     kinds,
@@ -88,8 +91,8 @@ export function describeInterleavings(part: 'basic' | 'remaining', kinds: readon
             it(`leave the row of a serial run, at ${isolation}, read ${reads} ${begins}`, async () => {
               const played = await playAll({ isolation, reads, begins, guards: true });
               expect(played.filter(({ row, committed }) => row !== committed)).toEqual([]);
-              // The newest owner succeeds, and so does one that finished before it, unless both have read under share
-              // locks.
+              // The newest owner, B, must commit last. The exception is SERIALIZABLE, where both owners read under
+              // share locks and B can lose the resulting deadlock.
               const isExpected = ({ committed, failures }: Played): boolean =>
                 committed.endsWith('B') ||
                 (isolation === 'SERIALIZABLE' && failures[1] === 'ER_LOCK_DEADLOCK');

@@ -12,7 +12,7 @@ import { deferred } from '../../support/deferred.js';
 import { overwriteApplicationName } from '../../support/tracing-agent.js';
 
 const LONG = { ttlMs: 120_000 };
-/** Several polls of a blocked owner. */
+/** A wait that is long enough for a blocked owner to poll for blocking sessions several times. */
 const WATCH_MS = 700;
 
 type Work = (manager: EntityManager) => Promise<unknown>;
@@ -41,12 +41,18 @@ describeOnDatabases(['postgres'], 'A session that blocks a lock owner', (start) 
   const pay: Work = (manager) =>
     manager.query('INSERT INTO payment VALUES ($1) ON CONFLICT DO NOTHING', [id]);
   const terminated = () => next.events.filter(({ type }) => type === 'session-terminated');
-  /** The event follows the response of the server, which may come after the victim has gone. */
+  /**
+   * Waits for the termination event. It is emitted after the server's response, which may arrive after the terminated
+   * session has gone.
+   */
   const untilReported = () => until('the termination is reported', () => terminated().length > 0);
   const transaction = (work: Work) => first.dataSource.transaction(work);
   const under = (lease: Lease) => (work: Work) => lease.run(() => transaction(work));
 
-  /** Resolves once the transaction is idle. The result lets it commit, and reports whether it could. */
+  /**
+   * Starts a transaction, and resolves once it is idle. The returned function lets it continue, and reports whether it
+   * committed or was terminated.
+   */
   async function freeze(begin: (work: Work) => Promise<unknown>, step = pay) {
     const [idle, resume] = [deferred(), deferred()];
     const outcome = begin((manager) => step(manager).then(() => (idle.resolve(), resume.promise)));

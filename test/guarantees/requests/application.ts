@@ -17,19 +17,19 @@ import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 export interface Parts extends StrictOption {
   readonly providers: readonly Provider[];
   readonly imports?: readonly (DynamicModule | Type)[];
-  /** What another library requires of the DataSource. */
+  /** Adapts the DataSource as another library requires. */
   readonly prepare?: (dataSource: DataSource) => DataSource;
   /** Where idempotent calls are recorded. Transactional ones need the database. Default Redis. */
   readonly records?: 'redis' | 'postgres';
 }
 
-/** An application as it is written with Nest, with its locks in Redis and its invoices in PostgreSQL. */
+/** A typical Nest application, with its locks in Redis and its invoices in PostgreSQL. */
 export interface Application {
   readonly locks: LockService;
   readonly events: readonly LockEvent[];
   /** The same database without guards: what any other client would see there. */
   readonly database: DataSource;
-  /** One more DataSource on it, as it is. */
+  /** Opens another DataSource on the same database, without a guard. */
   connect(): Promise<DataSource>;
   get<T>(provider: Type<T>): T;
   stop(): Promise<void>;
@@ -92,14 +92,14 @@ function startModule(
 
 let lastId = 0;
 
-/** Invoices that are there already, and that no other test uses. Returns their ids. */
+/** Inserts invoices that no other test uses, and returns their ids. */
 export async function newInvoices({ database }: Application, count: number): Promise<string[]> {
   const ids = Array.from({ length: count }, () => `${++lastId}`);
   await database.getRepository(Invoice).insert(ids.map((id) => ({ id, address: { city: 'Rome' } })));
   return ids;
 }
 
-/** What the database says was paid, in the order of `ids`. */
+/** The stored `paid` amounts of these invoices, in the order of `ids`. */
 export async function paid({ database }: Application, ids: readonly string[]): Promise<number[]> {
   const rows: { id: string; paid: number }[] = await database.query('SELECT id, paid FROM invoice');
   const amounts = new Map(rows.map(({ id, paid }) => [id, paid]));

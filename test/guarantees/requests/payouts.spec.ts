@@ -17,7 +17,10 @@ import { Invoice } from '../../support/invoices.js';
 import { newInvoices, paid, startApplication, type Application } from './application.js';
 import { starters, type Limited } from './starters.js';
 
-/** As payment providers do: a key that is known gets the charge that was made under it. */
+/**
+ * A mock payment provider. As with real ones, a repeated idempotency key returns the charge that was first made under
+ * it.
+ */
 class Gateway {
   readonly charges = new Map<string, string>();
 
@@ -36,14 +39,17 @@ class Payouts {
 
   constructor(@InjectRepository(Invoice) private readonly invoices: Repository<Invoice>) {}
 
-  /** As the docs show it. */
+  /** The documented pattern: `lease.run()` restores the lock's async context inside the limiter's task. */
   @Idempotent('payout:<id>', { sharedKey: true })
   @Locked('invoice:<id>')
   async pay(id: string, @IdempotencyKey() key?: string, @CurrentLease() lease?: Lease): Promise<string> {
     return this.limited(() => lease!.run(() => this.#chargeAndSave(id, key)));
   }
 
-  /** Right only where the limiter keeps the context of its callers. */
+  /**
+   * Runs the limiter's task without `lease.run()`. That is correct only if the limiter keeps the async context of its
+   * callers.
+   */
   @Idempotent('payout:<id>', { sharedKey: true })
   @Locked('invoice:<id>')
   async payWithoutLease(id: string, @IdempotencyKey() key?: string): Promise<string> {
@@ -74,7 +80,7 @@ describeWithServers(['redis', 'postgres'], '12 payouts in parallel, behind one l
   });
   afterAll(() => application.stop());
 
-  /** Each was charged once, under its own key, and is in the books once. */
+  /** Asserts that each payout was charged once, under its own idempotency key, and was saved once. */
   async function expectAllPaid(): Promise<void> {
     expect([...payouts.gateway.charges].sort()).toEqual(
       ids.map((id) => [expect.stringMatching(new RegExp(`\\bpayout:${id}\\b`)), `charge of ${id}`]).sort(),

@@ -35,7 +35,10 @@ const oneIn = (count: number) => fc.nat(count - 1).map((value) => value === 0);
 const round = fc.record({
   /** The replicas that are up at the tick. */
   up: fc.oneof(fc.constant([]), some),
-  /** The fastest replica boots after the tick by its clock, and before it by the others. */
+  /**
+   * True if the replica with the fastest clock boots when the tick has passed by its own clock, but not yet by those of
+   * the others.
+   */
   bootsEarly: oneIn(4),
   fails: oneIn(3),
   isEmptied: oneIn(5),
@@ -91,7 +94,7 @@ describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb', 
           };
           const expected: string[] = [];
           const counts = { caughtUp: 0, repeated: 0 };
-          /** The tick that the store expects, because the one before it has started. */
+          /** The next tick that the store expects to run. Starting a tick records the following one as expected. */
           let expectedMs: number | undefined;
 
           for (const [i, step] of fc.sample(round, { seed: SEED + cron.length, numRuns: ROUNDS }).entries()) {
@@ -176,7 +179,8 @@ describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb', 
             );
           }
 
-          // A tick that was caught up is done for 0.6, whether its timer is late or it boots afterwards.
+          // Once the current release has caught up a tick, 0.6 must not run it again, whether its timer fires late or
+          // it boots afterwards.
           await restart(daily(4) + 1_000);
           await eventually(async () => expect(await seen('runs')).toContain(iso(daily(4))));
           await old.do('fire', daily(4));

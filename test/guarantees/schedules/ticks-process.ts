@@ -21,7 +21,7 @@ const [store, aheadMs] = process.argv.slice(2);
 const { now } = Date;
 Date.now = () => now() + Number(aheadMs);
 
-/** The job that hangs does so in this tick only. */
+/** The planned time of the one tick in which the job `hangs` blocks. The test sends it as a process message. */
 let hangsIn = 0;
 process.on('message', (tick: number) => (hangsIn = tick));
 

@@ -56,7 +56,7 @@ describeOnEachDialect('attempt.transaction() with TypeORM', (start, dialect) => 
     };
   });
 
-  // SQLite has one writer at a time.
+  // Skip SQLite, which allows only one writer at a time.
   (dialect === 'sqlite' ? it.skip : it)(
     'purges markers without waiting for the open transaction of another call',
     async () => {

@@ -11,12 +11,12 @@ import { connectionTo, deliver, dropRequest } from './faulty-store.js';
 import { Declined, failing, Provider, RateLimited, told, WITH_KEYS } from './provider.js';
 import { collectWarnings } from './warnings.js';
 
-/** One account in a database, as one ORM sees it. */
+/** Test access to one account row through the ORM under test. */
 export interface Books {
   readonly locks: LockService;
   readonly database: object;
   readonly key: string;
-  /** Returns whatever the ORM does. */
+  /** Adds `amount` to the balance through `manager`, and returns the ORM's own result. */
   add(manager: never, amount: number): PromiseLike<unknown>;
   inOwnTransaction<T>(work: (manager: never) => PromiseLike<T>): Promise<T>;
   balance(): Promise<number>;
@@ -28,7 +28,10 @@ const DAY_MS = 86_400_000;
 
 const warnings = collectWarnings();
 
-/** The rules of `attempt.transaction()`, which every ORM must follow. The records are not in its database. */
+/**
+ * Defines the tests of `attempt.transaction()` that every ORM must pass. The idempotency records are kept in memory,
+ * not in the ORM's database.
+ */
 export function attemptTransactionRules(open: () => Promise<Books>): void {
   async function setUp({ strict }: StrictOption = {}) {
     const books = await open();
@@ -46,7 +49,10 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
     const markers = async () => (await books.admin.query('SELECT id FROM idempotency_record')).length;
     const markersAfterPurge = () => calls.purge(locks).then(markers);
     const expectNoMarkers = () => eventually(async () => expect(await markersAfterPurge()).toBe(0));
-    /** Those that expire within ten years. Only the dialect's own expiry column exists. */
+    /**
+     * Counts the markers whose retention has begun, taken as those that expire within ten years. The column is
+     * `expires_at` or `expires_at_us`, depending on the database.
+     */
     const expiringMarkers = async () => {
       const rows = (await books.admin.query('SELECT * FROM idempotency_record')) as Record<string, never>[];
       const times = rows.map(({ expires_at: at, expires_at_us: us }) => Number(at ?? Number(us) / 1_000));
@@ -103,7 +109,10 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
     await expectNoMarkers();
   });
 
-  /** Ends a call of which the store then shows only the step, and waits until its marker's retention has begun. */
+  /**
+   * Completes a call while the store loses the writes that record its completion, so that the store shows only its
+   * step. Then waits until the retention of the call's marker has begun.
+   */
   async function forgottenEnding(retentionMs: number) {
     const context = await setUp();
     const { run, charge, book, state, expiringMarkers } = context;
@@ -210,7 +219,8 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
   it.each([[false], [true]])(
     'is neither repeated nor joined by the card if a rerun throws the refusal that it followed (a done step: %p)',
     async (hasFee) => {
-      // Under strict, each rerun would first wait for its payment from the balance, on the real clock.
+      // Turn `strict` off for speed. With it, each rerun would first wait, in real time, for the method to reach its
+      // 'pay from balance' transaction.
       const { run, charge, book, balance, provider } = await setUp({ strict: false });
       const hiccup = failing();
       const pay = async (attempt: Attempt) => {

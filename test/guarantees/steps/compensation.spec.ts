@@ -13,7 +13,10 @@ const warnings = collectWarnings();
 
 class SoldOut extends Error {}
 
-/** The booking fails once, so a second run of it would book a refunded payment. */
+/**
+ * An order that refunds its charge if the booking fails. The booking fails only the first time, so a rerun that
+ * repeated it would book a refunded payment.
+ */
 function order(strict: '0.5' | '0.7') {
   const call = timedCall({ strict });
   const stage = {
@@ -157,7 +160,8 @@ describe.each(['0.5', '0.7'] as const)('under strict %s, a refund beside a slowe
 it('a refund waits for a transaction that the method has called, but that has not begun', async () => {
   const { run, charge, provider, ledger } = timedCall({ strict: '0.7' });
   const pay = async (attempt: Attempt) => {
-    // After a refusal, each transaction first waits for those that were called before it.
+    // Cause a refusal first. After a refusal, the library starts each transaction only when the earlier ones have
+    // ended. So the transaction 'hotel' has not begun when 'flight' fails.
     await charge(attempt, 'bad', 'card').catch(() => charge(attempt));
     const hotel = () =>
       turns(5).then(() => void ledger.push(`hotel after ${provider.charges.length} charge`));

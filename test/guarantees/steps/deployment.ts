@@ -45,7 +45,9 @@ export function billingWith(
 }
 
 export const logged: string[] = [];
-/** Without `CALL_PENDING`, which follows each failed first attempt. */
+/**
+ * The codes of the logged warnings and errors, except `CALL_PENDING`, which is logged after each failed first attempt.
+ */
 export const codes = () => logged.flatMap((line) => /^\[(?!CALL_PENDING)(\w+)\]/.exec(line)?.[1] ?? []);
 beforeEach(() => {
   logged.length = 0;

@@ -9,7 +9,10 @@ const timeOut = () => Promise.reject(new Error('timeout'));
 const hang = () => new Promise(() => undefined);
 const ids = (count: number) => Array.from({ length: count }, (_, id) => String(id));
 
-/** Its requests time out until the test replaces them. */
+/**
+ * A shop with recoverable `mail` and `pay` methods. Their provider requests time out until the test replaces the
+ * functions in `requests`.
+ */
 function shopWith(options: IdempotentOptions = {}) {
   const requests: Record<'mail' | 'pay', Request> = { mail: timeOut, pay: timeOut };
   @Injectable()
@@ -41,7 +44,7 @@ describe('a backlog of one method', () => {
     expect(sent.length).toBeLessThan(1_000);
     expect([paid.mock.calls, mailed.mock.calls.length]).toEqual([[['1']], 16]);
 
-    // The next sweeps do not read the whole backlog again, and are as fair.
+    // Later recovery sweeps must not read the whole backlog again, and must still reach a new payment as quickly.
     sent.length = 0;
     requests.pay = timeOut;
     await told(app.get(Shop).pay('2'));

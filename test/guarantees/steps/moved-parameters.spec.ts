@@ -7,7 +7,10 @@ import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 import { codes, deployment, SWEEP_MS } from './deployment.js';
 import { failing, told } from './provider.js';
 
-/** Begins a call under the parameter list `before`, and recovers it under `after`. The last parameter is the attempt. */
+/**
+ * Leaves a call unfinished in a method with the parameter list `before`, and then recovers it in a version with the
+ * parameter list `after`. The last parameter of each list receives the attempt.
+ */
 async function recovered(before: string, after: string, strict: StrictOption['strict'] = false) {
   const { start, clock } = deployment({ strict });
   const [connect, runs] = [failing(), { count: 0 }];

@@ -12,7 +12,7 @@ export const RULES = { onUnknown: 'rerun', keyTtlMs: Infinity, refusals: [Declin
 
 let calls = 0;
 
-/** One key, a provider, and a ledger that lists the transactions that have run. */
+/** A fixture for one idempotent call: its key, a provider, and a ledger that lists the transactions that have run. */
 export function oneCall(options: Partial<IdempotencyServiceOptions> = {}) {
   const clock = new ManualClock();
   const { store, puts } = connectionTo(sharedStore(clock));

@@ -17,7 +17,10 @@ const JOINS: Record<string, (branches: Promise<unknown>[]) => Promise<unknown>> 
   },
 };
 
-/** Each branch reads its seller, transfers, and books. Later sellers take longer to read. */
+/**
+ * A payout fixture with one parallel branch for each seller. A branch reads its seller, transfers the money in a step,
+ * and books it in a transaction. Later sellers take longer to read.
+ */
 function payout(strict: '0.5' | '0.7', { limit = 100, join = JOINS['Promise.allSettled()']! } = {}) {
   const call = timedCall({ strict });
   const stage = { sellers: SELLERS, read: (_seller: string) => {}, book: (_seller: string) => {} };

@@ -1,4 +1,5 @@
-// `attempt.transaction()` sends its own statements in two round trips, with the result of sending them one by one.
+// Checks that `attempt.transaction()` pipelines its own statements into two round trips, and behaves as if it had sent
+// them one by one.
 import type { EventEmitter } from 'node:events';
 
 import { IdempotencyService, LockService, storesAt } from 'nestjs-distributed-lock';
@@ -86,7 +87,7 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
     return { book, counts, dataSource, locks, subscribe };
   }
 
-  /** What the last booking has left. */
+  /** What the last booking has stored in the database: the invoice's amount, the markers and the audit notes. */
   async function stored() {
     const { paid } = await observer.manager.findOneByOrFail(Invoice, { id: String(lastId) });
     const markers = await observer.query<{ state: string }[]>('SELECT state FROM idempotency_record');

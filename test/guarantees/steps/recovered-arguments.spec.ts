@@ -7,7 +7,7 @@ import { Observable } from 'rxjs';
 import { codes, deployment, logged, SWEEP_MS, UNFINISHED } from './deployment.js';
 import { failing, told } from './provider.js';
 
-/** Each call declares new classes, as another process does. */
+/** Builds an application. Each call declares new classes, to simulate a separate process. */
 function application(options: IdempotentOptions = {}) {
   class Line {
     cents = 0;
@@ -54,7 +54,7 @@ function application(options: IdempotentOptions = {}) {
 }
 type Application = ReturnType<typeof application>;
 
-/** The call fails in one process, and another one recovers it. */
+/** Makes a payment fail in one application, and lets a second application recover it. */
 async function recovered(orderIn: (classes: Application) => unknown) {
   const { start, clock } = deployment();
   const [first, second] = [application(), application()];

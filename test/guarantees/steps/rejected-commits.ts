@@ -16,7 +16,7 @@ const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
 
 collectWarnings();
 
-/** A PostgreSQL database, as one ORM sees it. */
+/** Test access to a PostgreSQL database through the ORM under test. */
 interface Orm {
   readonly locks: LockService;
   readonly key: string;
@@ -27,7 +27,7 @@ interface Orm {
 const rejectWith = (clauses: string) =>
   `CREATE OR REPLACE FUNCTION reject() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE EXCEPTION ${clauses}; END'`;
 
-/** A row of `late` makes COMMIT fail with the SQLSTATE in it. */
+/** Inserting a row into the table `late` makes COMMIT fail, with the row's `code` as the SQLSTATE. */
 const SCHEMA = [
   'DROP TABLE IF EXISTS late, seat',
   'CREATE TABLE late (code text)',
@@ -56,7 +56,10 @@ export async function orderWith({ locks, key, admin }: Orm, book: (manager: neve
   return { run, pay, state };
 }
 
-/** What the response to the COMMIT of `attempt.transaction()` proves. Every ORM must follow these rules. */
+/**
+ * Defines the tests of what `attempt.transaction()` concludes from each response to its COMMIT. Every ORM must pass
+ * them.
+ */
 export function rejectedCommitRules(open: () => Promise<Orm>): void {
   async function failingAtCommit(code: string) {
     const orm = await open();

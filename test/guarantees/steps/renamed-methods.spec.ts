@@ -10,7 +10,7 @@ interface Version extends IdempotentOptions {
   readonly member?: string;
 }
 
-/** Leaves the payment 1 of the version `old` unfinished, and stops that replica. */
+/** Starts payment 1 on a replica with the service version `old`, leaves it unfinished, and stops that replica. */
 async function deployAfter(oldName: string, old: Version = {}, settings: StrictOption = {}) {
   const { start, provider, clock } = deployment(settings);
   const booked: string[] = [];
@@ -83,7 +83,7 @@ describe('a call of a class that has been renamed', () => {
       ],
     ],
   ])('is reported by its key, and not run by a method that %s', async (_, versions) => {
-    // strict rejects two methods with one key at boot.
+    // Turn `strict` off, because it rejects two methods with the same idempotency key at boot.
     const { service, deploy } = await deployAfter('Billing', {}, { strict: false });
     const { booked } = await deploy(...versions.map((version) => service(...version)));
     expect(booked).toEqual([]);

@@ -9,7 +9,10 @@ import { collectWarnings } from './warnings.js';
 const warnings = collectWarnings();
 
 describe('a rerun that passes over earlier work', () => {
-  /** Names that begin with `tx` are transactions. Each version fails once at its end. */
+  /**
+   * Each row has a description, and the method's steps before and after a deploy. Names that begin with `tx` are
+   * transactions. Each version fails once at its end.
+   */
   const DEPLOYS = [
     ['a renamed step', 'charge', 'pay'],
     ['a renamed transaction', 'charge tx-book', 'charge tx-credit'],

@@ -1,5 +1,6 @@
-// A rerun with unchanged code can look like one that takes another path. Each pair here is two programs that make the same calls
-// to the library, and need opposite treatment. So both are stopped, and the stop is not final.
+// A rerun with unchanged code can look like a rerun that takes another path. Each pair of tests here has two programs
+// that make the same calls to the library, although only one is safe to continue. The library cannot tell them apart,
+// so it stops both, but in a way that allows a later retry.
 import { type Attempt, UndoneError } from 'nestjs-distributed-lock';
 
 import { billingWith, codes, deployment, logged, SWEEP_MS } from './deployment.js';
@@ -13,7 +14,7 @@ collectWarnings();
 
 const LONGER_THAN_WAIT_MS = 20_000;
 
-/** A call that records what each of its runs asks of the library. */
+/** A fixture for one idempotent call that records which library methods each of its runs calls. */
 function observedCall() {
   const call = timedCall({ strict: '0.7' });
   const runs: string[][] = [];
@@ -39,7 +40,7 @@ function observedCall() {
   return { ...call, pay, write, attempts, effects, state };
 }
 
-/** Runs the branches behind a limit, and throws the first error when all have ended. */
+/** Runs at most `limit` branches at a time, and throws the first error when all have ended. */
 async function settleAll(limit: number, branches: (() => Promise<unknown>)[]): Promise<void> {
   const ends = await Promise.allSettled(branches.map(limiter(limit)));
   for (const end of ends) if (end.status === 'rejected') throw end.reason;
@@ -139,7 +140,10 @@ describe('a branch that has failed at a transaction, and was overtaken behind a 
 });
 
 describe('a branch whose read outlasts the wait', () => {
-  /** The first run pays `slow`, and fails at the read before `new`. */
+  /**
+   * A payout with two parallel branches, for the sellers `slow` and `new`. Its first run pays `slow`, and fails at the
+   * read that precedes paying `new`.
+   */
   async function payout() {
     const call = observedCall();
     const read = failing();

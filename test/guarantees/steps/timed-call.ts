@@ -2,7 +2,7 @@ import type { Attempt } from 'nestjs-distributed-lock';
 
 import { oneCall } from './one-call.js';
 
-/** As `oneCall()`, and the clock advances while an attempt waits. */
+/** Like `oneCall()`, but it advances the manual clock while an attempt waits. */
 export function timedCall(...options: Parameters<typeof oneCall>) {
   const call = oneCall(...options);
   const { clock } = call;

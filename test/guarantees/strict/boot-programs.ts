@@ -1,4 +1,5 @@
-// An entity with mistakes to choose from, and the check that it is fenced once the guard's advice has been followed.
+// Builds an entity with selectable configuration mistakes, and checks that it is fenced once the guard's advice has
+// been followed.
 import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { Column, type ColumnOptions, Entity, PrimaryColumn, type QueryRunner } from 'typeorm';
 

@@ -5,7 +5,9 @@ import type { AddressInfo } from 'node:net';
 
 import { elsewhere } from '../../support/owners.js';
 
-/** Runs `work` where no read of the caller is visible, and leaves none of its own behind. */
+/**
+ * Runs `work` in a separate async context, so that the stale-read tracking does not mix its reads with the caller's.
+ */
 export const apart = <T>(work: () => Promise<T>) =>
   new Promise<T>((done) => elsewhere(() => setImmediate(() => done(Promise.resolve().then(work)))));
 
@@ -21,7 +23,7 @@ export async function inRequest<T>(work: () => Promise<T>): Promise<T> {
   return result;
 }
 
-/** `written`, or the code of the error. */
+/** Awaits the write. Returns `written`, or the code of its error. */
 export const outcomeOf = (write: Promise<unknown>): Promise<string> =>
   write.then(
     () => 'written',

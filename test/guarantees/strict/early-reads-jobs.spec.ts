@@ -1,4 +1,5 @@
-// A job's reads count wherever it has made them, as a request's do. Only '0.7' rejects a write for that.
+// Checks that a job's reads before a lock are tracked anywhere in the job, as those of an HTTP request are. Only
+// `strict: '0.7'` rejects a write because of such a read.
 import { once } from 'node:events';
 
 import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq';

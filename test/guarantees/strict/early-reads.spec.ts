@@ -1,4 +1,5 @@
-// Single cases of the rule for early reads. differential/early-reads.spec.ts generates the common ones.
+// Individual cases of writes that follow a read before the lock. differential/early-reads.spec.ts generates the
+// common cases.
 import { LockService, type StrictVersion } from 'nestjs-distributed-lock';
 import {
   FencedBy,

@@ -27,7 +27,7 @@ function withSecondToken(Row: Bill): Bill {
   return Row;
 }
 
-/** Each bill belongs to the order with its number. */
+/** Adds an `Order` entity, and a many-to-one relation to it that uses the bill's `number` column as the foreign key. */
 function withOrder(Row: Bill, onDelete?: 'CASCADE', key?: string) {
   @Entity('purchase')
   class Order {
@@ -40,7 +40,10 @@ function withOrder(Row: Bill, onDelete?: 'CASCADE', key?: string) {
   return [Row, Order] as const;
 }
 
-/** Two entities on the table of bills. The keys are those of their base class, of the first and of the second. */
+/**
+ * Two entities that map to the table `bill`. `keys` are the `@FencedBy` keys of their base class, the first entity and
+ * the second, in that order.
+ */
 function sharingTable(...keys: (string | undefined)[]): Entities {
   abstract class Base {
     @PrimaryColumn('int') id!: number;

@@ -35,7 +35,10 @@ import {
 
 type Isolation = 'READ COMMITTED' | 'REPEATABLE READ';
 
-/** A transaction that reads before `work`. The second writer pays in between, unless the lock is held. */
+/**
+ * Runs `work` in a transaction that has already read, and so has its snapshot. A second writer pays between that read
+ * and `work`, unless the lock is held.
+ */
 const readingFirst = <T>(
   { dataSource, race }: Scene,
   work: () => Promise<T>,
@@ -183,7 +186,10 @@ describeAdvice(
   ['postgres'],
 );
 
-/** SQLite has one writer, so an open transaction keeps the fence of a new lock from being raised. */
+/**
+ * Cases for SQLite. It allows one writer at a time, so an open write transaction blocks raising the fence of a new
+ * lock.
+ */
 const ONE_WRITER: Case[] = [
   ...[
     'Pass the manager of the transaction to the locked method',
@@ -251,7 +257,10 @@ const ONE_WRITER: Case[] = [
   })),
 ];
 
-/** Takes a first lock, because that runs the self-test, which would wait for the connection. */
+/**
+ * Takes a lock before the test, because the first lock runs the guard's self-test. During the test, the self-test would
+ * wait for the busy connection.
+ */
 async function prepare(scene: Scene) {
   await createAttempts(scene);
   await scene.locked(() => scene.load());

@@ -1,4 +1,5 @@
-// Many messages of the guard end with keepContext(queue). In these programs, a queue starts a task in the context of another call.
+// Tests the advice to use keepContext(queue), which ends many of the guard's messages. In these programs, a queue
+// starts a task in the async context of another call.
 import { keepContext } from 'nestjs-distributed-lock';
 import { managerOf } from 'nestjs-distributed-lock/typeorm';
 
@@ -19,13 +20,17 @@ import {
 
 const advice = 'keepContext(queue)';
 
-/** Queues the task of an unrelated caller. */
+/**
+ * Adds `task` to a queue from an unrelated async context. With `isFixed`, the queue is wrapped with `keepContext()`.
+ */
 async function queued(isFixed: boolean, task: () => Promise<unknown>) {
   const plain = new Queue();
   const queue = isFixed ? keepContext(plain) : plain;
   const { settled } = await apart(async () => ({ settled: Promise.allSettled([queue.add(task)]) }));
   return {
-    /** Starts the task in the caller's context, and resolves when it has ended, also by an error. */
+    /**
+     * Starts the queued task in the caller's async context. Resolves when the task has ended, even if it has failed.
+     */
     run: () => (plain.startHere(), settled),
     result: () => settled.then(throwFirstError),
   };

@@ -19,7 +19,7 @@ interface Setup {
   readonly dialect?: TestDatabase['dialect'];
   /** Runs once, before the first replica starts. */
   prepare?(owners: Owners): Promise<unknown>;
-  /** Runs once, before the fixed replicas start. */
+  /** Runs once, before the replicas with the advised fix start. */
   migrate?(owners: Owners): Promise<unknown>;
   replica(owners: Owners, isFixed: boolean): Promise<Owner>;
 }
@@ -93,7 +93,8 @@ const DATA_SOURCES: Setup[] = [
     advice,
     async replica(owners, isFixed) {
       const owner = await plainReplica(owners);
-      // The guard rejects such a type by its name, before it uses the driver, which is not installed here.
+      // Fake the database type, because its driver is not installed here. That works because the guard rejects an
+      // unsupported type by its name, before it uses the driver.
       if (!isFixed) Object.assign(owner.dataSource.options, { type });
       guardDataSource(owner.dataSource, owner.locks);
       return owner;
@@ -126,7 +127,10 @@ const DATA_SOURCES: Setup[] = [
   ),
 ];
 
-/** A Nest application with a DataSource under this token. It has the guard's module for each of `guarded`. */
+/**
+ * A Nest application that provides a DataSource under the injection token `token`. It imports the guard's module once
+ * for each entry of `guarded`.
+ */
 async function application(
   owners: Owners,
   token: string | typeof DataSource,
@@ -163,7 +167,8 @@ const SESSIONS = ['Add STRICT_TRANS_TABLES', 'Leave STRICT_TRANS_TABLES in sql_m
     dialect: 'mysql',
     async replica(owners, isFixed) {
       const owner = await owners.add({}, { poolSize: 1 });
-      // The first lock checks the session, so the second message is for a later change.
+      // The guard checks `sql_mode` at the first lock, which gives the advice "Add …". To get the advice "Leave …"
+      // instead, take a lock before `sql_mode` changes.
       if (fix === 1) await charge(owner);
       await owner.dataSource.query(
         `SET SESSION sql_mode = 'NO_ZERO_DATE${isFixed ? ',STRICT_TRANS_TABLES' : ''}'`,

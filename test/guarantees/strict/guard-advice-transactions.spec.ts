@@ -127,7 +127,7 @@ const ROLLBACKS: Case[] = [
     mistake: 'continues after a deadlock',
     advice: 'After a deadlock, retry the whole transaction',
     dialect: 'mysql',
-    // An enforcing guard throws the server's error instead.
+    // Use observing mode, because an enforcing guard throws the server's error instead of giving this advice.
     replica: (owners) => owners.add({ mode: 'observe' }),
     async run(scene, isFixed) {
       const { id, dataSource, locked } = scene;
@@ -267,7 +267,8 @@ const RESUMING: Case[] = [
         const { id, dataSource, bills, locked } = scene;
         const [hasRead, committed] = [deferred(), deferred()];
         const addSecondFee = async (): Promise<unknown> => {
-          // The guard does not know the tables behind a view, so this read does not wait for COMMIT.
+          // `dues` is a view. The guard does not know the tables behind it, so it does not delay this read until the
+          // transaction that retains the lock has committed.
           const [{ due }] = await dataSource.query(`SELECT due FROM dues WHERE id = ${id}`);
           hasRead.resolve();
           await committed.promise;
@@ -359,7 +360,7 @@ const IDEMPOTENT_CALLS: Case[] = [
   },
 ];
 
-/** The server makes no difference to these, so they run on one. */
+/** Cases that do not depend on the kind of database server, so they run on only one. */
 const ON_ANY_SERVER: Case[] = [
   {
     mistake: 'calls a locked method whose lock its transaction retains',

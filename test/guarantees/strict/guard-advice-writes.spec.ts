@@ -1,4 +1,5 @@
-// The further fixes in the guard's messages on locks, tokens and raw SQL. The server makes no difference to them.
+// Tests the remaining fixes that the guard's messages suggest for locks, tokens and raw SQL. They do not depend on the
+// kind of database server.
 import { Locked } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 import { insertOnce, readAndFence, unfenced, withExpectedLockToken } from 'nestjs-distributed-lock/typeorm';
@@ -144,7 +145,7 @@ const TOKENS: Case[] = [
 const insertReceipt = ({ id }: Scene) => `INSERT INTO receipt (id, bill, amount) VALUES (${-id}, ${id}, 1)`;
 const UPDATE = 'Use save(), update() or an update query builder';
 
-/** The mistake, the advice, the raw SQL, and what replaces it. */
+/** Each row has the mistake, the guard's advice, the raw SQL that is rejected, and the code that replaces it. */
 const REPLACEMENTS: [
   string,
   string,

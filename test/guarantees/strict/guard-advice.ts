@@ -1,4 +1,5 @@
-// Runs a program that the guard rejects, and then the same program with the advised fix, beside a second writer who pays the bill.
+// A harness that runs a program that the guard rejects, and then the same program with the fix that the error advises.
+// In both runs, a concurrent second writer pays the same bill.
 import type { LockService } from 'nestjs-distributed-lock';
 import { FencedBy, LockTokenColumn, unfenced } from 'nestjs-distributed-lock/typeorm';
 import {
@@ -55,22 +56,22 @@ export interface Scene {
   readonly receipts: Repository<Receipt>;
   locked<T>(work: () => Promise<T>, id?: number): Promise<T>;
   load(manager?: EntityManager): Promise<Bill>;
-  /** The second writer pays 30 now, or after the program if that holds the lock. */
+  /** Lets the second writer pay 30. It pays now, or after the program has ended if the program holds the lock. */
   race(): Promise<void>;
 }
 
 export interface Case {
   readonly mistake: string;
-  /** The part of the message that `run` follows if `isFixed`. */
+  /** The advice in the guard's message. `run` applies this advice when `isFixed` is true. */
   readonly advice: string;
   /** Starts the program's replica and the second writer's, if they need other options than the default. */
   replica?(owners: Owners, isFixed: boolean): Promise<Owner>;
-  /** True if `replica` starts only the program's replica. */
+  /** True if `replica` starts only the program's replica, and the second writer's replica keeps the default options. */
   readonly isSecondWriterAsUsual?: boolean;
   /** The one dialect on which the mistake exists. */
   readonly dialect?: TestDatabase['dialect'];
   run(scene: Scene, isFixed: boolean): Promise<unknown>;
-  /** How the fixed program leaves the bill, besides the payment. */
+  /** The expected values of the bill after the fixed program, apart from the second writer's payment. */
   readonly bill?: Partial<Bill>;
   /** The amounts of the receipts of the bill and of the spare bill. */
   readonly receipts?: readonly [number[], number[]];
@@ -78,19 +79,25 @@ export interface Case {
 
 export const WITH_FEE = { due: 75 };
 
-/** Adds a fee of 5 to what it reads. */
+/** Reads the bill, and writes it back with a fee of 5 added. */
 export async function addFee({ id, load, race, dataSource }: Scene, manager = dataSource.manager) {
   const { due } = await load(manager);
   await race();
   await manager.update(Bill, id, { due: due + 5 });
 }
 
-/** Gives the program's locks to an object with `@Locked` methods, through the property that Nest injects. */
+/**
+ * Makes the `@Locked` methods of a hand-made object use the test's `LockService`, by setting the property that Nest
+ * would inject.
+ */
 export function withLocks<T extends object>(service: T, { locks }: Scene): T {
   return Object.assign(service, { [Symbol.for('nestjs-distributed-lock/locks')]: locks });
 }
 
-/** Starts each task from the end of the previous one, as p-queue does. */
+/**
+ * A task queue that starts each task in the async context of the code that dequeues it, not of the code that added it,
+ * as p-queue does.
+ */
 export class Queue {
   readonly #waiting: (() => void)[] = [];
   add<T>(task: () => Promise<T>): Promise<T> {
@@ -120,7 +127,7 @@ export function describeAdvice(
     });
     afterAll(() => owners.stop());
 
-    /** Runs the program on new rows. Returns what the guard has told it, and the rows after the second writer's payment. */
+    /** Runs the program on new rows. Returns the guard's messages, and the rows after the second writer's payment. */
     async function play(
       { run, replica = () => owners.add(), isSecondWriterAsUsual }: Case,
       isFixed: boolean,

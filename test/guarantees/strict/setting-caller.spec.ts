@@ -1,4 +1,5 @@
-// An application follows the advice of CALLER_MISSING. Its retries across that deploy must not run again.
+// Checks that an application can follow the advice of CALLER_MISSING and set `caller`. A retry of a request from before
+// that deploy must not run again.
 import { Body, Controller, Injectable, Post } from '@nestjs/common';
 import {
   type IdempotencyModuleOptions,
@@ -155,7 +156,7 @@ describe('findLegacyRecords', () => {
 
     expect([await without(ann, call), await without(ann, call)]).toEqual([1, 1]);
     expect(read).not.toHaveBeenCalled();
-    // Both settings use the same current record, so they can run side by side.
+    // Replicas with and without `findLegacyRecords` write the same record, so they can run side by side.
     expect(await byDefault(ann, call)).toBe(1);
     expect(read).toHaveBeenCalled();
   });

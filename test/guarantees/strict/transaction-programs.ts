@@ -1,4 +1,5 @@
-// Parts of the programs with transactions, to which the tests apply the guard's advice.
+// Building blocks for the test programs that use transactions. The tests run these programs with and without the fix
+// that the guard advises.
 import { AsyncLocalStorage } from 'node:async_hooks';
 
 import { IdempotencyService } from 'nestjs-distributed-lock';
@@ -22,7 +23,10 @@ export const ambient = new AsyncLocalStorage<EntityManager>();
 export const withCurrentManager: NonNullable<Case['replica']> = (owners) =>
   owners.add({ currentManager: () => ambient.getStore() });
 
-/** Adds a fee in a transaction, which then retains the lock. `next` runs before COMMIT. */
+/**
+ * Adds a fee under the bill's lock, inside a transaction that began first and so retains that lock. `next` runs before
+ * COMMIT.
+ */
 export function afterFee(scene: Scene, next: (manager: EntityManager) => Promise<unknown>) {
   return scene.dataSource.transaction('READ COMMITTED', (manager) =>
     ambient.run(manager, async () => {
@@ -32,7 +36,9 @@ export function afterFee(scene: Scene, next: (manager: EntityManager) => Promise
   );
 }
 
-/** Runs `work` with the idempotent calls of the program's replica. Their records are in its database. */
+/**
+ * Runs `work` with an `IdempotencyService` for the program's replica. It stores its records in that replica's database.
+ */
 export async function withCalls(
   { locks, dataSource }: Scene,
   work: (calls: IdempotencyService) => Promise<unknown>,
@@ -47,7 +53,10 @@ export async function withCalls(
   await work(calls).finally(() => calls.close({ graceMs: 0 }));
 }
 
-/** Makes a call that must fail at its end, and two retries. The second writer pays in between. */
+/**
+ * Calls `call` three times: a first attempt that must fail at its end, and two retries. The second writer pays after
+ * each.
+ */
 export function threeTimes(
   scene: Scene,
   call: (calls: IdempotencyService, fails: boolean) => Promise<unknown>,
@@ -60,7 +69,10 @@ export function threeTimes(
   });
 }
 
-/** Runs `work` in a transactional idempotent call, under the lock unless `around` says otherwise. The first attempt fails after it. */
+/**
+ * Runs `work` in a transactional idempotent call, three times with the same key. The first attempt throws after `work`.
+ * `around` wraps each call, by default in the bill's lock.
+ */
 export function retried(
   scene: Scene,
   work: (manager: EntityManager) => Promise<unknown>,

@@ -30,7 +30,10 @@ describeOnDatabases(['postgres', 'mariadb'], 'Concurrent programs with explicit 
     await owners.stop();
   });
 
-  /** The differential test shows that a program alone behaves as it does without the guard. */
+  /**
+   * Runs the programs one after another, as the reference result. It may use the guard, because the differential test
+   * shows that the guard does not change a program that runs alone.
+   */
   async function serially(programs: readonly Program[], order: readonly number[]) {
     await tables.reset();
     const outcomes: Outcome[] = [];
@@ -113,7 +116,8 @@ describeOnDatabases(
           await tables.reset();
           const ledger = new Ledger(guarded, 'guess');
           await ledger.run(programs);
-          // The leases are short. A call that has lost one may have stored its amount although it has thrown.
+          // Check only that each confirmed update is stored. The reverse need not hold: the leases are short, and a
+          // call that loses its lease may throw after its update was stored.
           const lost = ledger.confirmed.fenced & ~((await read(manager, 'fenced')) - 100);
           if (lost !== 0) losses.push(JSON.stringify({ group, lost, programs }));
           if (ledger.confirmed.fenced > 0) groupsWithUpdates += 1;
@@ -128,7 +132,10 @@ describeOnDatabases(
   },
 );
 
-/** A write outside the lock may interleave with anything, so no serial order need explain it. */
+/**
+ * Removes the steps outside the lock from a program's transactions. Such writes may interleave with anything, so their
+ * result need not match any serial order.
+ */
 function onlyLocked(program: Program): Program {
   const steps = program.steps.map((step) =>
     step.kind === 'transaction'

@@ -70,7 +70,10 @@ function outerTransactionRules(
   const labels = () => other.repository(Label).countBy({ name: id });
   const isHeld = async () => (await other.locks.show(key)).holder !== null;
   const events = (type: string) => owner.events.filter((event) => event.type === type);
-  /** Without strict, the library finds the transaction of a call by a guess. */
+  /**
+   * The lock options that tie a call to its transaction. Without `strict`, the manager is not passed, and the library
+   * guesses the transaction.
+   */
   const joining = (manager: EntityManager) => ({ transaction: strict ? manager : undefined });
   const locked = <T>(manager: EntityManager, work: (lease: Lease) => Promise<T>, options = {}) =>
     owner.locks.withLock(key, { ...LONG, ...joining(manager), ...options }, work);
@@ -97,7 +100,8 @@ function outerTransactionRules(
   });
 
   it('runs further calls for the key one at a time under the same lock', async () => {
-    // The lock "report" is taken late, so the transaction must not read from an older snapshot.
+    // Use READ COMMITTED where possible. The lock "report" is taken after the transaction's first read, so a single
+    // snapshot would predate that lock.
     await owner.dataSource.transaction(
       dialect === 'sqlite' ? 'SERIALIZABLE' : 'READ COMMITTED',
       async (manager) => {
@@ -248,7 +252,8 @@ function outerTransactionRules(
         await written.promise;
         const forceRelease = async () => {
           const { locks } = how === 'forceRelease here' ? owner : other;
-          // On MySQL, a holder in another process learns of it at its next renewal.
+          // On MySQL, a holder in another process notices a forced release only at its next renewal, so trigger a
+          // renewal.
           const renew = () => dialect === 'mysql' && void lease.extend(LONG.ttlMs).catch(() => undefined);
           const stop = locks.events.subscribe(({ type }) => void (type === 'released-by-hand' && renew()));
           expect(await locks.forceRelease(key, { token: lease.token, reason: 'hangs' })).toMatchObject({

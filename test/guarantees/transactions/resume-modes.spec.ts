@@ -64,7 +64,10 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
   const guessWarnings = () =>
     warnings.filter(({ code }) => code === 'LOCK_RESUME_GUESSED').map(({ text }) => text);
 
-  /** Neither the async context nor a request shows this transaction. */
+  /**
+   * Runs `work` in a transaction that the library cannot link to the caller, either by the async context or by an HTTP
+   * request.
+   */
   async function unidentified(work: (manager: EntityManager) => Promise<unknown>): Promise<void> {
     const runner = owner.dataSource.createQueryRunner();
     await Promise.resolve().then(() => runner.startTransaction('READ COMMITTED'));
@@ -218,7 +221,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
       async (method) => {
         await unidentified(async (manager) => {
           await locked(() => add(manager));
-          // Two lines, because each call site warns only once.
+          // Each method is called on its own line, because the warning is logged only once per call site.
           if (method === 'acquire') await (await owner.locks.acquire(key, LONG)).release();
           else await (await owner.locks.tryAcquire(key))!.release();
         });
@@ -256,7 +259,8 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
       expect([await listener, await paid()]).toEqual(['OUTSIDE_TRANSACTION', 1]);
     });
 
-    // A listener whose update is lost sends the same statements as these programs, so the guard can only warn.
+    // These programs are correct, but they send the same statements as a program that loses an event listener's update.
+    // So the guard can only warn, and not reject them.
     describe.each<[string, (manager: EntityManager) => EntityManager]>([
       ['the transaction', (manager) => manager],
       ['another guessed call', () => db],

@@ -35,7 +35,10 @@ describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key, 
   const isHeld = async () => (await owner.locks.show(`invoice:${id}`)).holder !== null;
   const violations = () => owner.events.filter(({ type }) => type === 'guard-violation');
 
-  /** Neither the async context nor a request shows this transaction. */
+  /**
+   * Runs `work` in a transaction that the library cannot link to the caller, either by the async context or by an HTTP
+   * request.
+   */
   async function unidentified(work: (manager: EntityManager) => Promise<unknown>): Promise<void> {
     const runner: QueryRunner = owner.dataSource.createQueryRunner();
     await Promise.resolve().then(() => runner.startTransaction('READ COMMITTED'));

@@ -32,7 +32,10 @@ import { Owners, seed, type Owner } from '../../support/owners.js';
 import { deferred } from '../../support/deferred.js';
 import { startBilling, type Billing } from './transaction-libraries.js';
 
-/** The methods of {@link Billing} that differ only in the `@Transactional` of their library. */
+/**
+ * Builds the methods of {@link Billing} that all test applications share, with the `@Transactional` decorator of one
+ * library.
+ */
 function decoratedMethods(Transactional: () => MethodDecorator) {
   class DecoratedMethods {
     @Locked('invoice:<0>')
@@ -126,7 +129,7 @@ const libraries = {
   },
 };
 
-/** The recipes of docs/recipes/transactional.md. */
+/** The guard's configuration for each transaction library, as docs/recipes/transactional.md shows it. */
 const explicitGuards = {
   'typeorm-transactional': DistributedLockTypeOrmModule.forRootAsync({
     inject: [DataSource],
@@ -218,7 +221,8 @@ describeOnEachDialect('An application whose transactions are begun', (start, dia
           await billing.label(name);
           await billing.settle(id);
         });
-        // All calls share the query runner of SQLite, so the manager must be passed there.
+        // The call is rejected on SQLite. All calls share one query runner there, so the transaction's manager would
+        // have to be passed explicitly.
         const [outcome] = await Promise.allSettled([call]);
         expect(outcome).toMatchObject(dialect === 'sqlite' ? { reason: tooLate } : { status: 'fulfilled' });
         expect([await status(), await labels(name)]).toEqual(
@@ -303,7 +307,10 @@ describeOnEachDialect('An application whose transactions are begun', (start, dia
       });
 
       describe('when a queue starts a request inside the transaction of another one', () => {
-        /** What the request came to, and the status of both invoices. */
+        /**
+         * Queues a locked call behind a task of another locked call, so that the other call's task starts it. Returns
+         * the queued call's outcome, and the status of both calls' invoices.
+         */
         async function behind(queue: PQueue, otherWaits: boolean): Promise<readonly unknown[]> {
           const otherId = `${id}-other`;
           await seed(successor, otherId);
@@ -337,7 +344,8 @@ describeOnEachDialect('An application whose transactions are begun', (start, dia
 
         it('gives it a transaction of its own when the queue is wrapped', async () => {
           const queue = keepContext(new PQueue({ concurrency: 1 }));
-          // SQLite has one writer, which the other request would keep.
+          // On SQLite the other request must not wait for this one, because its open transaction would block the only
+          // writer.
           expect(await behind(queue, dialect !== 'sqlite')).toEqual(['done', 'SETTLED', 'SETTLED']);
         });
       });

@@ -10,9 +10,9 @@ import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import type { Owners } from '../../support/owners.js';
 import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
-/** What both applications below have, whichever library begins their transactions. */
+/** The billing service that each test application implements with its own transaction library. */
 export interface Billing {
-  /** `@Locked` above `@Transactional`. Enters the hold whose lease it is passed. */
+  /** `@Locked` above `@Transactional`. If `lease` is passed, the method re-enters that lease's lock. */
   lockedFirst(id: string, work: (lease?: Lease) => Promise<unknown>, lease?: Lease): Promise<unknown>;
   /** `@Transactional` above `@Locked`. */
   transactionFirst(id: string, work: () => Promise<unknown>): Promise<unknown>;
@@ -20,17 +20,17 @@ export interface Billing {
   idempotentFirst(id: string, work: () => Promise<unknown>): Promise<unknown>;
   /** `@Transactional` above `@Idempotent`. */
   transactionAboveIdempotent(id: string, work: () => Promise<unknown>): Promise<unknown>;
-  /** Saves through the injected repository, which the library leads into its transaction. */
+  /** Saves through the injected repository, which the transaction library redirects into its current transaction. */
   settle(id: string): Promise<unknown>;
-  /** A row that no lock protects. */
+  /** Writes a row that no lock protects. */
   label(name: string): Promise<unknown>;
 }
 
 interface Wiring extends StrictOption {
   readonly service: Type<Billing>;
-  /** What the library needs from the DataSource. */
+  /** Adapts the DataSource as the transaction library requires. */
   readonly prepare: (dataSource: DataSource) => DataSource;
-  /** Default: `forRoot()` without options. */
+  /** The guard's module. Defaults to `forRoot()` without options. */
   readonly guard?: DynamicModule;
   readonly imports?: NonNullable<Parameters<typeof Test.createTestingModule>[0]['imports']>;
 }

@@ -19,21 +19,24 @@ import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 const ADAPTERS = ['Express', 'Fastify'] as const;
 export type Adapter = (typeof ADAPTERS)[number];
 
-/** What handlers of both adapters do with a response. */
+/** The response methods that the test handlers use on both Express and Fastify. */
 export interface AnyResponse {
   status(code: number): AnyResponse;
   header(name: string, value: string | string[]): AnyResponse;
   send(body: string): AnyResponse;
 }
 
-/** How often handlers have run; they wait at the gate, and fail on demand. */
+/**
+ * Shared state of the test handlers. It counts their runs, can pause them at `gate`, and can make them fail with
+ * `failWith`.
+ */
 @Injectable()
 export class Calls {
   count = 0;
   gate: Promise<void> = Promise.resolve();
   failWith: Error | undefined;
 
-  /** What one run of a handler does. */
+  /** The body of a test handler: counts the run, waits for `gate`, and then throws `failWith` or returns `value`. */
   async run<T>(value: T | ((run: number) => T)): Promise<T> {
     this.count += 1;
     const { count, failWith } = this;
@@ -42,7 +45,7 @@ export class Calls {
     return typeof value === 'function' ? (value as (run: number) => T)(count) : value;
   }
 
-  /** Closes the gate; returns what opens it. */
+  /** Makes handlers wait from now on. Returns the function that lets them continue. */
   close(): () => void {
     let open!: () => void;
     this.gate = new Promise((resolve) => (open = resolve));
@@ -78,10 +81,10 @@ export interface Sent {
   readonly signal?: AbortSignal;
 }
 
-/** The caller of a request without a user. It is a part of the record's identity. */
+/** The `caller` value for a request without a user. The caller is part of an idempotency record's id. */
 export const GUEST = 'guest';
 
-/** `strict` requires a `caller`. This one serves the specs that are about something else. */
+/** `strict` requires a `caller` option. This is the default for specs that do not test callers. */
 const userOrGuest = ({ user }: { user?: { id: string } }): string => user?.id ?? GUEST;
 
 /** An application that listens on a port of its own. */

@@ -230,7 +230,8 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
       expect(await post()).toMatchObject({ status: 503, headers: { 'retry-after': expect.any(String) } });
     await release();
     expect(await post()).toMatchObject({ status: 201, text: '{"settled":"1"}' });
-    // The record was never freed, so each retry knows that the attempt before it may have had effects.
+    // `seen` has each attempt's `takenOver` flag. The record is kept between attempts, so each retry is told that an
+    // earlier attempt may have had effects.
     expect(seen).toEqual([false, true, true]);
     expect(logged).toEqual({ errors: [], warnings: [] });
   });

@@ -1,4 +1,5 @@
-// A transactional route writes, and then meets a busy lock. The retry that it asks for must commit once.
+// A transactional idempotent route writes, and then finds a lock busy. When the client retries, the write must commit
+// exactly once.
 import type { Server } from 'node:http';
 
 import { BadGatewayException, Controller, Param, Post, type INestApplication } from '@nestjs/common';
@@ -24,7 +25,7 @@ import { Owners } from '../../support/owners.js';
 
 @Controller()
 class Labels {
-  /** While it is true, the routes fail with an ordinary error. */
+  /** While this is true, the routes fail with an ordinary error. */
   isFailing = false;
 
   constructor(private readonly locks: LockService) {}
@@ -86,7 +87,7 @@ describeOnEachDialect('a busy lock inside a transactional route', (start) => {
     for (let sent = 0; sent < row.failures; sent += 1) expect((await post()).status).toBe(502);
     app.get(Labels).isFailing = false;
     const held = await app.get(LockService).acquire(`printer:${name}`);
-    // More than maxAttempts.
+    // Send more requests than `maxAttempts`, to show that a busy lock does not use up attempts.
     for (let sent = 0; sent < 7; sent += 1)
       expect(await post()).toMatchObject({
         status: 503,

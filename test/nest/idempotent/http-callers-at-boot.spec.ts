@@ -69,7 +69,8 @@ describe.each(['Express', 'Fastify'] as const)(
     it.each<[string, AppParts]>([
       ['no guard', { controllers: [Open] }],
       ['a guard and a scope, or a business key', { controllers: [Scoped] }],
-      // These may be a throttler's. A request from an unidentified user is rejected at run time.
+      // A global guard passes the boot check, because it may be a rate limiter and not authentication. A request from
+      // an unidentified user is rejected at run time instead.
       ['a guard of the application', { controllers: [Open], providers: [guardOfAll] }],
       [
         'a guard that the application is given',

@@ -23,7 +23,10 @@ interface Message {
   user?: unknown;
 }
 
-/** Sets the user as a Passport guard does. `X-User` has the claims of the token. */
+/**
+ * A Nest guard that sets `request.user`, as a Passport guard does. It parses the user from the JSON in the `X-User`
+ * header.
+ */
 @Injectable()
 class SignedIn implements CanActivate {
   canActivate(context: ExecutionContext): boolean {
@@ -42,7 +45,7 @@ class Sale {
   readonly margin = 4;
 }
 
-/** Shows the margin to the boss only. */
+/** An interceptor that removes `margin` from the response unless the user is `boss`. */
 class MarginForBoss implements NestInterceptor {
   intercept(context: ExecutionContext, next: CallHandler<Sale>): Observable<unknown> {
     const { user } = context.switchToHttp().getRequest<{ user?: { name?: string } }>();
@@ -87,7 +90,7 @@ class Payments {
   }
 }
 
-/** These routes have business keys, and no `caller` option. */
+/** These routes take their idempotency key from a route parameter, not from the header, and set no `caller` option. */
 @Controller('sales')
 @UseInterceptors(MarginForBoss)
 class Sales {
@@ -186,7 +189,10 @@ describeOnEachAdapter(
   },
 );
 
-/** As session middleware, or a hook of Fastify, does: before guards, which need not be there. */
+/**
+ * Sets the request's user as session middleware or a Fastify hook does: before any Nest guard, and also on routes that
+ * have none.
+ */
 function signInBefore(app: INestApplication): void {
   const signIn = (message: Message): void => {
     const token = message.headers['x-user'];

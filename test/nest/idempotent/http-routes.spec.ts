@@ -77,7 +77,7 @@ class Invoices {
   }
 }
 
-/** One object for each request. */
+/** A request-scoped controller: Nest creates an instance for each request. */
 @Controller({ path: 'scoped', scope: Scope.REQUEST })
 class ScopedInvoices {
   constructor(

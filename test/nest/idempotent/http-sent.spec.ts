@@ -173,7 +173,10 @@ class Gone {
   }
 }
 
-/** Its responses differ each time, and it knows what handlers return. */
+/**
+ * An interceptor that makes each response different: it sets a new ETag, and modifies a `Customer` that the handler
+ * returns.
+ */
 @Injectable()
 class Stamp implements NestInterceptor {
   turns = 0;
@@ -213,7 +216,7 @@ let tests = 0;
 let key = '';
 beforeEach(() => (key = `k${(tests += 1)}`));
 
-/** Status, bytes, and what describes them. */
+/** Asserts that `second` is a replay of `first`, with the same status, body bytes and descriptive headers. */
 function expectSame(first: TestResponse, second: TestResponse): void {
   expectReplay(second);
   expect(second.status).toBe(first.status);
@@ -308,7 +311,7 @@ interface Sending extends AnyResponse {
   readonly raw?: { readonly headersSent: boolean };
 }
 
-/** Stops waiting for the handler on demand. */
+/** An interceptor that simulates a request timeout when the test triggers it. */
 class ManualTimeout implements NestInterceptor {
   #response!: Sending;
   #timer = new Subject<never>();
@@ -319,12 +322,14 @@ class ManualTimeout implements NestInterceptor {
     return next.handle().pipe(raceWith(this.#timer));
   }
 
-  /** As an interceptor with a timeout. */
+  /** Fails the request with a `RequestTimeoutException`, as a timeout interceptor does. */
   giveUp(): void {
     this.#timer.error(new RequestTimeoutException());
   }
 
-  /** Acts as the timer of a middleware, which checks whether a response has been sent. */
+  /**
+   * Simulates a timeout middleware whose timer fires: it responds with 504, unless a response has already been sent.
+   */
   respondUnlessSent(): void {
     const { headersSent } = this.#response.raw ?? this.#response;
     if (!headersSent) this.#response.status(504).send('too late');
@@ -396,7 +401,10 @@ describeOnEachAdapter('what interceptors and filters made of a response', stampe
   });
 });
 
-/** Compresses as middleware and plugins do: after everything else, for clients that accept it. */
+/**
+ * Adds gzip compression for clients that accept it. Like real middleware and plugins, it runs after all other
+ * processing of the response.
+ */
 function compress(nest: INestApplication): void {
   parts.configure?.(nest);
   const isWanted = ({ headers }: Incoming): boolean => headers['accept-encoding'] === 'gzip';

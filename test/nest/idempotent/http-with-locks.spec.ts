@@ -52,7 +52,7 @@ class Invoices {
 
 const key = 'k1';
 
-/** The record of the calls that a route got with {@link key}. */
+/** The idempotency record of the requests to `route` that were sent with {@link key}. */
 function recordOf(app: HttpApp, route: string): Promise<RecordView | null> {
   return app.nest.get(IdempotencyService).inspect({ key, operation: `POST ${route}`, caller: GUEST });
 }

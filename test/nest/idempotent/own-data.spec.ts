@@ -161,7 +161,7 @@ describe('an uploaded file', () => {
   });
 });
 
-/** Its amount is not visible in its properties. */
+/** A value object that keeps its amount in a private field, so that its enumerable properties do not show it. */
 class Money {
   readonly currency = 'EUR';
   readonly #cents: number;
@@ -205,7 +205,7 @@ class Consumers {
     return ++this.runs;
   }
 
-  /** As an interceptor calls a service. */
+  /** A service method that takes an `ExecutionContext`, as when an interceptor calls it. */
   @Idempotent('audit:<id>')
   async audit(_context: ExecutionContext, id: string, _amount: number): Promise<string> {
     return `${id}, run ${++this.runs}`;

@@ -17,9 +17,9 @@ export interface Envelope {
 
 export interface RunningShop {
   readonly app: INestApplication;
-  /** Rejects with the error as the transport's client reports it. */
+  /** Sends an order to a handler. Rejects with the error as the transport's client reports it. */
   readonly send: (handler: string, order: Order, envelope: Envelope) => Promise<unknown>;
-  /** Part of an error that the client may retry. */
+  /** The properties by which this transport's client recognizes an error that it may retry. */
   readonly retryable: object;
   readonly close: () => Promise<void>;
 }

@@ -177,7 +177,7 @@ function respond(host: ArgumentsHost, status: number, body: object) {
 let reported: unknown[] = [];
 beforeEach(() => (reported = []));
 
-/** Reports and leaves the response to Nest, as error trackers do. */
+/** An exception filter that records the error and lets Nest send the response, as error trackers do. */
 @Catch()
 class Tracker extends BaseExceptionFilter {
   override catch(error: unknown, host: ArgumentsHost) {

@@ -239,7 +239,7 @@ describeWithServers(['postgres'], 'the advisory locks in PostgreSQL', () => {
     return (await raw.query<unknown[]>(sql)).length;
   }
 
-  /** The number of the lock, seen while it is held. */
+  /** The PostgreSQL advisory lock id of a key. It holds the lock briefly, and reads the id from `pg_locks`. */
   async function numberOf(store: LockStore, key: string): Promise<string> {
     await store.tryAcquire({ key, ownerId: 'first', ttlMs: 10_000 }, TIMEOUT_MS);
     const sql = `SELECT (classid::bigint << 32 | objid::bigint)::text AS number FROM pg_locks WHERE locktype = 'advisory'`;

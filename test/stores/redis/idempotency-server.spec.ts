@@ -51,7 +51,8 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     const sent = await commandsDuring(async () => void responses.push(...(await together())));
     expect(responses.slice(0, 100)).toEqual(expected.slice(0, 100));
     expect(responses.slice(100)).toEqual(['stored', ...Array<string>(29).fill('IDEMPOTENCY_IN_PROGRESS')]);
-    // Six commands for the claims. The completions follow as these respond, in at most one more command.
+    // The 130 claims are batched into six Redis commands. The completions are batched as those commands return, and
+    // take at most seven more.
     expect(sent.length).toBeLessThanOrEqual(6 + 7);
     expect(await commandsDuring(together)).toHaveLength(5);
   });

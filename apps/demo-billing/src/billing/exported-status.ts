@@ -1,6 +1,9 @@
 // Reads the columns in which an exported CSV file says that an invoice is paid or void. Both importers skip such rows.
 
-/** Whether a cell leaves its invoice due. It throws a {@link StatusError} if the cell could mean either. */
+/**
+ * Reads one status cell. Returns true if the invoice is still due, and false if the cell says that it is paid or void.
+ * Throws a {@link StatusError} if the cell could mean either.
+ */
 export type StatusReader = (cell: string) => boolean;
 
 export class StatusError extends Error {
@@ -36,7 +39,10 @@ const COLUMN_KINDS: readonly ColumnKind[] = [
   },
 ];
 
-/** Returns undefined if this header names no column about the invoice's status. */
+/**
+ * Returns the reader for the cells of the CSV column with this header, or undefined if the column does not say whether
+ * an invoice is paid or void.
+ */
 export function statusReaderFor(header: string): StatusReader | undefined {
   const kind = COLUMN_KINDS.find((each) => each.header.test(normalized(header)));
   if (!kind) return undefined;

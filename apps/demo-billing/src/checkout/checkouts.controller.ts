@@ -67,7 +67,10 @@ export class CheckoutsController {
   }
 }
 
-/** These routes have no login. The checkout's id cannot be guessed, and only the provider's report is booked. */
+/**
+ * These routes need no login. That is safe because a checkout's id cannot be guessed, and because a payment's result is
+ * taken only from the provider, never from the request.
+ */
 @Controller()
 @ApiExcludeController()
 export class CheckoutResultsController {
@@ -80,7 +83,10 @@ export class CheckoutResultsController {
     return resultPage(row, await this.checkouts.invoiceStatusOf(row));
   }
 
-  /** The button "Try again". Its request id comes from the failed checkout, so a double click starts one try. */
+  /**
+   * Handles the button "Try again". The request id is derived from the id of the failed checkout, so a double click
+   * starts only one new checkout.
+   */
   @Post('checkouts/:id/retry')
   @Redirect('', 303)
   async retry(@Param('id') id: string): Promise<{ url: string }> {

@@ -24,13 +24,14 @@ export class Checkouts extends PaymentFlow<Checkout> {
   }
 
   /**
-   * Cancels the invoice's pending checkout, and starts another. A repeated `requestId` cancels nothing.
+   * Cancels the invoice's pending checkout, and starts a new one. If a checkout with this `requestId` already exists,
+   * the request is a retry, and nothing is cancelled.
    *
    * @throws {ConflictException} the invoice is paid, void or still reserved
    */
   async open(subjectId: string, requestId: string): Promise<Checkout> {
-    // Read this before checking `requestId`, so that a double click cannot cancel the checkout that it has just
-    // created.
+    // Read the pending checkout before checking whether `requestId` is new. In the other order, the second request of a
+    // double click could cancel the checkout that the first has just created.
     const pending = await this.pendingOf(subjectId);
     if (pending && !(await this.db.manager.existsBy(Checkout, { subjectId, requestId })))
       await this.cancel(pending.id);

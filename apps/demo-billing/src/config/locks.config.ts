@@ -13,8 +13,8 @@ export const locksConfig = registerAs('locks', (): DistributedLockOptions => {
   const inDatabase = storesIn(databaseUrl());
   const records = envText('RECORD_STORE');
   return {
-    // From '0.6' on, `strict` rejects steps whose records are not in SQL, because a failover or a restart can lose
-    // them.
+    // Use the older rules of '0.5' if the records are in Redis or in memory. From '0.6' on, `strict` rejects steps
+    // whose records are not in SQL, because a failover or a restart can lose those records.
     strict: /^(redis|memory)/.test(records ?? '') ? '0.5' : '0.7',
     store: envText('LOCK_STORE') ?? inDatabase.locks,
     idempotency: {
@@ -28,8 +28,9 @@ export const locksConfig = registerAs('locks', (): DistributedLockOptions => {
 });
 
 /**
- * For PostgreSQL and MySQL, the URL is all that a store needs. SQLite allows one writer per file, and a lease renewal must not
- * wait for a transaction. So there each store has a file of its own.
+ * Returns the lock store and the record store for a database URL. For PostgreSQL and MySQL, both are just that URL.
+ * With SQLite, each store gets its own file: SQLite allows one writer per file, and a lease renewal must not wait for a
+ * transaction.
  */
 function storesIn(url: string) {
   const file = sqliteFileOf(url);

@@ -1,4 +1,4 @@
-// The frame of the two small pages that a customer sees: the mock checkout, and the page to which it returns.
+// The HTML layout of the two pages that a customer sees: the mock checkout, and the result page after it.
 
 /** `title` and `text` are escaped, and `html` is not. */
 export function htmlPage(title: string, text: string, html = ''): string {

@@ -1,4 +1,5 @@
-// What the routes of checkouts, payouts and their problems share: the response, and the header with the request's id.
+// Shared by the routes for checkouts, payouts and payment problems: the response type of a payment, and the decorator
+// that reads the `Idempotency-Key` header.
 import { BadRequestException, createParamDecorator, type ExecutionContext } from '@nestjs/common';
 import { ApiHeader, ApiProperty } from '@nestjs/swagger';
 
@@ -45,7 +46,10 @@ export function paymentProblemDto(row: PendingPayment): PaymentProblemDto {
   };
 }
 
-/** The `Idempotency-Key` header. The payment's row recognises a retry by it, so the route needs no `@Idempotent()`. */
+/**
+ * Injects the `Idempotency-Key` header. Its value is stored in the payment's row and identifies a retry, so the route
+ * needs no `@Idempotent()`.
+ */
 export const RequestId = createParamDecorator((_: unknown, context: ExecutionContext): string => {
   const { headers } = context.switchToHttp().getRequest<{ headers: Record<string, string | undefined> }>();
   const key = headers['idempotency-key'];

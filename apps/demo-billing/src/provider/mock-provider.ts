@@ -11,14 +11,19 @@ import { htmlPage, link } from '../http/html-page.js';
 import { formatMoney } from '../money/money.js';
 import type { NewProviderPayment, ProviderPayment } from './provider-api.js';
 
-/** `early`: the webhook arrives before the response to the request that created or paid the payment. */
+/**
+ * When the mock sends a payment's webhook. With `early`, the webhook arrives before the response to the request that
+ * created or paid the payment.
+ */
 export type WebhookTiming = 'on-time' | 'early' | 'late' | 'doubled' | 'missing';
 
 export interface MockOptions {
-  /** How long the bank takes. Default: until {@link MockProvider.finish} is called. */
+  /**
+   * How long a bank transfer takes to complete. By default it stays open until {@link MockProvider.finish} is called.
+   */
   readonly transferMs?: number;
   readonly webhookOf?: (payment: ProviderPayment) => WebhookTiming;
-  /** A rate limit. It is asked for each request, and true responds with 429. */
+  /** Simulates a rate limit. It is called for each request. If it returns true, the mock responds with 429. */
   readonly isOverLimit?: (request: IncomingMessage) => boolean;
 }
 

@@ -7,7 +7,7 @@ export interface NewProviderPayment {
   readonly amountMinor: string;
   readonly currency: string;
   readonly description: string;
-  /** Gets `{ reference }` when the state changes. */
+  /** The provider sends `{ reference }` to this URL when the payment's state changes. */
   readonly webhookUrl: string;
   /** Where the customer goes after a checkout. */
   readonly returnUrl?: string | undefined;
@@ -18,8 +18,8 @@ export interface NewProviderPayment {
 export interface ProviderPayment extends NewProviderPayment {
   readonly id: string;
   state: 'open' | 'paid' | 'failed';
-  /** Why it has failed. */
+  /** Why the payment has failed. */
   reason?: string | undefined;
-  /** The page of a checkout. */
+  /** The URL of the provider's page on which the customer pays a checkout. */
   readonly url?: string | undefined;
 }

@@ -54,7 +54,7 @@ export class ProviderClient implements OnApplicationShutdown {
     return `http://${address.includes(':') ? `[${address}]` : address}:${port}`;
   }
 
-  /** It never retries, because a second POST would make a second payment. */
+  /** Sends one request to the provider. It never retries, because a second POST would make a second payment. */
   async #request(path: string, body?: object): Promise<Response> {
     const { gatewayUrl, gatewayTimeoutMs, sandboxDelayMs } = this.config;
     const url =

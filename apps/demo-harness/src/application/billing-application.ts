@@ -13,13 +13,16 @@ import { lockStore } from '../storage/lock-store.js';
 import { recordStore } from '../storage/record-store.js';
 import { GATEWAY_TIMEOUT_MS, type AppOptions } from './app-options.js';
 
-/** A worker that starts while the database is unavailable waits for it. */
+/** Retries of the database connection, so that a worker that starts during an outage waits instead of failing. */
 const RECONNECT = { retryAttempts: 20, retryDelay: 500 };
-/** High, because an overloaded machine often loses the short leases of a run, and each loss counts as an attempt. */
+/**
+ * The `maxAttempts` of idempotent calls. It is high, because the harness uses short leases, which often expire on an
+ * overloaded machine, and each expiry uses up an attempt.
+ */
 const MAX_ATTEMPTS = 100;
 const RATE_INTERVAL_MS = 400;
 
-/** What a process of the harness adds to the application. */
+/** The extra controllers, providers and event listener with which the harness boots the billing application. */
 export interface Additions extends Pick<ModuleMetadata, 'controllers' | 'providers'> {
   readonly onEvent?: IdempotencyListener;
 }
@@ -38,7 +41,7 @@ export function billingApplication(
     .useValue(lockSettings(options, onEvent));
 }
 
-/** Logs nothing: the caller reports a failed boot. */
+/** Creates a testing module with logging turned off. The caller must report a failed boot itself. */
 export function moduleWithoutLogs(metadata: ModuleMetadata): TestingModuleBuilder {
   return Test.createTestingModule(metadata).setLogger(new ConsoleLogger({ logLevels: [] }));
 }

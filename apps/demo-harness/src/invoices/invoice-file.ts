@@ -9,14 +9,14 @@ import { parseInvoiceLine, type InvoiceLine } from './invoice-line.js';
 import { readTable, type InvoiceRow } from './invoice-table.js';
 import { ContentError, positionIn } from './source-text.js';
 
-/** Needed only if the file's values are ambiguous. */
+/** How a file writes amounts and dates. Needed only if its values are ambiguous. */
 export interface FileConventions {
   readonly decimalMark?: DecimalMark;
   readonly dateOrder?: DateOrder;
 }
 
 interface ReadOptions extends FileConventions {
-  /** Gets the number of rows that are not due, if there are any. */
+  /** Called with the number of rows that were skipped because they are not due, if there are any. */
   readonly onSkipped?: (count: number) => void;
 }
 
@@ -86,7 +86,10 @@ function inputError(file: string, text: string, offset: number, what: string): I
   return new InputError(`${file}:${line}:${column}: ${oneLine(what)}`);
 }
 
-/** Values from the file are quoted in messages, and may contain line ends. */
+/**
+ * Replaces line breaks and other control characters with spaces, so that an error message that quotes a cell stays on
+ * one line.
+ */
 function oneLine(text: string): string {
   return text.replace(/\p{Cc}+/gu, ' ');
 }

@@ -19,7 +19,10 @@ export interface InvoiceTable {
 
 interface Header extends CsvRecord {
   readonly indexes: Readonly<Record<Column, number>>;
-  /** By column index, for the columns that say whether an invoice is paid or void. */
+  /**
+   * The reader of each column that says whether an invoice is paid or void, by column index. Undefined for other
+   * columns.
+   */
   readonly statusReaders: readonly (StatusReader | undefined)[];
 }
 
@@ -75,7 +78,10 @@ function repeats({ indexes }: Header, { fields }: CsvRecord): boolean {
   return COLUMNS.every((column) => columnNamed(fields[indexes[column]] ?? '') === column);
 }
 
-/** True for a row with a label such as `Total`. It must also lack a due date and a name, so that no invoice is skipped. */
+/**
+ * True for a totals row, which begins with a label such as `Total`. So that no real invoice is skipped, the row must
+ * also have no due date, and lack an id, tenant or customer.
+ */
 function isTotal({ indexes }: Header, { fields }: CsvRecord): boolean {
   const isEmpty = (column: Column): boolean => !isFilled(fields[indexes[column]] ?? '');
   const lacksName = isEmpty('id') || isEmpty('tenant') || isEmpty('customer');
@@ -112,7 +118,10 @@ function isDue(record: CsvRecord, header: Header, offsetsOf: (place: Place) => n
   });
 }
 
-/** The first line that names the most columns. Titles are not parsed as CSV, so a stray quote in one does no harm. */
+/**
+ * Finds the header: the line with the most known column names, or the first such line in a tie. Title lines above it
+ * are not parsed as CSV, so a stray quote in a title does no harm.
+ */
 function findHeader(text: string): HeaderLine {
   if (!isFilled(text)) throw new ContentError(0, 'the file is empty');
   let best: HeaderLine | undefined;
@@ -141,7 +150,10 @@ function columnIndexes({ fields, start }: CsvRecord, offsets: readonly number[])
   return byColumn((column) => named.indexOf(column));
 }
 
-/** A spreadsheet that is sorted together with its header has invoices above it. They must not be skipped as titles. */
+/**
+ * Rejects a file that has invoices above its header, as when a spreadsheet was sorted together with its header row.
+ * Otherwise those invoices would be skipped as title lines.
+ */
 function requireOnlyTitles(above: string, delimiter: string): void {
   for (const { 0: line, index } of above.matchAll(LINES))
     if (/\d/.test(line) && line.split(delimiter).filter(isFilled).length >= COLUMNS.length)

@@ -36,7 +36,7 @@ const FLAG_TEXTS: Readonly<Record<Exclude<FlagName, 'help'>, readonly [value: st
   json: ['', 'Print JSON'],
 };
 
-/** Each flag with its placeholder, and its description. */
+/** The rows of the help's flag list, as pairs of `--flag placeholder` and description. */
 const FLAGS = Object.entries(FLAG_TEXTS).map(
   ([name, [value, text]]) => [`--${name} ${value}`.trim(), text] as const,
 );

@@ -1,5 +1,6 @@
-// Reads the calls that need attention, for each snapshot of `LockFeed`: the oldest unfinished calls, and the records that
-// processes have reported. It sends nothing while the application has no steps and no process has reported a record.
+// Reads the idempotent calls that need an operator's attention, for each snapshot of `LockFeed`. These are the oldest
+// unfinished calls, and the calls for which a replica has reported an unknown outcome or failed retries. It does not
+// query the store while the application uses no steps and no replica has reported such a call.
 
 import { recordNamed, type Clock, type RecentActivity, type ReportedRecord } from '../core/index.js';
 import type { IdempotencyService, CallView } from '../idempotency/index.js';
@@ -9,11 +10,17 @@ export interface CallsSnapshot {
   readonly unfinished: readonly CallView[];
   /** The cursor of the second page. Empty if there is none. */
   readonly next: string;
-  /** The number of unfinished calls. With several pages, it omits later ones that are younger than `leaseMs`. */
+  /**
+   * The number of unfinished calls. If they fill several pages, calls beyond the first page count only once they are
+   * older than `leaseMs`.
+   */
   readonly count: number;
-  /** Calls without unfinished steps whose outcome is unknown, or that still run after a retry has failed. */
+  /**
+   * Other calls that need attention and have no unfinished steps: either their outcome is unknown, or they are still
+   * running and a retry of them has failed.
+   */
   readonly reported: readonly CallView[];
-  /** True if the store did not respond, so nothing is known. */
+  /** True if the idempotency store did not respond, so the other fields say nothing about the calls. */
   readonly isUnavailable: boolean;
 }
 
@@ -25,10 +32,15 @@ export const NO_CALLS: CallsSnapshot = {
   isUnavailable: false,
 };
 export const CALLS_PER_PAGE = 20;
-/** A reported record that needed no attention is read again after this time, or sooner if another retry has failed. */
+/**
+ * After a check has found that a reported record needs no attention, the record is not read again for this long, unless
+ * another retry of it fails.
+ */
 const RECHECK_MS = 30_000;
 
-/** A record that a process has reported, and that may need an operator. */
+/**
+ * An idempotency record for which a replica has reported an unknown outcome or failed retries. It may need an operator.
+ */
 interface Suspect extends ReportedRecord {
   readonly failedRetries: number;
   /** True if a process has reported an unknown outcome for the record, and not only failed retries. */
@@ -46,12 +58,15 @@ export class CallWatch {
     private readonly clock: Clock,
   ) {}
 
-  /** Makes the next read check whether the store has steps. Another application may have begun to use them since the last check. */
+  /**
+   * Makes the next {@link read} check again whether the store contains calls with steps. Another application may have
+   * begun to use steps since the last check.
+   */
   restart(): void {
     this.#mayProbe = true;
   }
 
-  /** The key of a reported record. The record itself has only a digest of it. */
+  /** The idempotency key of a record, if a replica has reported it. The stored record has only a digest of the key. */
   keyOf(id: string): string | undefined {
     return this.#suspects.get(id)?.key;
   }
@@ -80,7 +95,10 @@ export class CallWatch {
     };
   }
 
-  /** Adds the number of failed retries to the view. It is 0 once the record is done or deleted. */
+  /**
+   * Returns a copy of `call` with `failedRetries`, the number of its failed retries that replicas have reported. It is
+   * 0 once the record is done or deleted.
+   */
   withRetries(call: CallView): CallView {
     const isSettled = call.record?.state === 'done' || call.record?.state === 'absent';
     return { ...call, failedRetries: isSettled ? 0 : (this.#suspects.get(call.id)?.failedRetries ?? 0) };
@@ -112,8 +130,8 @@ export class CallWatch {
     if (nowMs - (suspect.clearedAtMs ?? -Infinity) < RECHECK_MS) return null;
     const call = await (inspector.hasSteps ? inspector.show(suspect) : inspector.showRecord(suspect));
     const state = call?.record?.state;
-    // A lapsed record with no counted attempt has failed on a busy lock, not by a crash. It only waits for the client's
-    // retry.
+    // A `lapsed` record normally means that its call crashed. If it has no counted attempt, the call only timed out on
+    // a busy lock. That needs no operator, because the client's retry will run the call.
     const hadBusyLock = state === 'lapsed' && call?.record?.attempt === 0 && !suspect.hasUnknownOutcome;
     const isCleared = !call?.record || state === 'done' || state === 'absent' || hadBusyLock;
     suspect.clearedAtMs = isCleared ? nowMs : undefined;

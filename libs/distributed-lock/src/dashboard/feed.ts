@@ -13,7 +13,8 @@ import { DASHBOARD_OPTIONS, type DashboardSettings } from './options.js';
 /** The state of all locks at one point in time. */
 export interface Snapshot extends ClusterSnapshot {
   /**
-   * The name of this process, if only its own locks are known: the store cannot list locks, or has never responded.
+   * Null if the snapshot covers all processes. Otherwise it has only this process's locks, and this is the name of the
+   * process. That happens if the store cannot list locks, or has never responded.
    */
   readonly only: string | null;
   /** The store's response time. Null if it did not respond. */
@@ -22,14 +23,17 @@ export interface Snapshot extends ClusterSnapshot {
   readonly awayMs: number | null;
   /** The age of the data. It is above 0 only while the store is unavailable. */
   readonly ageMs: number;
-  /** Absent if the application has no idempotency store. */
+  /** The idempotent calls that need an operator's attention. Absent if the application has no idempotency store. */
   readonly calls?: CallsSnapshot | undefined;
   /** Absent until the scheduled jobs have been read. `isOutdated` is true if the latest read has failed. */
   readonly jobs?: { readonly list: readonly JobStatus[]; readonly isOutdated: boolean } | undefined;
 }
 
 const POLL_INTERVAL_MS = 1_000;
-/** Jobs are read less often, because each costs several commands. */
+/**
+ * How often the state of scheduled jobs is read. It is read less often than locks, because each job costs several store
+ * commands.
+ */
 const JOBS_INTERVAL_MS = 3_000;
 /** The store counts as unavailable after this time without a response. */
 const RESPONSE_TIMEOUT_MS = 2_000;
@@ -76,13 +80,16 @@ export class LockFeed {
     @Inject(ScheduledJobs) readonly scheduledJobs: ScheduledJobs,
   ) {}
 
-  /** Undefined if the application has no idempotency store. */
+  /**
+   * Reads the idempotent calls that need an operator's attention. Undefined if the application has no idempotency
+   * store.
+   */
   get calls(): CallWatch | undefined {
     const service = idempotencyOf(this.locks)?.service;
     return service && (this.#calls ??= new CallWatch(service, this.locks.clock));
   }
 
-  /** Ends all snapshots. */
+  /** Ends the stream of snapshots for all subscribers. */
   close(): void {
     this.#closed.next();
   }
@@ -101,8 +108,8 @@ export class LockFeed {
   }
 
   /**
-   * Adds the calls that need attention. They have their own timeout, because the records may be on another server than
-   * the locks.
+   * Adds the idempotent calls that need an operator's attention to the snapshot. Reading them has its own timeout,
+   * because the records may be on another server than the locks.
    */
   async #withCalls(snapshot: Snapshot): Promise<Snapshot> {
     const watch = this.calls;
@@ -110,7 +117,8 @@ export class LockFeed {
     const unavailable = { ...NO_CALLS, isUnavailable: true };
     const read = withinTime(this.locks.clock, RESPONSE_TIMEOUT_MS, () => watch.read(snapshot.past));
     const calls = await read.catch(() => unavailable);
-    // The store was unavailable, which may also have failed the check for calls with steps. Restart that check.
+    // `watch` checks only once whether the store contains any calls with steps. While the store is unavailable, that
+    // check may have failed unnoticed, so have it repeated on the next read.
     if (snapshot.awayMs !== null) watch.restart();
     return { ...snapshot, calls };
   }
@@ -136,7 +144,8 @@ export class LockFeed {
     const { store } = this.options;
     const snapshot = await this.locks.inspector.snapshot(store).catch((error: unknown) => {
       if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
-      // The table in which the replicas publish their reports is missing.
+      // Only this process's locks can be shown, because the table in which the replicas publish their reports is
+      // missing. Warn once.
       if (this.#warned.isFirst()) warn('DASHBOARD_LOCAL_ONLY', { advice: (error as Error).message });
       return null;
     });

@@ -82,7 +82,7 @@ export class DashboardRoutes {
     send(response, 'text/css', pageAssets.css);
   }
 
-  /** Sends the current view once a second, as server-sent events. */
+  /** Streams the dashboard's data for the requested search and filters, as one server-sent event per second. */
   @Get('live')
   live(@Query() given: Readonly<Record<string, unknown>>, @Res() response: HttpResponse): void {
     const query = readQuery(given);
@@ -139,7 +139,10 @@ export class DashboardRoutes {
     });
   }
 
-  /** A later page of unfinished calls, or the calls that match `find`. The first page is part of each view. */
+  /**
+   * Returns the idempotent calls that match the parameter `find`, or else the page of unfinished calls at the cursor
+   * `after`. The `live` stream already includes the first page.
+   */
   @Get('calls')
   async calls(
     @Query() given: Readonly<Record<string, unknown>>,
@@ -154,7 +157,7 @@ export class DashboardRoutes {
     });
   }
 
-  /** Looks up the calls that a key or an id stands for. */
+  /** Looks up idempotent calls by their idempotency key or record id. */
   @Get('call')
   async call(
     @Query() given: Readonly<Record<string, unknown>>,
@@ -213,7 +216,10 @@ export class DashboardRoutes {
     sendJson(response, ...(await this.#startRepeat(job, plannedAt, reason.trim())));
   }
 
-  /** Resolves with the status and body of the response. 202 means that the tick was checked under its lock, and is held. */
+  /**
+   * Runs a failed or missed tick again, and resolves with the status and body of the HTTP response. 202 means that the
+   * repeat was accepted and holds the tick's lock, but has not ended within {@link REPEAT_RESPONSE_MS}.
+   */
   #startRepeat(job: string, plannedAt: Date, reason: string): Promise<[number, object]> {
     const time = plannedAt.toISOString();
     let timer: { cancel(): void } | undefined;
@@ -253,7 +259,10 @@ export class DashboardRoutes {
     return { key, operation, caller, tenant, keyOfId: this.feed.calls?.keyOf(key) };
   }
 
-  /** Runs a command on the `CallInspector`. An invalid option or key gets a 400, because it is the operator's input. */
+  /**
+   * Runs an operator's `command` on idempotent calls, and sends its result as the response. An invalid option or key
+   * gets a 400, because it is the operator's input.
+   */
   #respondOnCalls(
     response: HttpResponse,
     command: (inspector: CallInspector) => Promise<unknown>,
@@ -305,7 +314,7 @@ export class DashboardRoutes {
   }
 }
 
-/** Undefined for an empty field, and for anything but text. */
+/** Returns a request parameter if it is a non-empty string, and undefined otherwise. */
 function textOf(value: unknown): string | undefined {
   return typeof value === 'string' && value !== '' ? value : undefined;
 }

@@ -44,8 +44,8 @@ export interface LockRow {
   /** The record id of the idempotent call that holds the lock. */
   readonly recordId?: string | undefined;
   /**
-   * How many retries of the idempotent call that holds the lock failed in the last few minutes. They wait for its
-   * record, so they are not counted as the lock's waiters.
+   * How many retries of the idempotent call that holds the lock have failed in the last few minutes. A retry waits for
+   * the call's record and not for the lock, so it is not counted in `waiting`.
    */
   readonly retries: number;
   readonly condition: LockCondition;
@@ -56,7 +56,7 @@ export interface LockDetails extends LockRow {
   readonly guards: readonly string[];
   readonly methods: readonly string[];
   readonly calls: readonly WaitingCalls[];
-  /** How many other locks its holder has. */
+  /** How many other locks the holder of this lock has. */
   readonly others: number;
 }
 
@@ -86,7 +86,10 @@ export interface DashboardView
   readonly worst: LockDetails | null;
   /** The most urgent lock that calls wait for or have timed out on. Null if there is none. */
   readonly contended: LockDetails | null;
-  /** The lock that the user has selected. Null if no process has held it for more than a second. */
+  /**
+   * The lock that the user has selected. Null if it is not in the snapshot, which lists only locks that have been held
+   * for more than a second.
+   */
   readonly open: LockDetails | null;
 }
 
@@ -115,7 +118,10 @@ export interface About {
   readonly mayRelease: boolean;
   /** The kind of store. */
   readonly store: string;
-  /** See {@link LockRow.name}. */
+  /**
+   * Returns a lock's display name: its key, prefixed with its tenant if the application has tenants. See {@link
+   * LockRow.name}.
+   */
   readonly nameOf: (lock: HeldLock) => string;
   /** The entities for which the database rejects stale writes under this lock. */
   readonly guardsOf: (lock: HeldLock) => readonly string[];
@@ -215,8 +221,8 @@ export function viewOf(
 }
 
 /**
- * Finds a row by its id. It also matches the bare and the decoded key: a log line omits the tenant, and an operator
- * types ids unencoded.
+ * Finds a row by its id. It also accepts the key without its tenant, as log lines show it, and the key without
+ * percent-encoding, as an operator types it.
  */
 function rowNamed(name: string, rows: readonly LockRow[]): LockRow | undefined {
   if (name === '') return undefined;
@@ -246,8 +252,9 @@ function rowOf(lock: HeldLock, demand: Demand, name: string): LockRow {
 }
 
 /**
- * If the usual duration of the work is unknown, a hold counts as long only if other calls need the lock. Calls that
- * have timed out count too. Otherwise a client that keeps retrying would be missed between two attempts.
+ * Classifies a lock as `fine`, `silent` or `long`. If the usual duration of its work is unknown, it counts as `long`
+ * only if other calls need it. That includes calls that have recently timed out on it. Otherwise a client that keeps
+ * retrying would go unnoticed between two of its attempts.
  */
 function conditionOf(lock: HeldLock, demand: Demand): LockCondition {
   const { holder, usualMs } = lock;
@@ -258,7 +265,10 @@ function conditionOf(lock: HeldLock, demand: Demand): LockCondition {
 
 const callsOf = ({ waiting, failed, retries }: Demand): number => waiting + failed + retries;
 
-/** A lock that may hang comes before one that is not renewed, because the latter expires by itself. */
+/**
+ * Sorts locks by urgency. A lock whose work may hang (`long`) comes before one whose holder has stopped renewing it,
+ * because the latter expires by itself.
+ */
 function byUrgency(one: LockRow, next: LockRow): number {
   return (
     Number(next.condition === 'long') - Number(one.condition === 'long') ||

@@ -74,7 +74,9 @@ import { SavedValues } from './steps/saved-values.js';
 /** Options for creating an {@link IdempotencyService} outside Nest. */
 export interface IdempotencyServiceOptions extends KeySpaceOptions {
   readonly store: IdempotencyStore;
-  /** The set of rules that rejects common mistakes. Default: that of {@link locks}. */
+  /**
+   * The version of the `strict` rules, which reject common mistakes. Default: the `strict` setting of {@link locks}.
+   */
   readonly strict?: StrictVersion | false | undefined;
   readonly defaults?: IdempotencyDefaults;
   readonly encryption?: ResultEncryption;
@@ -84,11 +86,15 @@ export interface IdempotencyServiceOptions extends KeySpaceOptions {
    */
   readonly findLegacyRecords?: boolean;
   readonly clock?: Clock;
-  /** Default: the fences of {@link locks}. Pass `locks.fences` instead of `locks` to keep the two shutdowns apart. */
+  /**
+   * Gives the service access to the application's fenced transactions. Default: `locks.fences`. Pass this option
+   * instead of {@link locks} if the two services should shut down independently.
+   */
   readonly fences?: Partial<Pick<Fences, 'barOpenTransactions' | 'outerTransaction' | 'requireOutside'>>;
   /**
-   * Pass it if the application has one. A record is then not done before the transactions that its work wrote in have
-   * committed. Both services also share one shutdown: closing either waits for the running work of both.
+   * The application's `LockService`. Pass it if there is one. A record is then marked done only after the transactions
+   * in which its work wrote have committed. The two services also share one shutdown: closing either waits for the
+   * running work of both.
    */
   readonly locks?: LockService;
   /** Receives every event. Errors that it throws are ignored. */
@@ -97,7 +103,7 @@ export interface IdempotencyServiceOptions extends KeySpaceOptions {
 
 /** A record as an operator sees it, without the result of the work. */
 export interface RecordView extends Omit<StoredRecord, 'result' | 'fingerprint'> {
-  /** Null unless done. */
+  /** Whether the record stores a value, an error, or no result (`omitted`). Null unless the record is done. */
   readonly outcome: StoredResult['outcome'] | null;
   /** Size of the stored result; 0 unless done. */
   readonly resultBytes: number;
@@ -176,7 +182,8 @@ export class IdempotencyService {
       onOpen: () => this.#onFirstStep(),
       onUnlogged: (call) => this.#log.noteStoredChanges(call),
     }));
-    // Uses a separate `Journals` without hooks: a process that only inspects or settles calls must not start sweeps.
+    // `UnfinishedCalls` gets its own `Journals`, without the hook that starts recovery sweeps on first use. A process
+    // that only inspects or resolves calls must not run recoveries.
     const calls = (this.calls = new UnfinishedCalls(
       this.#store,
       new Journals(options, clock),
@@ -268,7 +275,8 @@ export class IdempotencyService {
    * @throws {StoreUnavailableError} the store did not respond; `work` did not run
    */
   runOnce<T>(key: string | IdempotentCall, options: RunOnceOptions<T>, work: IdempotentWork<T>): Promise<T> {
-    // If `options` is missing, the returned promise must reject, so do not throw synchronously here.
+    // `?.` keeps missing `options` from throwing synchronously here. That mistake must reject the returned promise
+    // instead.
     const around = options?.around;
     return this.runProcedure(key, options, {
       proceed: (claim) => (around ? around(() => claim.run(work)) : claim.run(work)),
@@ -372,10 +380,10 @@ export class IdempotencyService {
   }
 
   /**
-   * Deletes the record, so that the next call does the work. `'running'`: an attempt is in progress, and
-   * nothing was deleted.
+   * Deletes the record, so that the next call does the work. Returns `'running'`, and deletes nothing, if an attempt is
+   * in progress.
    *
-   * Of an unfinished call, it drops only the unknown steps. Done steps are still replayed.
+   * For an unfinished call, it drops only the steps with an unknown outcome. Done steps are still replayed.
    */
   async forget(key: string | IdempotentCall): Promise<'forgotten' | 'running' | 'absent'> {
     const call = await withExistingRecord(this.#callOf(key));
@@ -449,8 +457,8 @@ export class IdempotencyService {
   }
 
   /**
-   * Starts the sweeps, and the purge of markers. Those are in the application's database, so they need a purge even if
-   * the store purges itself.
+   * Starts the recovery sweeps, and the periodic purge of markers. Markers are rows in the application's database, so
+   * they must be purged even if the store expires its own records.
    */
   #onFirstStep(): void {
     this.sweeps.plan();
@@ -460,7 +468,8 @@ export class IdempotencyService {
   #callOf<T>(key: string | IdempotentCall, options: RunOnceOptions<T> = {}): RunOnceCall<T> {
     const resolved = resolveOptions(options, this.#defaults, this.#store);
     const run = currentExecution()?.scheduledRun;
-    // A scheduled run may be repeating the run of a crashed replica, whose record stays claimed for up to one lease.
+    // In a scheduled job, extend the default `waitMs` by `leaseMs`. The job may be repeating the tick of a crashed
+    // replica, whose record stays claimed for up to `leaseMs`.
     const outwaitsLease = options.waitMs === undefined && run !== undefined;
     const keyed = options.perTick ? keyedByTick(key, run, resolved.steps?.recovery?.call.key) : key;
     const identity = identify(keyed, this.#keys);

@@ -5,14 +5,14 @@ import type { JobStatus, ScheduledJobs } from '../nest/index.js';
 import type { LockState } from './signals.js';
 
 /**
- * How long a scrape waits for the job list. Short, because the other metrics wait too. A later response serves the next
- * scrape.
+ * How long a scrape waits for the job list. It is short, because the wait delays all other metrics too. If the list
+ * arrives later, the next scrape uses it.
  */
 const TIMEOUT_MS = 1_000;
 
 /**
- * Returns the function that lists the jobs for the gauge. If a read fails, it returns the last list, so that an outage
- * does not end an alert.
+ * Returns the function that lists the jobs for the gauge. If a read fails, that function returns the previous list, so
+ * that a store outage does not resolve a firing alert.
  */
 export function jobStatesOf(jobs: ScheduledJobs, clock: Clock): LockState['jobs'] {
   let reading: Promise<readonly JobStatus[]> | undefined;

@@ -19,26 +19,29 @@ export type Add = (value: number) => void;
 
 /** What the recorder needs from Prometheus or OpenTelemetry. */
 export interface MetricsBackend {
-  /** Creates a counter or a histogram. The returned function is called once for each set of labels. */
+  /**
+   * Creates a counter or a histogram. Returns a function that takes a set of labels, and returns the function that adds
+   * values to that time series. The recorder calls it once for each set of labels.
+   */
   record(signal: EventSignal): (labels: Labels) => Add;
   /** Registers a gauge that calls `read` on each collection. Returns a function that unregisters it. */
   observe(signal: StateSignal, read: () => Promise<Readings>): () => void;
 }
 
 /**
- * Links one event type to one signal. It is used several times for each lock, so it caches the series of each set of
- * labels.
+ * Describes how events of one type update one metric. Each lock causes several updates, so the time series for each set
+ * of labels is cached.
  */
 interface Recording {
   readonly read: (event: ApplicationEvent) => Reading;
   readonly seriesOf: (event: ApplicationEvent, own?: Labels) => Add;
-  /** Indexed by template, and by tenant if there is one. */
+  /** The cached time series, indexed by key template, and by tenant if there is one. */
   readonly series: Map<string, Series[]>;
 }
 
 interface Series {
   readonly store: string;
-  /** The labels that are specific to this signal. */
+  /** The labels that only this metric has, without the common ones such as `store` and `template`. */
   readonly own: Labels;
   readonly add: Add;
 }
@@ -188,8 +191,8 @@ const MAX_LABEL_VALUES = 200;
 const OTHER = 'other';
 
 /**
- * Limits the cardinality of a label: values beyond the limit become `other`. A key without a template counts as its own
- * template, and a metrics server retains every label value for weeks.
+ * Limits the cardinality of a label: values beyond the limit become `other`. Without a limit, each key that has no
+ * template would become its own `template` value, and a metrics server retains every label value for weeks.
  */
 class CardinalityLimit {
   readonly #seen = new Set<string>([OTHER]);

@@ -7,10 +7,10 @@ import type { ApplicationEvent, JobStatus } from '../nest/index.js';
 
 export type Labels = Readonly<Record<string, string>>;
 
-/** One value. Durations are in seconds. */
+/** One measurement of a metric, with its labels. Durations are in seconds. */
 export interface Reading {
   readonly value: number;
-  /** The labels that are specific to this signal. */
+  /** The labels that only this metric has, without the common ones such as `store` and `template`. */
   readonly labels?: Labels;
 }
 
@@ -19,8 +19,8 @@ export type Readings = readonly Required<Reading>[];
 type EventsByType = { readonly [T in ApplicationEvent['type']]: Extract<ApplicationEvent, { type: T }> };
 
 /**
- * What this process holds and waits for now. The locks of roles and schedules are omitted, because they are always held
- * or awaited.
+ * The locks that this process holds and waits for now. The locks of leader elections and scheduled jobs are omitted,
+ * because they are always held or awaited.
  */
 export interface LockState extends LockOverview {
   readonly roles: readonly LeaderStatus[];
@@ -30,7 +30,10 @@ export interface LockState extends LockOverview {
   readonly jobs: () => Promise<readonly JobStatus[]>;
 }
 
-/** What one event adds to a signal. `store` and `template` come from the event itself. */
+/**
+ * For each event type, a function that returns the value and labels that the event adds to a metric. The labels `store`
+ * and `template` are taken from the event itself.
+ */
 export type Readers = { readonly [T in keyof EventsByType]?: (event: EventsByType[T]) => Reading };
 
 interface Described {
@@ -47,14 +50,20 @@ export interface EventSignal extends Described {
   readonly from: Readers;
   /** Upper bounds in seconds, for a histogram. */
   readonly buckets?: readonly number[];
-  /** The label values, other than `store` and `template`, whose series start at 0 on boot for each known lock. */
+  /**
+   * The label combinations whose series are initialized to 0 at boot, for the lock of each `@Locked` method. They do
+   * not include `store` and `template`.
+   */
   readonly known?: readonly Labels[];
 }
 
 /** A gauge of the current state. It is computed whenever the metrics are collected. */
 export interface StateSignal extends Described {
   readonly kind: 'gauge';
-  /** One reading for each lock, for each group of waiting calls, for each role or job, or for the idempotency store. */
+  /**
+   * Returns the gauge's current values. Depending on the metric, there is one for each lock, each group of waiting
+   * calls, each leader role or each job, or one for the idempotency store.
+   */
   readonly now: (state: LockState) => Readings | Promise<Readings>;
   /** How readings with the same labels are aggregated. */
   readonly joined: 'sum' | 'max';
@@ -63,9 +72,9 @@ export interface StateSignal extends Described {
 export type Signal = EventSignal | StateSignal;
 
 const LOCK = ['store', 'template'] as const;
-/** Buckets for waits, from a free lock to a long queue. */
+/** Histogram buckets for wait times, in seconds. They range from acquiring a free lock to waiting in a long queue. */
 const WAIT_BUCKETS = [0.001, 0.005, 0.02, 0.1, 0.5, 1, 2.5, 5, 10, 30];
-/** Buckets for work, from one statement to a job of an hour. */
+/** Histogram buckets for the duration of work, in seconds. They range from one statement to a job of an hour. */
 const WORK_BUCKETS = [0.005, 0.02, 0.1, 0.5, 1, 5, 15, 60, 300, 900, 3_600];
 
 const once = (labels?: Labels): Reading => ({ value: 1, labels });
@@ -394,7 +403,10 @@ export const SIGNALS: readonly Signal[] = [
   },
 ];
 
-/** For example, `distributed_lock.acquire.duration` becomes `distributed_lock_acquire_duration_seconds`. */
+/**
+ * Converts a metric's OpenTelemetry name to its Prometheus name. For example, `distributed_lock.acquire.duration`
+ * becomes `distributed_lock_acquire_duration_seconds`.
+ */
 export function prometheusName({ name, unit, kind }: Pick<Signal, 'name' | 'unit' | 'kind'>): string {
   return name.replaceAll('.', '_') + (unit ? '_seconds' : '') + (kind === 'counter' ? '_total' : '');
 }

@@ -19,8 +19,8 @@ const LIFECYCLE = Symbol('lifecycle');
  * Wraps `handleDisconnect` of every gateway, so that a shutdown waits for it and does not reject its lock calls. Nest
  * does not await the method, and no other replica can clean up after this replica's sockets.
  *
- * Nest binds the method before it calls any hook. So call this twice: at construction for the classes, and at bootstrap
- * for the instances.
+ * Call this twice. The call in the constructor wraps the method on each class, which must happen before Nest binds it,
+ * and so before any lifecycle hook. The call at bootstrap gives each gateway instance its `Lifecycle`.
  */
 export function admitDisconnects(modules: ModulesContainer, lifecycle: Lifecycle): void {
   for (const { metatype, instance } of providersOf(modules)) {

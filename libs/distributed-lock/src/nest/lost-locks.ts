@@ -15,8 +15,8 @@ import { SHORTEST_LIKELY_TTL_MS } from './diagnostics/likely-mistakes.js';
 type Loss = Extract<LockEvent, { type: 'lease-lost' }>;
 
 /**
- * The explanations of the loss reasons that this process knows itself. For others, it asks the store about a force
- * release.
+ * The log text for each reason for a lost lock that this process can explain by itself. For any other reason, the store
+ * is asked whether the lock was force-released.
  */
 const WHY: Partial<Record<Loss['reason'], string>> = {
   expired: 'The store did not confirm its renewals in time, or this process was paused.',
@@ -42,8 +42,8 @@ export function warnOfLostLocks(locks: LockService): void {
 }
 
 /**
- * True if a tick's lock was lost because the process was paused. The job's own lock is then lost too, and only that is
- * logged.
+ * True if a tick's lock was lost because the process was paused. Such a loss is not logged, because the job's own lock
+ * is then lost too and gets the warning.
  */
 function isTickOfPausedJob({ key, reason }: Loss): boolean {
   return (reason === 'expired' || reason === 'clock-jump') && isTick(key);

@@ -57,7 +57,8 @@ export class DistributedLockModule {
 
   /** @throws {LockConfigInvalidError} at boot, when an option is invalid */
   static forRoot(options: DistributedLockOptions & StaticLockOptions): DynamicModule {
-    // With useValue, Nest 10 would serialize the options to tell dynamic modules apart.
+    // The options are not provided with `useValue`, because Nest 10 would then serialize them to tell dynamic modules
+    // apart.
     return registration(
       [{ provide: LOCK_OPTIONS, inject: [ApplicationWarnings], useFactory: () => checkOptions(options) }],
       options,
@@ -124,7 +125,10 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
   };
 }
 
-/** Passes `strict` and `caller` on to a service that a test has put in place of the real one. */
+/**
+ * Applies the module options `strict` and `idempotency.caller` even if a test has replaced the `LockService`. Returns
+ * that service's `Strictness`.
+ */
 function strictnessOf({ self: locks }: LockService, options: DistributedLockOptions): Strictness {
   const version = readStrict(options.strict);
   locks.strict.inherit(version);

@@ -56,7 +56,7 @@ export async function openLocks(options: DistributedLockOptions): Promise<LockSe
   }
 }
 
-/** For each lock store, the flags with which the command line finds it and the idempotency records. */
+/** For each lock store, the command-line flags that point the CLI at that store and at the idempotency store. */
 function flagsOf(
   sources: Readonly<Record<string, StoreSource>>,
   stores: Readonly<Record<string, LockStore>>,
@@ -74,7 +74,8 @@ function flagsOf(
     };
     const isSamePlace = url !== undefined && url === ofRecords.url && keyPrefix === ofRecords.keyPrefix;
     if (isSamePlace || !records) return [name, ofLocks];
-    // Without this flag, the command would look for records in the lock store, and wrongly report no unfinished call.
+    // The records are in a different store, so add `--idempotency-store`. Without it, the CLI would look for records in
+    // the lock store, and wrongly report that no call is unfinished.
     const store = ofRecords.url ? urlFlag(ofRecords.url) : { variable: 'IDEMPOTENCY_STORE' };
     return [name, { ...ofLocks, 'idempotency-store': store, 'idempotency-key-prefix': ofRecords.keyPrefix }];
   });
@@ -121,7 +122,10 @@ async function recordsFrom(source: RecordSource): Promise<RecordSource> {
   );
 }
 
-/** Checks only the types of the options beside a URL. The store that the URL selects applies defaults and ranges. */
+/**
+ * The rules for a store given as `{ url, ...options }`. They check only types: the store that the URL selects applies
+ * defaults and checks ranges.
+ */
 const URL_RULES: OptionRules<StoreUrl> = {
   url: 'url',
   tls: 'any',

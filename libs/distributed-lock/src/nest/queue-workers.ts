@@ -29,9 +29,12 @@ const TESTED_VERSIONS = { bullmq: 5, '@nestjs/bullmq': 12, bull: 4, '@golevelup/
 
 /** The workers of one application. */
 export class QueueWorkers {
-  /** For each worker, the function that stops it. The drain waits for its result. */
+  /** For each queue worker, the function that stops it. The shutdown waits for the promise that it returns. */
   readonly #stops = new Map<object, () => unknown>();
-  /** The workers, queues and connections that lack a member which this class wraps, each with its warning. */
+  /**
+   * The workers, queues and connections that could not be hooked, because they lack the library member that this class
+   * wraps. Each maps to its warning.
+   */
   readonly #unhooked = new Map<object, Warning>();
   #isChecked = false;
 
@@ -101,7 +104,8 @@ export class QueueWorkers {
       Promise.allSettled(connection.consumerTags.map((tag) => connection.cancelConsumer(tag))),
     );
     const wrapConsumer = connection.wrapConsumer.bind(connection);
-    // Cancelling a consumer does not wait for its messages, so each one is tracked.
+    // Cancelling a consumer does not wait for the messages that it is handling. So track each message, which makes the
+    // shutdown wait for it.
     connection.wrapConsumer = (consume) =>
       wrapConsumer(
         this.#admitted((message) => promiseOf(() => consume(message)).finally(this.lifecycle.track())),
@@ -111,7 +115,8 @@ export class QueueWorkers {
   #noteMissing(owner: object, library: keyof typeof TESTED_VERSIONS, member: string): void {
     const warning = warningOf('QUEUE_HOOK_MISSING', { library, member, version: TESTED_VERSIONS[library] });
     this.#unhooked.set(owner, warning);
-    // With `manualRegistration`, a worker may be created after the boot.
+    // Warn at once if the boot check has already run. With `manualRegistration`, a worker may be created after the
+    // boot.
     if (this.#isChecked) raiseOnce(warning);
   }
 

@@ -40,17 +40,19 @@ import { MessageConsumers } from './transports/message-consumers.js';
 
 /** A deploy sends these signals. They end the process at once unless it has a listener for them. */
 const SIGNALS = ['SIGTERM', 'SIGINT'] as const;
-/** How long after the boot `main.ts` may still enable the shutdown hooks. */
+/**
+ * How long after the boot to wait before warning that shutdown hooks are off, because `main.ts` may still enable them.
+ */
 const ENABLE_HOOKS_WITHIN_MS = 10_000;
 /**
- * The minimum grace period of the second drain, so that disconnect handlers can run even if the first drain used it all
- * up.
+ * The shutdown waits for running work twice. This is the minimum grace period of the second wait, so that disconnect
+ * handlers can run even if the first wait used up `shutdownGraceMs`.
  */
 const MIN_FINAL_GRACE_MS = 1_000;
 
 /**
- * Runs steps 2 to 6 of the shutdown. At boot, it also applies the option `campaign` and starts the warnings about
- * locks.
+ * Waits for running work at shutdown, releases the remaining locks, and closes the stores (steps 2 to 6 in the file
+ * header). At boot, it also applies the option `campaign` and starts the warnings about locks.
  */
 @Injectable()
 export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
@@ -110,8 +112,8 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
   }
 
   /**
-   * Starts recoveries once all `SHUTDOWN_MODULES` have called it, which is after all bootstrap hooks of the
-   * application.
+   * Each of the `SHUTDOWN_MODULES` calls this at bootstrap. The last call comes after all bootstrap hooks of the
+   * application, and starts the recovery of unfinished calls.
    */
   recoverAfter(module: object): void {
     if (this.#modulesBooted.add(module).size === SHUTDOWN_MODULES.length)
@@ -124,8 +126,8 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
   }
 
   /**
-   * Drains once all `SHUTDOWN_MODULES` have called it. It drains only once, although an application with microservices
-   * may call its hooks several times.
+   * Each of the `SHUTDOWN_MODULES` calls this at shutdown. The last call starts the drain, which waits for running
+   * work. The drain runs only once, although an application with microservices may call its hooks several times.
    */
   async drainAfter(module: object): Promise<void> {
     if (this.#modulesReached.add(module).size < SHUTDOWN_MODULES.length) return;

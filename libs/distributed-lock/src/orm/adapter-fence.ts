@@ -1,5 +1,5 @@
-// The fence of a `FencedDatabase`, which creates it. It finds the locks that protect the database by key template,
-// because there are no entities.
+// The fence that a `FencedDatabase` creates for itself. There are no entities here, so a lock protects the database if
+// its key matches one of the configured key templates.
 
 import {
   contextLeases,
@@ -30,7 +30,7 @@ import { identify, type TableIdentity } from './same-database.js';
 
 export const BOOT_STEP_MS = 15_000;
 const CREATOR = '`npx nestjs-distributed-lock schema` prints the SQL';
-/** Used where events and the dashboard show the name of an entity. */
+/** A `FencedDatabase` has no entities, so events and the dashboard show this text in place of an entity name. */
 const NAME = 'fenced transactions';
 
 interface AdapterFenceOptions {
@@ -53,13 +53,15 @@ export interface Owners {
    */
   readonly outer?: readonly PinOwner[];
   /**
-   * Set only for a transaction that needs no lock: the locks in its async context. The transaction does not begin if
-   * any of them was lost, and keeps those that are also in `owners` held until it ends.
+   * The locks in the async context. Set only for a transaction that needs no lock. The transaction does not begin if
+   * any of these locks was lost. A lock that is also in `owners` stays held until the transaction ends.
    */
   readonly inherited?: readonly Lease[];
 }
 
-/** The holds of all keys that were locked in one call. */
+/**
+ * The holds (acquisitions) of all keys that were locked together with `lease`. Only its own hold for a single-key lock.
+ */
 function lockedWith(lease: Lease | undefined): readonly Lease['hold'][] {
   return lease ? (lease.hold.together?.leases ?? [lease]).map(({ hold }) => hold) : [];
 }
@@ -95,8 +97,8 @@ export class AdapterFence extends DatabaseFence {
   }
 
   /**
-   * The locks and received tokens of the current call. The innermost lock is included even if it was released, so that
-   * work that outlives its lock fails.
+   * The locks of the current call, and the fencing tokens that it has received from its caller. The innermost lock is
+   * included even if it was released, so that work that outlives its lock fails.
    */
   ownersInContext(): Owners {
     const all = contextLeases();
@@ -112,8 +114,8 @@ export class AdapterFence extends DatabaseFence {
   }
 
   /**
-   * The owners for a transaction that needs no lock, such as an event listener's. A lock whose call has ended normally
-   * is left out.
+   * The locks and received fencing tokens that apply to a transaction that needs no lock, such as an event listener's.
+   * A lock whose call has ended normally is left out.
    */
   inheritedOwners(): Owners {
     const inherited = contextLeases().filter((lease) => this.concerns(lease));
@@ -123,14 +125,20 @@ export class AdapterFence extends DatabaseFence {
     return { owners: [...held, ...this.receivedTokens()], outer: held, inherited };
   }
 
-  /** The received tokens of the current call that match one of the key templates. */
+  /**
+   * The fencing tokens that the current call has received from its caller, for keys that match one of the key
+   * templates.
+   */
   receivedTokens(): readonly PinOwner[] {
     return receivedTokens()
       .filter(({ key }) => this.#templateOf(key))
       .map(({ key, token }) => ({ key, token, qualifiedKey: this.#tenantKeys.qualify(key) }));
   }
 
-  /** Checks on our own connections that the fence table is usable, and resolves with its identity. */
+  /**
+   * Checks on our own connections that the fence table is usable. Resolves with the table's identity, which shows
+   * whether another connection uses the same table.
+   */
   async inspect(): Promise<TableIdentity> {
     const { database, own } = this;
     const table = {

@@ -37,13 +37,13 @@ import { TransactionScope } from './transaction-scope.js';
 
 interface TransactionRequest extends Owners {
   readonly isolation?: IsolationLevel | undefined;
-  /** An idle limit that applies in addition to those of `owners`. */
+  /** How long the transaction may be idle between statements. The locks in `owners` may require a shorter limit. */
   readonly idleLimitMs?: number;
   /** True if locked and idempotent calls may join this transaction. It then needs no lock of its own. */
   readonly isOuter?: boolean;
   /** True if this transaction completes the idempotency record of a transactional call. */
   readonly hasRecord?: boolean;
-  /** The transaction begins only after this promise has resolved. */
+  /** Resolves when the `FencedDatabase` has checked its tables. The transaction begins only after that. */
   readonly opened?: Promise<void>;
 }
 
@@ -51,18 +51,27 @@ interface TransactionRequest extends Owners {
 interface OpenTransaction<Tx> {
   readonly tx: Tx;
   readonly scope: TransactionScope;
-  /** Sends this library's own statements during the work. It rejects them once the transaction is ending. */
+  /**
+   * Sends this library's own statements during the work. Rejects any statement once the transaction has begun to commit
+   * or roll back.
+   */
   readonly session: SqlSession;
-  /** As `session`, but it also sends statements while the transaction is ending. */
+  /**
+   * Sends this library's own statements. Unlike `session`, it still does so while the transaction commits or rolls
+   * back.
+   */
   readonly ownSession: SqlSession;
   /**
-   * True if the adapter hides its connection, so that only probe statements can detect the end of the session, and
-   * probing has not started yet.
+   * True if the probe statements for this transaction have yet to be started. When the adapter hides its connection,
+   * they are the only way to detect that the database session has ended.
    */
   needsProbe: boolean;
 }
 
-/** Limits the distinct warnings. Key templates bound their number anyway, but keys that are built by hand do not. */
+/**
+ * Limits how many distinct warnings are logged and remembered. With key templates their number is bounded anyway, but
+ * with keys that are built by hand it is not.
+ */
 const MOST_WARNINGS = 100;
 
 /** Runs around the work of each transaction. */
@@ -88,8 +97,8 @@ export class AdapterTransactions<Tx> {
     work: (open: OpenTransaction<Tx>) => PromiseLike<T> | T,
   ): Promise<T> {
     const { owners, isolation, isOuter, inherited = [] } = request;
-    // Retain the inherited locks before the first `await`. If this is an event listener, the emitter may return and
-    // release them at once.
+    // Keep the locks of the async context held, starting before the first `await`. If the caller is an event listener,
+    // the emitter may return and release its locks at once.
     const inheritedLocks = new RetainedLocks('inherited');
     for (const lease of inherited) if (owners.includes(lease)) inheritedLocks.retain(lease.hold);
     try {
@@ -136,7 +145,8 @@ export class AdapterTransactions<Tx> {
     } catch (error) {
       // Wait for the statements that the guard has already admitted, so that none of them runs after the rollback.
       await scope.statementsSent();
-      // If this fails too, the transaction or an enclosing savepoint has failed. The first error is the cause.
+      // Ignore a failed rollback: it means that the transaction or an enclosing savepoint has failed. The original
+      // error is the cause, and is thrown below.
       await send('ROLLBACK TO SAVEPOINT').catch(() => undefined);
       throw error;
     }
@@ -152,8 +162,9 @@ export class AdapterTransactions<Tx> {
   }
 
   /**
-   * Waits until the other transactions that retain this lock have ended. The caller may be an event listener whose
-   * emitter commits soon. If such a transaction awaits the caller, it never ends, and the wait times out.
+   * Waits until other transactions that keep this lock held have ended. That happens soon if the caller is an event
+   * listener whose emitter is about to commit. If such a transaction awaits the caller instead, it cannot end, and this
+   * wait times out.
    */
   async #awaitRetainers(lease: Lease): Promise<void> {
     const { hold, over } = lease;
@@ -166,7 +177,10 @@ export class AdapterTransactions<Tx> {
     }
   }
 
-  /** Sets the session's idle limit, marks the session with its locks, and pins (checks and locks) their fence rows. */
+  /**
+   * Sets the database session's idle limit, and labels the session with the transaction's locks. Then checks the token
+   * in each lock's fence row, and locks that row.
+   */
   async #prepare(open: OpenTransaction<Tx>, request: TransactionRequest): Promise<void> {
     const { scope, session } = open;
     const { owners, isolation = this.adapter.defaultIsolation, isOuter } = request;
@@ -187,8 +201,9 @@ export class AdapterTransactions<Tx> {
   }
 
   /**
-   * Adds locks that were acquired inside the transaction. Only `release()` can end them early, and that does not fail
-   * the transaction.
+   * Handles locks that were acquired inside the transaction: the transaction fails if one is lost, and its idle timeout
+   * is lowered to what they need. Such a lock is released before the transaction ends only by an explicit `release()`,
+   * which does not fail the transaction.
    */
   async #adopt(open: OpenTransaction<Tx>, leases: readonly Lease[]): Promise<void> {
     const { scope, ownSession } = open;
@@ -243,8 +258,9 @@ export class AdapterTransactions<Tx> {
       });
       if (!scope.failure) scope.finish('committed');
     } catch (error) {
-      // On MySQL, this library has sent COMMIT itself, so the outcome is already decided. An ORM whose ROLLBACK fails
-      // reports that failure instead of its cause, so keep the first error.
+      // Record the error only if the transaction has neither ended nor failed yet. On MySQL it may have ended, because
+      // this library sends COMMIT itself. And if an ORM's ROLLBACK fails, the ORM throws that failure, which must not
+      // replace the error that caused the rollback.
       if (!scope.over && !scope.failure) {
         scope.commitFailed(error, this.adapter.serverCode?.(error));
         scope.fail(error);
@@ -291,7 +307,7 @@ export class AdapterTransactions<Tx> {
     return inner;
   }
 
-  /** Resolves if the adapter may commit. */
+  /** Runs the final checks of the transaction. Resolves if the adapter may commit, and rejects if it must roll back. */
   async #end({ scope, ownSession }: OpenTransaction<Tx>, inner: InnerCalls, request: Owners): Promise<void> {
     try {
       await scope.drained();
@@ -317,9 +333,9 @@ export class AdapterTransactions<Tx> {
   }
 
   /**
-   * Reports that the database session has ended, but only if one of our own statements has shown it: the work may have
-   * failed on another connection. If the work has a session error too, that one is reported, since it describes the
-   * cause better.
+   * Reports that the database session has ended, if `error`, from one of this library's own statements, says so. An
+   * error of the work is no proof, because it may come from another connection. But if the work has also failed with a
+   * session error, the work's error is given as the cause, since it describes the cause better.
    */
   #noteEndedSession(scope: TransactionScope, error: unknown): void {
     const first = scope.failure?.error;
@@ -327,7 +343,10 @@ export class AdapterTransactions<Tx> {
       this.fence.sessions.ended(scope, isSessionError(first) ? first : error);
   }
 
-  /** Rolls back as soon as a lock ends, because the work may never return. */
+  /**
+   * Fails the transaction as soon as a lock that it needs is lost or released. The rollback does not wait for the work,
+   * which may never return.
+   */
   #watchLocks(scope: TransactionScope, held: Owners): void {
     for (const lease of neededLeases(held)) {
       if (scope.owners.has(lease)) continue;

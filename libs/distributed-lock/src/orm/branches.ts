@@ -1,5 +1,6 @@
 // Tracks the work of `@Transactional()` calls in the async context. When one branch of a `Promise.all()` fails, the
-// others still run after the rollback. Under a lock or in an idempotent call, their writes must not commit.
+// transaction rolls back, but the other branches keep running. If they run under a lock or in an idempotent call, their
+// later writes must not commit.
 
 import { AsyncContext, contextChain, contextLeases, OutsideTransactionError } from '../core/index.js';
 import { AttemptBody } from '../idempotency/index.js';
@@ -10,8 +11,8 @@ interface Work<Tx> {
   readonly tx: Tx;
   readonly scope: TransactionScope;
   /**
-   * True if the work began under a lock or in an idempotent call. It is stored here, because the async context drops
-   * those when they end.
+   * True if the work began under a lock or in an idempotent call. This is recorded at the start, because the async
+   * context forgets a lock or a call once it has ended.
    */
   readonly isProtected: boolean;
   failure?: { readonly error: unknown };
@@ -20,13 +21,16 @@ interface Work<Tx> {
 interface Part {
   readonly over: boolean;
   readonly database: object;
-  /** Undefined for a call that has asked to run outside the enclosing transaction. */
+  /**
+   * The transaction or savepoint that the code runs in. Undefined for a call that has asked to run outside the
+   * enclosing transaction.
+   */
   readonly work?: Work<unknown>;
 }
 
 /**
- * Kept apart from `contextChain`: adding an entry there drops the locks that have ended, and those are needed to reject
- * the writes of a stale owner.
+ * The async context of transactions and savepoints. It is separate from `contextChain`, because adding an entry to that
+ * chain drops the locks that have ended. Those locks are still needed to reject the writes of a stale owner.
  */
 const chain = new AsyncContext<Part>();
 
@@ -62,8 +66,8 @@ export class Branches<Tx> {
   }
 
   /**
-   * The `tx` of the failed transaction or savepoint that started the current code, if the code's writes must be
-   * rejected.
+   * If the current code was started by a transaction or savepoint that has since failed, and its writes must therefore
+   * be rejected, returns that transaction's `tx`. Otherwise undefined.
    */
   failedTx(): Tx | undefined {
     const work = this.#parts()[0]?.work as Work<Tx> | undefined;
@@ -71,8 +75,8 @@ export class Branches<Tx> {
   }
 
   /**
-   * The error that rejects a statement in `scope`, if the current code was started by a savepoint of `scope` that has
-   * failed.
+   * Returns the error to throw for a statement in the transaction `scope`, if the current code was started inside a
+   * savepoint that has since been rolled back. Otherwise undefined.
    */
   rejectionIn(scope: TransactionScope): OutsideTransactionError | undefined {
     const failed = chain.parts.find(({ work }) => work?.scope === scope && work.failure && isGuarded(work));

@@ -79,19 +79,22 @@ export interface DatabaseTransactionOptions {
   readonly requireLock?: boolean;
 }
 
-/** What a transaction library needs of a database, beyond its public methods. */
+/** The internal operations of a `FencedDatabase` that a transaction library, such as that of nestjs-cls, needs. */
 export interface TransactionControl<Tx> {
   readonly ambient: AmbientTransactions;
-  /** Whether transactional idempotent calls run in this database. */
+  /** True if this database stores idempotency records, so that transactional idempotent calls can run in it. */
   readonly hasRecords: boolean;
   readonly branches: Branches<Tx>;
   /** Begins a separate transaction. It needs no lock, but checks and locks the fence rows of matching held locks. */
   begin<T>(isolation: IsolationLevel | undefined, work: (tx: Tx) => Promise<T>): Promise<T>;
   /** Runs the work of the transaction `tx`, and tracks the async code that it starts, which may outlive a rollback. */
   runWork<T>(tx: Tx, work: () => Promise<T>): Promise<T>;
-  /** If `work` fails, only its own statements are rolled back. */
+  /** Runs `work` in a savepoint of `tx`. If `work` fails, only its own statements are rolled back. */
   savepoint<T>(tx: Tx, work: () => Promise<T>): Promise<T>;
-  /** Wraps the work of each later transaction, whoever begins it. From then on, the async context tells which transaction a call belongs to. */
+  /**
+   * Registers a wrapper that runs around the work of every later transaction, whoever begins it. From then on, the
+   * async context tells which transaction a call belongs to.
+   */
   aroundWork(wrapper: WorkWrapper<Tx>): void;
 }
 
@@ -216,7 +219,8 @@ export class FencedDatabase<Tx> {
   }
 
   /**
-   * Checks that the fence and the adapter use the same tables. Otherwise the first matching lock does this.
+   * Checks that the fence and the adapter use the same tables. If you do not call it, the check runs at the first lock
+   * that matches `keys`.
    *
    * @throws {LockConfigInvalidError} a table is missing, or they use different servers, databases or schemas
    */
@@ -267,8 +271,8 @@ export class FencedDatabase<Tx> {
   }
 
   #ownersOf(leases: readonly Lease[] | undefined, requireLock: boolean): Owners {
-    // A transaction that needs no lock, such as an event listener's, may outlast the enclosing lock. Code that is left
-    // over from a failed transaction may not.
+    // A transaction that needs no lock, such as an event listener's, may run even if the lock in its async context was
+    // released. This does not apply to code left running by a failed transaction: its locks are checked as usual below.
     if (!leases && !requireLock && this.#transactions.branches.failedTx() === undefined)
       return this.#fence.inheritedOwners();
     const given = leases?.flatMap(({ each }) => each).map(({ hold }) => hold.lease);
@@ -284,8 +288,9 @@ export class FencedDatabase<Tx> {
 
   /** Begins a transaction that also writes an idempotency record, or the commit marker of `attempt.transaction()`. */
   readonly #beginWithRecord: Begin = async (isolation, idleLimitMs, work) => {
-    // All locks count as `outer`, so their release does not fail the transaction. The call's own locks outlast it
-    // anyway, and the others may be released at any time, for example by the emitter of an event.
+    // Pass all locks as `outer`, so that releasing one of them normally does not fail the transaction. That is safe for
+    // this call's own locks, which are held until the transaction has ended. It is needed for locks of enclosing calls,
+    // which may be released at any time, for example when this call is an event listener and the emitter returns.
     const { owners } = this.#fence.ownersInContext();
     await this.open();
     return this.#transactions.run(

@@ -4,8 +4,8 @@
 import type { PoolLoad } from '../sql/fence/index.js';
 
 /**
- * How many transactions must end while another waits to begin, to show that the pool has a queue. A single one may end
- * during any BEGIN.
+ * The pool counts as having a queue only if at least this many transactions have ended while another waited to begin. A
+ * single one proves no queue, because it may end by chance during the other's BEGIN.
  */
 const MIN_ENDED = 2;
 
@@ -17,8 +17,9 @@ interface MeteredTransaction {
 }
 
 /**
- * Estimates the pool's size as the most transactions that were ever open at once. A burst can exceed that number while
- * the pool still has room. So a queue is reported only after a transaction has waited for that many others to end.
+ * Estimates the size of a connection pool and how many transactions wait for a connection. The size is the most
+ * transactions that were ever open at once, which is too low if the pool has never been full. So `load` reports a queue
+ * only after a long wait: with an estimated size of 10, ten transactions must end while another one waits to begin.
  */
 export class PoolMeter {
   /** Transactions that are open or wait to begin. */

@@ -18,7 +18,10 @@ export interface PipelinedStatement {
 
 type Row = Record<string, unknown>;
 
-/** The messages of the extended query protocol. `pg` passes this to a query that submits itself, as a cursor does. */
+/**
+ * The connection of a `pg` client, with a method for each message of the extended query protocol. `pg` passes it to the
+ * `submit()` of a custom query object, such as a cursor.
+ */
 interface Protocol {
   readonly stream: { cork?(): void; uncork?(): void };
   close(message: { type: 'S'; name: string }): void;
@@ -77,8 +80,9 @@ export class Pipelines {
   }
 
   /**
-   * Like {@link send}, for the first statements of a transaction, from its BEGIN on. Those with parameters are prepared.
-   * They must only use tables of this package, whose types no migration of the application changes.
+   * Like {@link send}, for the first statements of a transaction, from its BEGIN on. Statements with parameters are
+   * sent as prepared statements. So they must only use this package's tables, whose column types no migration of the
+   * application changes.
    */
   async begin(
     client: PipelineClient,
@@ -90,7 +94,8 @@ export class Pipelines {
     try {
       await submit(query, statements, (statement) => this.#name(statement, names));
     } catch (error) {
-      // After an error, the server skips the remaining statements, so forget which ones are prepared.
+      // After an error, the server skips the remaining statements, so it may not have prepared them. Clear this
+      // client's list of prepared statements.
       this.#prepared.delete(client);
       if (driverCode(error) !== UNKNOWN_STATEMENT) throw error;
       // The application has dropped our prepared statements with DEALLOCATE ALL or DISCARD ALL. None of its own
@@ -207,7 +212,7 @@ function writeMessages(protocol: Protocol, statements: readonly PipelinedStateme
   protocol.stream.cork?.();
   for (const statement of statements) {
     const { name, isPrepared } = nameOf(statement);
-    // A prepared statement of this name may still exist, with an outdated plan.
+    // Close the name before preparing it: the server may still have a statement of this name, with an outdated plan.
     if (name && !isPrepared) protocol.close({ type: 'S', name });
     if (!isPrepared) protocol.parse({ name, text: statement.sql });
     protocol.bind({ statement: name, values: statement.parameters?.map(asText) ?? [] });

@@ -8,7 +8,10 @@ const TIMEOUT_MS = 300_000 + 500 * PROGRAMS;
 
 collectWarnings();
 
-/** Returns the shortest example of each broken rule. */
+/**
+ * Runs `count` generated scenarios. Returns the shortest trace for each rule that was broken, and all outcomes that
+ * occurred.
+ */
 async function explore<S extends Scenario | PayoutScenario>(
   Kind: new (seed: number, changes: object) => S,
   count: number,

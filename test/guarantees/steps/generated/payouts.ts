@@ -15,19 +15,25 @@ import { limiter } from '../limiter.js';
 import { type Books, LEASE_MS, World } from './world.js';
 
 const ROUNDS = 6;
-/** Longer than a rerun waits for a branch. */
+/** The duration of a slow read. It exceeds the time for which a rerun waits for a branch to reach its step. */
 const SLOW_READ_MS = 6_000;
 
 function generateProgram(dice: Dice) {
   return {
     sellers: dice.pick([2, 3, 5]),
     limit: dice.pick([100, 100, 1, 2, 3]),
-    /** The last two let the other branches go on after an error. */
+    /**
+     * How the method awaits its parallel branches. `all` uses `Promise.all()`. The other two wait until all branches
+     * have ended, and then throw the first branch's error (`first error`) or a new one (`own error`).
+     */
     join: dice.pick(['all', 'all', 'first error', 'own error'] as const),
     reserves: dice.chance(0.3),
     readsFirst: dice.chance(0.7),
     readsBeforeBooking: dice.chance(0.3),
-    /** What changes after the first attempt: a deploy renames a step, or the data has another seller in place of one. */
+    /**
+     * What changes after the first attempt. `name`: a deploy renames a step. `seller`: one seller in the data is
+     * replaced by another.
+     */
     change: dice.pick(['nothing', 'nothing', 'nothing', 'name', 'seller'] as const),
     strict: dice.pick(['0.5', '0.6', '0.6'] as const),
   };
@@ -64,7 +70,8 @@ export class PayoutScenario {
     const payouts = this.#compile();
     world.faultRate = this.#dice.pick([0.02, 0.05, 0.1]);
     await world.drive('pay out', payouts.run('1'));
-    // The changed seller is the first that was paid. Only `strict` stops such a rerun.
+    // Simulate the renamed step or replaced seller only if a seller has been paid, because the change targets the first
+    // paid seller. It also needs `strict: '0.6'`, which stops a rerun whose steps have changed.
     const isChanged = program.change !== 'nothing' && program.strict === '0.6' && world.payees.length > 0;
     this.#hasChanged = isChanged;
     const recover = async (rounds: number) => {
@@ -109,8 +116,9 @@ export class PayoutScenario {
   }
 
   /**
-   * The one case in which the same code cannot be told from other code: the method has gone on after a branch had failed,
-   * and now incomplete branches take all slots ahead of one that has begun. stopped-reruns.spec.ts shows why.
+   * Detects the one case in which the library stops a rerun as changed code, although the code is the same. The first
+   * run went on after a branch had failed, and began a later branch. In the rerun, the earlier, incomplete branches
+   * fill all slots of the concurrency limiter, so that later branch is not reached. See stopped-reruns.spec.ts.
    */
   #fillsAllSlots({ steps }: UnfinishedCall): boolean {
     const { join, sellers, limit } = this.program;

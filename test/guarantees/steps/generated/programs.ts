@@ -14,26 +14,32 @@ class SoldOut extends Error {}
 export function generateProgram(dice: Dice) {
   return {
     provider: dice.pick(['keys', 'keys', 'look-up', 'neither'] as const),
-    /** `nested`: two set-up steps, one inside the other. */
+    /** Whether the method has a set-up step. `nested` means two set-up steps, one inside the other. */
     setUp: dice.pick(['none', 'none', 'step', 'step', 'nested'] as const),
-    /** Without a reservation, the method checks the status unless it is resumed, and debits when it books. */
+    /**
+     * True if the method debits the amount up front, as a reservation. If false, it first checks that the invoice is
+     * open (unless the attempt is resumed), and debits in its booking transaction.
+     */
     reserves: dice.chance(0.75),
-    /** Where the classes of its refusals are listed. */
+    /** The option in which the method lists the error classes of its refusals, if any. */
     classes: dice.pick(['refusals', 'refusals', 'classes', 'nowhere'] as const),
     recognizes: dice.pick(['by class', 'by class', 'by message'] as const),
     fallback: dice.pick(['none', 'none', 'none', 'wallet', 'mail'] as const),
     onRefusal: dice.pick(['rethrow', 'rethrow', 'map', 'return', 'undo'] as const),
-    /** Whether it can find the item sold out after the charge, and void that. */
+    /** Whether the method can find the item sold out after the charge, and then voids the charge. */
     voids: dice.chance(0.2),
     /** How the booking fails if the item is sold out. The method then voids the charge, and throws `UndoneError`. */
     bookingFails: dice.pick(['never', 'never', 'by throwing', 'at COMMIT'] as const),
-    /** Whether it also does so after any other error of the booking. */
+    /** Whether the method also voids the charge after a booking error other than "sold out". */
     undoesAnyError: dice.chance(0.3),
     mails: dice.pick(['none', 'one', 'two in parallel'] as const),
     keyPerTry: dice.chance(0.5),
     recover: dice.chance(0.8),
     strict: dice.pick(['0.5', '0.6'] as const),
-    /** Whether a second transaction runs beside the booking, and is sold out if that is. */
+    /**
+     * Whether a second transaction books a seat in parallel with the booking. The seat is sold out whenever the item
+     * is.
+     */
     booksSeat: dice.chance(0.5),
   };
 }
@@ -42,14 +48,17 @@ export type Program = ReturnType<typeof generateProgram>;
 
 /** What the test changes and observes while the program runs. */
 export interface Stage {
-  /** The step or transaction that a deploy has renamed. */
+  /** The name of the step or transaction that a simulated deploy has renamed, if any. */
   renamed: string | undefined;
   isSoldOut: boolean;
   /** The steps that the latest run of each key has reached. */
   readonly reached: Map<string, Set<string>>;
-  /** The steps and transactions that the latest run of each key has called, and those that any of its runs has. */
+  /**
+   * For each key, the steps and transactions that were called in its latest run (`latest`), and in any of its runs
+   * (`ever`).
+   */
   readonly called: Map<string, { readonly latest: Set<string>; readonly ever: Set<string> }>;
-  /** True once the transaction for the seat has run after its call has sent the void. */
+  /** True if the seat's transaction has run after the same call had already voided its charge. */
   hasSeatAfterVoid: boolean;
 }
 

@@ -1,4 +1,5 @@
-// Runs one generated program among clients, a second writer, deploys and an operator, and compares the money with a model.
+// Runs one generated payment method with simulated clients, a second writer, deploys and an operator. Then it checks
+// the amounts that were charged and booked against a model.
 import type { IdempotencyService, UnfinishedCall } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
@@ -9,7 +10,10 @@ import { LEASE_MS, World } from './world.js';
 
 const CARDS = ['visa', 'visa', 'bad card, amex', 'bad card, bad wallet', 'bad card, bad wallet'];
 const RETENTION_MS = 1_000 * LEASE_MS;
-/** An operator's change starts their count anew. */
+/**
+ * The number of recovery rounds after which the library has given up on a call. The count restarts when an operator
+ * changes the call.
+ */
 const RECOVERIES_TO_GIVE_UP = 13;
 const OPERATOR_ROUNDS = 4;
 const PATH_REASONS: readonly unknown[] = ['code-changed', 'step-missed', 'error-caught'];
@@ -19,7 +23,9 @@ export class Scenario {
   readonly world: World;
   /** The rules of the model that were broken. */
   readonly violations = new Set<string>();
-  /** What has happened, so that the spec can check that the generator reaches it. */
+  /**
+   * The outcomes that have occurred in this scenario. The spec uses them to check that the generator covers each case.
+   */
   readonly seen = new Set<string>();
   readonly #dice: Dice;
   readonly #stage: Stage = {
@@ -33,7 +39,10 @@ export class Scenario {
   readonly #shop: ReturnType<typeof compile>;
   readonly #calls: IdempotencyService;
   #wasDeployed = false;
-  /** An operator's refusal has the step's class, but not the provider's message. */
+  /**
+   * True if an operator has marked a step as refused, and the method cannot recognize that refusal: the error has the
+   * step's class, but not the provider's message.
+   */
   #hasUnrecognizedRefusal = false;
 
   constructor(seed: number, changes: Partial<Program> = {}) {
@@ -51,7 +60,10 @@ export class Scenario {
     this.#shop = compile(this.program, world, this.#stage);
   }
 
-  /** Faults and other writers come first. Then everything works, and no client retries. */
+  /**
+   * Runs the scenario in two phases. The first has faults and other writers. In the second, everything works but no
+   * client retries.
+   */
   async run(): Promise<void> {
     const [dice, { world }] = [this.#dice, this];
     world.faultRate = dice.pick([0, 0.03, 0.1]);
@@ -64,7 +76,10 @@ export class Scenario {
     await this.#finish();
   }
 
-  /** The store loses the end of one call, and no client retries. */
+  /**
+   * Runs a scenario in which the store loses the last writes of one call, and no client retries. Recovery must not book
+   * or debit twice.
+   */
   async runWithLoss(): Promise<void> {
     this.world.keptWrites = this.#dice.pick([1, 2, 3, 4, 5]);
     await this.#newTry();
@@ -99,13 +114,18 @@ export class Scenario {
   }
 
   async #pay(request: string, card: string): Promise<void> {
-    // Only a reservation keeps a second key from paying an invoice whose first payment is unfinished.
+    // A program that does not reserve the amount always uses the same idempotency key. With a second key, it could pay
+    // an invoice again while the first payment is unfinished.
     const { reserves, keyPerTry } = this.program;
     const id = keyPerTry && !reserves ? 'r0' : request;
     this.seen.add(await this.world.drive(`pay ${id} with ${card}`, this.#shop.pay('1', id, card)));
   }
 
-  /** A deploy that renames something, or a second method. Only `strict` stops the first, and a reservation the second. */
+  /**
+   * Interferes with the payment, either by a deploy that renames a step or transaction, or by a second method that
+   * voids or pays the invoice. Renaming is safe only under `strict`, and a second payment only with a reservation, so
+   * other programs do not get those.
+   */
   async #interfere(): Promise<void> {
     if (this.program.strict === '0.6' && this.#dice.chance(0.5)) {
       this.#stage.renamed = this.#dice.pick([undefined, 'reserve', 'charge', 'release', 'book']);
@@ -122,7 +142,7 @@ export class Scenario {
     await this.world.drive('recover', LockTesting.recover());
   }
 
-  /** An operator who asks the provider, and says only what is true. */
+  /** Simulates an operator who resolves unfinished calls by asking the provider, and never enters a wrong outcome. */
   async #operate(): Promise<void> {
     await this.world.clock.advance(2 * LEASE_MS);
     for (const call of await this.#calls.unfinished()) {
@@ -156,7 +176,8 @@ export class Scenario {
       else if (listed.every(({ reason }) => reason && !PATH_REASONS.includes(reason))) break;
       await this.#recover();
       listed = await this.#calls.unfinished();
-      // The reason of a stopped call is replaced when its recoveries give up.
+      // `stopped` has the calls whose rerun was stopped for taking another path. Keep a call in it after recovery has
+      // given up, although its reason has then changed to `gave-up`.
       const gaveUp = stopped.filter(({ id }) =>
         listed.some((call) => call.id === id && call.reason === 'gave-up'),
       );
@@ -183,7 +204,10 @@ export class Scenario {
     );
   }
 
-  /** A transaction of a parallel branch cannot be told from one that acts on the refusal, so an operator ends the call. */
+  /**
+   * True if a mail step was refused while a parallel branch had a transaction. The library cannot tell that transaction
+   * from one that reacts to the refusal, so an operator has to end the call.
+   */
   #isRefusedBesideTransaction({ step, reason }: UnfinishedCall): boolean {
     return (
       this.program.mails === 'two in parallel' && !!step?.startsWith('mail') && reason === 'refusal-final'
@@ -196,7 +220,11 @@ export class Scenario {
     return Object.entries(steps).some(isMissed);
   }
 
-  /** Without a reservation it branches on the status, and without the class of a refusal on the copy of that. */
+  /**
+   * True if a rerun may take a different path than the first run. Without a reservation, the method branches on the
+   * invoice's status. If a refusal's class is not listed, the rerun gets a copy of the error that the method does not
+   * recognize.
+   */
   #mayBranch(): boolean {
     const { reserves, classes } = this.program;
     return !reserves || classes === 'nowhere' || this.#hasUnrecognizedRefusal || this.#wasDeployed;
@@ -207,7 +235,10 @@ export class Scenario {
     return called !== undefined && called.latest.size < called.ever.size;
   }
 
-  /** It reserves before any step, keeps the class of a refusal, and says so if it has undone a step. */
+  /**
+   * True if the program follows the documented practice: it reserves before any step, lists the classes of its
+   * refusals, and reports it when it has undone a step.
+   */
   #isTaught(): boolean {
     const { reserves, setUp, classes, fallback, onRefusal, recover } = this.program;
     const endsRefusals = fallback !== 'mail' || onRefusal === 'undo' || onRefusal === 'return';

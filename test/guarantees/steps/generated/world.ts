@@ -14,14 +14,14 @@ export interface Books {
   /** What the customer's account has been debited, less what was released. */
   debited: number;
   bookings: number;
-  /** The sellers whose transfers are booked. */
+  /** The sellers whose transfers are recorded in the database. */
   payees: string[];
-  /** Set by a transaction whose COMMIT the database rejects, as for a deferred constraint. */
+  /** The error with which the database will reject COMMIT, as for a deferred constraint. A transaction sets it. */
   violation?: Error;
 }
 
 export interface Request {
-  /** What leaves. It is negative for a void, and 0 for a mail. */
+  /** The amount that the provider pays out. It is negative for a void, and 0 for a mail. */
   readonly amount: number;
   readonly card?: string;
 }
@@ -30,7 +30,7 @@ export class World {
   readonly clock = new ManualClock();
   readonly trace: string[] = [];
   books: Books = { status: 'OPEN', debited: 0, bookings: 0, payees: [] };
-  /** What has left at the provider. */
+  /** The net amount that the provider has paid out. */
   left = 0;
   /** The card of each request that has moved money. */
   readonly payees: string[] = [];
@@ -38,18 +38,26 @@ export class World {
   faultRate = 0;
   /** While the process is down, nothing that it sends arrives. */
   isDown = false;
-  /** After this many writes of a journal, the store confirms further ones and completions, but loses them. */
+  /**
+   * The number of journal writes that the store keeps. It acknowledges later journal writes and completions, but loses
+   * them.
+   */
   keptWrites = Infinity;
   readonly #responses = new Map<string, { request: string; response: { id: string } | Error }>();
 
   constructor(readonly dice: Dice) {}
 
-  /** Any other call of the method, such as a read. */
+  /**
+   * Simulates I/O that the payment method does outside its steps, such as a read. It may fail with a connection error.
+   */
   async callOutside(name: string): Promise<void> {
     if (this.#fault(name, ['error'])) throw new Error('connection terminated');
   }
 
-  /** With `honoursKeys`, it replays its first response to a key. It never stores a rate limit. */
+  /**
+   * Sends a request to the mock provider. With `honoursKeys`, a repeated key gets the first response again. A
+   * rate-limit error is never stored as that response.
+   */
   async send(
     request: Request,
     key: string,
@@ -75,7 +83,7 @@ export class World {
     return response instanceof Error ? { refused: response } : { completed: response };
   };
 
-  /** A transaction works on a copy of the books, which its commit puts in their place. */
+  /** A mock database. A transaction works on a copy of `books`, and its commit replaces `books` with that copy. */
   database(): ReturnType<typeof mockDatabase> {
     const markers = mockDatabase(undefined);
     const rejections = new Set<unknown>();

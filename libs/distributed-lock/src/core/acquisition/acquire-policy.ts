@@ -29,7 +29,7 @@ export interface LockRequest extends HoldOptions {
   readonly signal: AbortSignal | undefined;
   /** Aborts when the process shuts down and this call may no longer start. */
   readonly closing: AbortSignal;
-  /** True if the call locks other keys too. */
+  /** True if the call locks several keys, and this request is for one of them. */
   readonly isOneOfSeveral?: boolean;
 }
 
@@ -42,7 +42,7 @@ export interface FailedAttempt {
   readonly cause: unknown;
 }
 
-/** The timeout of an attempt at the very end of `waitMs`. */
+/** The minimum timeout of an acquire attempt. It applies when almost nothing is left of `waitMs`. */
 const MIN_ATTEMPT_TIMEOUT_MS = 250;
 /** The timeout of the only attempt when `waitMs` is 0. */
 const SINGLE_ATTEMPT_TIMEOUT_MS = 1_000;
@@ -50,10 +50,13 @@ const SINGLE_ATTEMPT_TIMEOUT_MS = 1_000;
  * The longest timeout of one attempt. By then a new attempt, perhaps on a new connection, is more likely to succeed.
  */
 const MAX_ATTEMPT_TIMEOUT_MS = 2_000;
-/** The share of `ttlMs` and `maxHoldMs` by which a fence may delay the work. */
+/**
+ * A fence may delay storing a new token, to store several tokens in one statement. The locked work waits meanwhile, so
+ * the delay is limited to this fraction of `ttlMs` or `maxHoldMs`, whichever is shorter.
+ */
 const RAISE_DELAY_SHARE = 0.01;
 
-/** How long one caller waits, and which error it gets in the end. */
+/** Computes the timeouts for one call that acquires a lock, and builds its error if it does not get the lock. */
 export class AcquirePolicy {
   tries = 0;
   /** True once the call has had to wait for the key or the store. */
@@ -131,7 +134,10 @@ export class AcquirePolicy {
     });
   }
 
-  /** Tells an operator whether the holder seems alive. It assumes that the holder has our TTL, which saves a round trip. */
+  /**
+   * The part of a timeout message that tells an operator whether the holder seems alive, judging by the time left on
+   * its lease. It assumes that the holder uses the same TTL as this call, which saves a round trip.
+   */
   #help({ retryAfterMs: remainingMs }: Busy, flags: CommandFlags): string {
     const { key, tenant, timing } = this.request;
     let state = 'Its holder may hang.';
@@ -146,7 +152,8 @@ export class AcquirePolicy {
 
   get #waited(): string {
     const waited = `${Math.round(this.waitedMs)} ms`;
-    // The count is omitted if it is 0 or 1. A caller that only queued behind another local caller has made no attempt.
+    // The message shows the number of tries only if there were at least two. `tries` is 0 if the call only queued
+    // behind another caller in this process.
     return this.tries > 1 ? `${waited} (${this.tries} tries)` : waited;
   }
 }
@@ -164,11 +171,14 @@ export function throwIfAborted({ signal, closing, key, store }: LockRequest): vo
 const LONGEST_PAUSE_MS = 250;
 const POLLS: BackoffPolicy = { firstMs: 8, maxMs: LONGEST_PAUSE_MS };
 const SHORTEST_PAUSE_MS = 4;
-/** The poll interval while release notifications work. It bounds the delay if one is lost. */
+/**
+ * How often a waiting call polls the store while release notifications work. It bounds the delay if a notification is
+ * lost.
+ */
 const WATCHED_PAUSE_MS = 2_000;
 /**
- * The poll interval, while release notifications work, of a wait without a time limit. A leader candidate may wait for
- * months.
+ * How often a call with `waitMs: Infinity` polls the store while release notifications work. It polls rarely, because a
+ * leader candidate may wait for months.
  */
 const STANDBY_PAUSE_MS = 10_000;
 
@@ -176,8 +186,8 @@ const STANDBY_PAUSE_MS = 10_000;
 export interface Polling {
   readonly intervalMs: number;
   /**
-   * False while the key is free and another replica is first in the queue. The caller must then poll: no notification
-   * is sent if that replica fails to take the key.
+   * True if the caller can rely on a release notification to wake it. False while the key is free and another replica
+   * is first in the queue: no notification is sent if that replica fails to take the key, so the caller must poll.
    */
   readonly awaitsRelease: boolean;
 }
@@ -187,7 +197,10 @@ export class AttemptPauses {
   #watch: KeyWatch | undefined;
   #wait: Wait | undefined;
   #pauses = 0;
-  /** True if a notification arrived during an attempt. The response may be outdated, so the next pause is skipped. */
+  /**
+   * True if a release notification arrived while an attempt was in flight. The key may then be free although the
+   * response says busy, so the next pause is skipped.
+   */
   #wasWoken = false;
 
   constructor(
@@ -223,7 +236,7 @@ export class AttemptPauses {
     this.#watch?.stop();
   }
 
-  /** Only a call that has to pause subscribes to release notifications. */
+  /** Subscribes to the key's release notifications. This happens only once the call has to wait between attempts. */
   #subscribe(): void {
     try {
       this.#watch = this.store.watch?.(this.key, () => this.#wake());

@@ -78,7 +78,7 @@ export class StoreLocks {
     readonly name: string,
     readonly store: LockStore,
     private readonly shared: {
-      /** See {@link ownerName}. */
+      /** The name of this process, which is part of each owner id. See {@link ownerName}. */
       readonly ownerName: string;
       readonly processId: string;
       /** The application's namespace, or an empty string. */
@@ -122,7 +122,7 @@ export class StoreLocks {
     return sorted({ held, waiting: [...waitingByKey.values()] });
   }
 
-  /** Undefined unless this process holds the key or waits for it. */
+  /** This process's local state for the key. Undefined unless the process holds the key or waits for it. */
   localKey(qualifiedKey: string): { readonly hold: Hold | undefined } | undefined {
     const key = this.#keys.get(qualifiedKey);
     return key?.turns.idle ? undefined : key;
@@ -178,11 +178,11 @@ export class StoreLocks {
   }
 
   /**
-   * Sends one attempt for each request concurrently, and never waits for a busy key. It keeps the locks before the
-   * first one that is not free. It releases the later ones, because holding them while waiting for an earlier key could
-   * deadlock.
+   * Tries to acquire all requested locks concurrently, with one attempt each and without waiting. In the order of
+   * `requests`, it keeps the locks up to the first key that is not free. It releases any locks after that key, because
+   * holding them while waiting for an earlier key could deadlock.
    *
-   * @param holds receives the locks, even if a fence then fails
+   * @param holds receives the acquired locks, even if raising a fence then fails
    */
   async acquireFree(requests: readonly LockRequest[], holds: Hold[]): Promise<void> {
     const inUse = requests.findIndex((request) => this.#keys.has(request.qualifiedKey) || isAborted(request));
@@ -260,7 +260,8 @@ export class StoreLocks {
     for (const key of this.#keys.values()) {
       const { pending } = key;
       if (!pending) continue;
-      // No later caller will take over this attempt, so the lock is released if the store still grants it.
+      // At shutdown, no later caller will use this acquire attempt that is still in flight. If the store grants it,
+      // release the lock.
       this.#attempts.leaveToNext(pending, key);
       if (pending.sentAt) this.#attempts.releaseUnused(pending.claim, pending.response);
     }
@@ -362,8 +363,9 @@ export class StoreLocks {
   }
 
   /**
-   * Sends an attempt, or inherits the one that an earlier caller has left in flight. `retry`: the response says nothing
-   * about the key's present state, so the next attempt follows without a pause.
+   * Sends an acquire attempt to the store, or reuses the one that an earlier caller of the key has left in flight.
+   * Returns `'retry'` if the response says nothing about the key's present state. The caller then tries again without a
+   * pause.
    */
   async #attempt(policy: AcquirePolicy, key: LocalKey): Promise<Hold | Busy | FailedAttempt | 'retry'> {
     const { request } = policy;
@@ -374,7 +376,7 @@ export class StoreLocks {
     const response = await this.#attempts.responseTo(pending, isInherited, policy, key);
     if (!pending.isUnwanted) key.pending = undefined;
     if (response.kind === 'granted') return this.#accept(pending, response, policy, key) ?? 'retry';
-    // An earlier caller sent this attempt, so its response may be outdated.
+    // This attempt was inherited from an earlier caller, so its response may be outdated. Send a new attempt at once.
     if (isInherited && !pending.isUnwanted) return 'retry';
     if (mayMeetOwnGrant && response.kind === 'busy')
       return (await this.#attempts.discarded.released(policy)) ?? 'retry';
@@ -449,8 +451,8 @@ export class StoreLocks {
   }
 
   /**
-   * Creates a separate local entry, under the owner id, for the holder of a semaphore permit. The semaphore's own key
-   * thus stays free for the next caller to request another permit.
+   * Creates the local state for an acquired semaphore permit, stored under its owner id instead of the semaphore's key.
+   * The next caller in this process can thus request another permit without queueing behind this holder.
    */
   #keyForPermit({ ownerId, permits }: LockClaim): LocalKey {
     const place = this.#newKey(ownerId, permits);

@@ -1,7 +1,7 @@
 import { lockBench } from '../../../test/lock-bench.js';
 import type { LockOptions } from '../options/options.js';
 
-/** Records by how long each raise may be delayed. */
+/** Sets up a lock service with a fence that records the maximum delay allowed for each raise. */
 function setUp() {
   const bench = lockBench();
   const delaysMs: number[] = [];

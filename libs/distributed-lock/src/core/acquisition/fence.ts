@@ -65,8 +65,8 @@ export interface Fence {
    */
   readonly raisesAtOnce?: number;
   /**
-   * Returns false if the fence stores nothing for this lock, which skips {@link raise}. Without it, every lock is
-   * raised.
+   * Returns false if the fence stores no token for this lock, so that {@link raise} is skipped. If this method is
+   * omitted, the fence is raised for every lock.
    */
   concerns?(lease: Lease): boolean;
   /**
@@ -120,14 +120,20 @@ export interface TokenCheck {
   readonly qualifiedKey: string;
   /** Name of the store as configured. */
   readonly store: string;
-  /** Names the store in fence rows. Tokens of different stores cannot be compared. */
+  /**
+   * The id of the lock store, which is saved with each token in the fence, because tokens of different stores cannot be
+   * compared.
+   */
   readonly storeId: string;
   readonly token: number;
   /** @internal The `tokenOrder` of the store that issued the token. */
   readonly tokenOrder?: LockStore['tokenOrder'];
 }
 
-/** Where a token comes from: a store of this application, or `elsewhere`, a name for a store that only the callers know. */
+/**
+ * The store that issued a token: either a store of this application, or `{ elsewhere: name }` for a store that only the
+ * applications that send the token can access.
+ */
 export type TokenOrigin = StoreName | { readonly elsewhere: string };
 
 /** A stand-in for another application's store, with only the fields that a token check needs. */
@@ -140,7 +146,10 @@ const ACCEPT_TIMEOUT_MS = 5_000;
 /** The timeout of a fence's one-time setup. The lease is renewed meanwhile, so this does not depend on its TTL. */
 const PREPARE_TIMEOUT_MS = 15_000;
 
-/** A fence gets this share of the real timeout, so that it can fail first with a more specific error. */
+/**
+ * The timeout passed to a fence is this fraction of the timeout that is enforced on it. The fence thus times out first,
+ * and can throw a more specific error.
+ */
 const FENCE_SHARE = 0.9;
 
 /** All fences of one lock service. Only {@link add} is for applications. */
@@ -195,7 +204,10 @@ export class Fences {
     return this.transactions.isInTransaction || this.ambient.isInTransaction;
   }
 
-  /** Rejects if a fence would make locks fail. See {@link Fence.probe}. */
+  /**
+   * A health check of the fences, by {@link Fence.probe}. Rejects if a fence cannot be raised now, so that acquiring a
+   * lock would fail.
+   */
   async probe(timeoutMs: number): Promise<void> {
     const required = [...this.#fences.keys()].filter((fence) => !fence.tolerateFailure);
     await Promise.all(required.flatMap((fence) => fence.probe?.(timeoutMs) ?? []));
@@ -216,12 +228,15 @@ export class Fences {
     return [...this.#fences.keys()].flatMap((fence) => fence.observes?.(lock) ?? []);
   }
 
-  /** See {@link Fence.guards}. */
+  /** The names of the data that the fences protect under this lock, such as `Invoice`. See {@link Fence.guards}. */
   guardedBy(lock: Pick<Lease, 'key' | 'qualifiedKey'>): readonly string[] {
     return [...this.#fences.keys()].flatMap((fence) => fence.guards?.(lock) ?? []);
   }
 
-  /** See {@link Fence.barOpenTransactions}. */
+  /**
+   * Runs an idempotent call, and tracks its writes in transactions that were already open. Its record must not be
+   * completed while those writes can still be rolled back. See {@link Fence.barOpenTransactions}.
+   */
   barOpenTransactions<T>(key: string, work: () => Promise<T>): Promise<T> {
     this.ambient.requireOutside('Idempotent call', key);
     return this.ambient.watchRecord(key, this.transactions.runIdempotent(key, work));
@@ -235,7 +250,10 @@ export class Fences {
     return this.transactions.outerTransaction();
   }
 
-  /** For programs of 0.3: the locks of the open transactions that a call with this `hint` may run in. */
+  /**
+   * Returns the locks retained by each open transaction in which a call may run. Kept for code written for version 0.3.
+   * `hint` is the call's `transaction` option, or the arguments of a locked method.
+   */
   retainedLocks(hint: unknown): readonly RetainedLocks[] | undefined {
     return this.transactions.resumeRules?.flatMap((rules) =>
       rules.candidates(hint, 'library').map(({ locks }) => locks),
@@ -343,7 +361,8 @@ export class Fences {
 }
 
 /**
- * Builds the transaction tracker for an application's own fence, from the optional methods that the fence implements.
+ * Adapts a custom fence's optional methods `barOpenTransactions()` and `outerTransactions()` to the
+ * `TransactionTracker` interface.
  */
 function trackerOfMembers(fence: Fence): TransactionTracker {
   return {

@@ -30,7 +30,7 @@ export interface ForceReleasedLock {
   readonly agoMs: number;
 }
 
-/** Sums by name, the largest first. */
+/** Totals grouped by a name, such as a lock key or an entity. The largest total comes first. */
 export interface RecentSums {
   readonly sums: readonly (readonly [name: string, sum: number])[];
   /** The grand total. It includes the names that `sums` omits because there are too many. */
@@ -47,24 +47,27 @@ export interface RecentActivity {
   readonly refused: RecentSums;
   /** The latest forced releases of the last day, newest first. */
   readonly taken: readonly ForceReleasedLock[];
-  /** Replays of idempotent calls in the last day: by label. */
+  /** The number of replays of idempotent calls in the last day, by operation name or key template. */
   readonly repeats: RecentSums;
   /** Milliseconds that calls have waited in the last 15 minutes, by key. */
   readonly waits: RecentSums;
-  /** The number of recent lock timeouts, by the {@link grantName} of the holder that caused them. */
+  /** The number of recent lock timeouts, by the token and key of the holder that caused them ({@link grantName}). */
   readonly timeouts: RecentSums;
-  /** Unguarded writes that were allowed in the last day, by entity. */
+  /** The number of writes in the last day that were allowed although no fence protected them, by entity. */
   readonly unguarded: RecentSums;
   /** Guard violations of the last day. Each name is the JSON of `[entity, path, problem, site, fix]`. Older replicas do not report them. */
   readonly violations?: RecentSums;
   /** When a loss of the idempotency records was last detected, if that was in the last day. Older replicas do not report it. */
   readonly recordsLostAgoMs?: number;
   /**
-   * Recent retries that found their idempotency record running or abandoned, by {@link recordName}. This field and the
-   * next three are absent when empty.
+   * The number of recent retries that failed because their idempotency record was still running, or was abandoned and
+   * needs an operator. Grouped by record ({@link recordName}). This field and the next three are absent when empty.
    */
   readonly failedRetries?: RecentSums;
-  /** Takeovers of records in the last day, by label. */
+  /**
+   * How often a retry took over the idempotency record of an earlier attempt in the last day, by operation name or key
+   * template.
+   */
   readonly takeovers?: RecentSums;
   /** The latest unknown outcomes of the last day, newest first. */
   readonly unknownOutcomes?: readonly UnknownOutcome[];
@@ -72,7 +75,10 @@ export interface RecentActivity {
   readonly settled?: readonly SettledCall[];
 }
 
-/** Identifies one owner of a key, across tenants. */
+/**
+ * A name for one acquisition of a lock, made of its token and key. It identifies the owner even if several tenants use
+ * the key.
+ */
 export function grantName({ key, token }: { readonly key: string; readonly token: number | null }): string {
   return `${token} ${key}`;
 }
@@ -80,8 +86,8 @@ export function grantName({ key, token }: { readonly key: string; readonly token
 const DAY_MS = 86_400_000;
 const WAITS_MS = 900_000;
 /**
- * How long a process counts a lock timeout. Readers of its report keep the count for {@link WAITS_MS}, so a caller that
- * retries every few minutes stays visible.
+ * The time window in which a process counts lock timeouts for its activity report. The dashboard keeps using a report's
+ * counts for the longer {@link WAITS_MS}, so a caller that retries only every few minutes stays visible.
  */
 const TIMEOUTS_MS = 600_000;
 /** The maximum length of each list in one process's report. */
@@ -92,7 +98,7 @@ const MAX_RECORDS = 20;
 /** The maximum length of each list after the reports are merged. */
 const MAX_SHOWN = 50;
 const MAX_REASON_LENGTH = 200;
-/** Shorter waits are not worth a report. */
+/** A wait for a lock that is shorter than this is left out of the activity report. */
 const SHORTEST_WAIT_MS = 50;
 /** A lock timeout is not reported if the holder has had the lock for less than this. */
 const SHORTEST_HOLD_MS = 1_000;
@@ -113,7 +119,7 @@ export class ActivityLog {
   readonly #settled: Timed<SettledCall>[] = [];
   readonly #holds = new Map<string, number[]>();
   #recordsLostAtMs = -Infinity;
-  /** True while there is unpublished activity. */
+  /** True if activity has been recorded since this process last published its report to the store. */
   isDirty = false;
 
   /** @param onChange called when there is something to publish */
@@ -132,8 +138,8 @@ export class ActivityLog {
   }
 
   /**
-   * Records an infrequent event. Events that occur for every lock bypass the event hub, and call the methods below
-   * directly.
+   * Adds a lock event, such as a timeout or a stale write, to the recent activity. Frequent events that occur for every
+   * lock do not come through here: their sources call the methods below directly.
    */
   note(event: LockEvent): void {
     switch (event.type) {
@@ -173,7 +179,10 @@ export class ActivityLog {
     if (waitedMs >= SHORTEST_WAIT_MS && !isTick(key)) this.#count(this.#waits, key, waitedMs);
   }
 
-  /** A call that did not wait is not counted as a timeout. */
+  /**
+   * Counts a lock timeout against the holder that caused it. Skipped if the call hardly waited, or if the holder is
+   * unknown or has only just acquired the lock.
+   */
   #noteTimeout({ key, waitedMs, holder }: Extract<LockEvent, { type: 'refused' }>): void {
     if (!holder?.token || waitedMs < SHORTEST_WAIT_MS) return;
     if ((holder.heldMs ?? Infinity) < SHORTEST_HOLD_MS) return;
@@ -207,14 +216,17 @@ export class ActivityLog {
     this.#markDirty();
   }
 
-  /** The median of the latest hold times of this template. Undefined until there are enough samples. */
+  /**
+   * How long locks with this key template are usually held: the median of the latest hold times. Undefined until there
+   * are enough samples.
+   */
   usualMs(template: string): number | undefined {
     const holds = this.#holds.get(template);
     if (!holds || holds.length < MIN_HOLD_SAMPLES) return undefined;
     return [...holds].sort((one, next) => one - next)[holds.length >> 1];
   }
 
-  /** Undefined if nothing has happened. */
+  /** The activity to publish in this process's report. Undefined if nothing has happened. */
   get recent(): RecentActivity | undefined {
     const violations = this.#violations.largest(MAX_VIOLATIONS);
     const calls = withoutEmpty({
@@ -286,13 +298,16 @@ interface Timed<T> {
   readonly atMs: number;
 }
 
-/** A median of fewer samples is not meaningful. */
+/** How many hold times must be known before their median is reported as a lock's usual duration. */
 const MIN_HOLD_SAMPLES = 3;
 const MAX_HOLD_SAMPLES = 15;
 const MAX_NAMES = 200;
 const SLOTS = 8;
 
-/** Sums by name over a sliding window. Keys come from requests, so only the largest sums are retained, to bound memory. */
+/**
+ * Sums amounts by name over a sliding time window. Names such as lock keys come from requests, so only the largest sums
+ * are retained, to bound memory.
+ */
 class Tally {
   readonly #slots: { readonly sinceMs: number; sums: Map<string, number>; total: number }[] = [];
 
@@ -354,7 +369,8 @@ export function mergeActivity(reported: readonly RecentActivity[]): RecentActivi
     taken: newest(reported.flatMap(({ taken }) => taken)),
     refused: joined(reported.map(({ refused }) => refused)),
     repeats: joined(reported.map(({ repeats }) => repeats)),
-    // Earlier releases also report the waits for ticks.
+    // Drop the waits for the locks of scheduled ticks. They are not contention, but replicas of earlier versions still
+    // report them.
     waits: joined(
       reported.map(({ waits }) => ({ ...waits, sums: waits.sums.filter(([key]) => !isTick(key)) })),
     ),
@@ -372,8 +388,8 @@ export function mergeActivity(reported: readonly RecentActivity[]): RecentActivi
 }
 
 /**
- * Adjusts a report that was written `ageMs` ago. Sums that may include data from outside their window are dropped
- * entirely.
+ * Brings a report that was written `ageMs` ago up to date, by adding `ageMs` to each age in it. A set of sums is
+ * dropped entirely once its oldest data is outside its time window.
  */
 export function ageActivity(activity: RecentActivity, ageMs: number): RecentActivity {
   const items = <T extends { readonly agoMs: number }>(reported: readonly T[]): T[] =>

@@ -22,7 +22,10 @@ export interface ScheduledRun {
   readonly origin?: string | undefined;
 }
 
-/** An entry of the async context that belongs to an execution: the execution itself, or a lease. */
+/**
+ * An entry of the async context: either an `Execution` (a running locked, idempotent or scheduled call), or a lease
+ * that belongs to one.
+ */
 interface ContextPart {
   readonly over: boolean;
   readonly execution?: Execution;
@@ -38,9 +41,9 @@ export class Execution {
   over = false;
   /** True if the call was made inside another execution. */
   readonly isNested: boolean;
-  /** Shared by the outermost execution and the calls in it. */
+  /** The unit of work that this call belongs to. An outermost call and all calls nested in it share one {@link Job}. */
   readonly job: Job;
-  /** Set for a scheduled run and the calls in it. No client will retry them. */
+  /** The scheduled run that this work is part of, if any. Such work has no client that would retry it. */
   scheduledRun: ScheduledRun | undefined;
   /** The record of the innermost idempotent call that this work is part of. */
   recordId: string | undefined;
@@ -78,9 +81,10 @@ export class Execution {
   }
 
   /**
-   * Postpones a termination from the parent until this call has run for one TTL. A call that started more recently is
-   * not what hangs, and if an in-process queue started it, it may belong to another caller. Terminating it would let a
-   * retry run concurrently with a healthy payment.
+   * Returns a listener that terminates this nested call when its enclosing call is terminated, but not before the
+   * nested call has run for one TTL.
+   * A younger call is not the reason why the enclosing call hangs. If an in-process queue started it, it may even
+   * belong to another caller. Terminating it would let a retry run concurrently with healthy work, such as a payment.
    */
   #afterFirstTtl({ clock, ttlMs }: OwnLease): TerminationListener {
     const untilMs = clock.monotonicMs() + ttlMs;
@@ -111,12 +115,18 @@ export class Execution {
     return this.#running > 0;
   }
 
-  /** Calls made by `work` are nested in this execution. */
+  /**
+   * Runs `work` with this execution in its async context, so that its locked and idempotent calls become children of
+   * this execution.
+   */
   enter<T>(work: () => T): T {
     return contextChain.run(this, work);
   }
 
-  /** As {@link enter}, but rejects on termination even if `work` hangs. */
+  /**
+   * Runs `work` in this execution's async context, as {@link enter} does. Rejects when the execution is terminated,
+   * even if `work` hangs.
+   */
   run<T>(work: () => Promise<T> | T): Promise<T> {
     return this.unlessTerminated(this.enter(() => promiseOf(work)));
   }
@@ -124,7 +134,8 @@ export class Execution {
   unlessTerminated<T>(work: Promise<T>): Promise<T> {
     return new Promise<T>((resolve, reject) => {
       this.#running += 1;
-      // Work that reacts to its abort signal gets one turn of the event loop to report its own result.
+      // On termination, reject only after one turn of the event loop. Work that reacts to its abort signal can thus
+      // settle first, with its own result.
       const abandon: TerminationListener = (error) => void nextTurn(() => reject(error));
       if (this.#termination) abandon(this.#termination);
       const unsubscribe = this.onTerminate(abandon);
@@ -139,14 +150,17 @@ export class Execution {
     });
   }
 
-  /** Returns the function that unsubscribes. */
+  /** Calls `listener` when this execution is terminated. Returns a function that unsubscribes. */
   onTerminate(listener: TerminationListener): () => void {
     const listeners = (this.#listeners ??= new Set());
     listeners.add(listener);
     return () => void listeners.delete(listener);
   }
 
-  /** Ends everything that this work and its nested calls hold. JavaScript cannot stop the code itself. */
+  /**
+   * Terminates this execution and its nested calls: releases what they hold, and rejects their callers with `error`.
+   * The work's own code keeps running, because JavaScript cannot stop it.
+   */
   terminate(error: LeaseLostError): void {
     if (this.over || this.#termination) return;
     this.#termination = error;
@@ -165,12 +179,13 @@ export class Execution {
 
   /** Called when a locked or idempotent call begins in the async context of this work, after the work has ended. */
   noteLateCall(): void {
-    // Overridden by the body of an idempotent call, which warns of late calls.
+    // Does nothing here. The execution of an idempotent method overrides it, to warn of calls that begin after the
+    // method has ended.
   }
 
   /**
-   * Makes each nested call a {@link Job} of its own. For long-lived work that runs many unrelated jobs, as a leader
-   * does.
+   * Gives each call nested in this execution its own {@link Job}, so that they share no per-job state. For long-lived
+   * work that makes many unrelated calls, as a leader does.
    */
   separateJobs(): void {
     this.job.end();
@@ -186,8 +201,8 @@ export class Execution {
 }
 
 /**
- * The innermost execution that has not ended. An execution that outlasted a shutdown's grace period still counts, so
- * that its remaining code is not admitted as new work.
+ * The innermost running call (`Execution`) in the current async context. A call that outlasted a shutdown's grace
+ * period is still returned, so that its remaining code is not mistaken for new work and allowed to start.
  */
 export function currentExecution(): Execution | undefined {
   for (let frame = contextChain.current; frame; frame = frame.outer) {

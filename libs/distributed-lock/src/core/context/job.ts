@@ -1,5 +1,5 @@
-// Marks where a job begins and ends: a message of a queue, or the outermost locked, idempotent or scheduled call.
-// `Lifecycle` and `Execution` create the jobs, and the TypeORM guard remembers the reads of each.
+// Defines `Job`, the scope of one queue message, or of the outermost locked, idempotent or scheduled call. `Lifecycle`
+// and `Execution` create the jobs. The TypeORM guard tracks database reads per job.
 
 /**
  * A unit of work outside a request, such as a queue message or a scheduled run. State that is kept per job is dropped

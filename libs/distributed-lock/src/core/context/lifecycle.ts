@@ -10,19 +10,22 @@ import { Job } from './job.js';
 import { callingRequest, currentRequest, type RequestScope } from './request-scope.js';
 
 /**
- * How long a `SHUTTING_DOWN` rejection is delayed after the drain, so that a queue consumer is closed before it can
- * fail its next job.
+ * During a shutdown, how long a `SHUTTING_DOWN` rejection is delayed after running work has been drained. This leaves
+ * time to close a queue consumer before it fails its next job.
  */
 const REJECTION_DELAY_MS = 1_000;
 /**
- * The longest that a call waits for the drain to end before it is rejected. Running work may be awaiting that call, and
- * would hold up the drain.
+ * During a shutdown, the longest that a new call waits for running work to finish before the call is rejected. The
+ * limit is needed because that work may itself be awaiting the call.
  */
 const MAX_WAIT_FOR_DRAIN_MS = 4_000;
 
 /** A job that a queue's worker has fetched. */
 interface FetchedJob {
-  /** Always false, so that a shutdown also admits calls that the job started without awaiting them. */
+  /**
+   * Always false, so that this async context entry stays valid after the queue job has returned. During a shutdown,
+   * calls that the job started without awaiting them are thus still allowed to run.
+   */
   readonly over: false;
   readonly job: Job;
   readonly lifecycle: Lifecycle;
@@ -30,20 +33,29 @@ interface FetchedJob {
 
 const fetchedJobs = new AsyncContext<FetchedJob>();
 
-/** The running job of a queue, or else the outermost locked, idempotent or scheduled call. */
+/**
+ * The {@link Job} that the current code belongs to: that of the queue message being processed, or else that of the
+ * outermost locked, idempotent or scheduled call.
+ */
 export function currentJob(): Job | undefined {
   const fetched = fetchedJobs.current?.part.job;
   return fetched?.over === false ? fetched : currentExecution()?.job;
 }
 
-/** The state of one cycle of admitting work and then draining it. `resume()` starts a new cycle. */
+/**
+ * The state of one cycle in which the service accepts calls, and then shuts down by waiting for them to finish.
+ * `resume()` starts a new cycle.
+ */
 class Period {
   readonly closing = new AbortController();
   readonly halfOver = new AbortController();
   readonly graceOver = new AbortController();
-  /** Aborts when the drain has cleaned up. */
+  /** Aborts at the end of a shutdown, after the wait for running work and the cleanup. */
   readonly ended = new AbortController();
-  /** When the drain began. It uses the system's monotonic clock, so that it can be compared with the arrival of a request. */
+  /**
+   * When the shutdown began. It uses the system's monotonic clock, so that it can be compared with the arrival of a
+   * request.
+   */
   closingAtMs = Infinity;
   active = 0;
   idle: Wait | undefined;
@@ -60,7 +72,10 @@ class Period {
  * one application.
  */
 export class Lifecycle {
-  /** Set if consumers may go on fetching during a shutdown, as in a Nest application. See {@link delay}. */
+  /**
+   * True if calls are delayed before they are rejected during a shutdown. That is needed where queue consumers may keep
+   * fetching jobs meanwhile, as in a Nest application. See {@link delay}.
+   */
   delaysRejections = false;
   #period = new Period();
   #isClosed = false;
@@ -68,20 +83,24 @@ export class Lifecycle {
 
   constructor(private readonly clock: Clock) {}
 
-  /** Aborts when a drain begins. */
+  /** Aborts when a shutdown begins to drain running work. */
   get closing(): AbortSignal {
     return this.#period.closing.signal;
   }
 
-  /** Aborts when the grace period of a drain has ended. */
+  /** Aborts when the grace period that a shutdown gives running work has ended. */
   get graceOver(): AbortSignal {
     return this.#period.graceOver.signal;
   }
 
   /**
-   * Returns the signal that aborts when the current code may no longer start a call. New work is rejected as soon as a
-   * drain begins. Work that has arrived by then, and calls nested in admitted work, may start until the grace period ends.
-   * A call that already waits for a lock gets half of that period, so that it has the other half to finish.
+   * Returns the signal that aborts when a shutdown no longer lets the current code start a locked or idempotent call.
+   *
+   * - For new work, it aborts as soon as the drain begins.
+   * - For work that arrived before the drain, and for calls nested in admitted work, it aborts when the grace period
+   * ends.
+   * - For a call that was already waiting for a lock when the drain began, it aborts halfway through the grace period.
+   * A call that gets its lock in time thus has the other half to finish.
    */
   admission(): AbortSignal {
     const caller = currentExecution();
@@ -93,9 +112,10 @@ export class Lifecycle {
   }
 
   /**
-   * During a shutdown, delays a call that is about to be rejected; otherwise a queue consumer would fail its whole
-   * backlog in a moment. A request whose client can retry elsewhere is not delayed. The delay lasts until the drain has
-   * ended, when calls may be admitted again, or for a few seconds. Await the result before calling {@link admission}.
+   * During a shutdown, delays a call that is about to be rejected. Otherwise a queue consumer would fail its whole
+   * backlog in a moment. A request whose client can retry on another replica is not delayed.
+   * The delay lasts until running work has been drained, after which calls may be accepted again. If the sender would
+   * retry the call, the delay is also limited to a few seconds. Await the result before calling {@link admission}.
    *
    * @param mayWait false shortens the delay, for a call that is not meant to wait
    */
@@ -120,8 +140,8 @@ export class Lifecycle {
   }
 
   /**
-   * Records that the current request has begun work with side effects. From now on a drain waits for the request, even
-   * if its handler has no decorator.
+   * Records that the current request has begun work with side effects. From now on a shutdown waits for the request,
+   * even if its handler has no decorator.
    */
   noteEffects(effects: NonNullable<RequestScope['effects']>): void {
     const request = currentRequest();
@@ -130,7 +150,10 @@ export class Lifecycle {
     request.untrack ??= this.track();
   }
 
-  /** Counts a call of the current handler as pending, until the returned function is called. */
+  /**
+   * Counts a locked or idempotent call of the current request's handler as not yet settled, until the returned function
+   * is called.
+   */
   notePending(effects: NonNullable<RequestScope['effects']>): (() => void) | undefined {
     const pending = callingRequest()?.pending;
     if (!pending) return undefined;
@@ -138,16 +161,16 @@ export class Lifecycle {
     return () => void (pending[effects] -= 1);
   }
 
-  /** Registers running work. A drain waits until the returned function is called, which must happen exactly once. */
+  /** Registers running work. A shutdown waits until the returned function is called, which must happen exactly once. */
   track(): () => void {
     this.#period.active += 1;
     return this.#period.leave;
   }
 
   /**
-   * Runs `work` as admitted work: a drain waits for it, and admits the calls that it makes.
+   * Runs `work` so that a shutdown waits for it, and still allows the locked and idempotent calls that it makes.
    *
-   * @throws {ShuttingDownError} a drain has begun; `work` did not run
+   * @throws {ShuttingDownError} a shutdown has already begun; `work` did not run
    */
   async run<T>(work: (execution: Execution) => Promise<T> | T): Promise<T> {
     const delay = this.delay(undefined);
@@ -156,7 +179,10 @@ export class Lifecycle {
     return this.runAdmitted(work);
   }
 
-  /** As {@link run}, but also starts during a drain. For work that no other replica can do. */
+  /**
+   * Runs `work` and makes a shutdown wait for it. Unlike {@link run}, it starts even if the shutdown has already begun.
+   * For work that no other replica can do.
+   */
   async runAdmitted<T>(work: (execution: Execution) => Promise<T> | T): Promise<T> {
     const execution = new Execution(this.graceOver);
     const leave = this.track();
@@ -168,22 +194,29 @@ export class Lifecycle {
     }
   }
 
-  /** Registers `cleanUp`, which runs at the end of each drain to release whatever is still held. It must not reject. */
+  /**
+   * Registers `cleanUp`, which runs at each shutdown after the wait for running work, to release whatever is still
+   * held. It must not reject.
+   */
   afterGrace(cleanUp: () => Promise<unknown> | void): void {
     this.#cleanUps.push(cleanUp);
   }
 
-  /** Rejects new calls, and waits up to `graceMs` for admitted work. Concurrent callers share one drain. */
+  /**
+   * Rejects new calls, and waits up to `graceMs` for running work to finish. Concurrent callers share the same wait.
+   */
   drain(graceMs: number): Promise<void> {
     return (this.#period.drained ??= this.#drain(this.#period, graceMs));
   }
 
-  /** Admits calls again after a drain, unless {@link close} was called. */
+  /** Accepts new calls again after {@link drain}, unless {@link close} was called. */
   resume(): void {
     if (!this.#isClosed && this.graceOver.aborted) this.#period = new Period();
   }
 
-  /** Drains for the last time: {@link resume} has no effect afterwards. */
+  /**
+   * Rejects new calls for good, and waits up to `graceMs` for running work. {@link resume} has no effect afterwards.
+   */
   close(graceMs: number): Promise<void> {
     this.#isClosed = true;
     return this.drain(graceMs);
@@ -195,7 +228,10 @@ export class Lifecycle {
     return request.isFetched === true || (request.arrivedAtMs ?? Infinity) < this.#period.closingAtMs;
   }
 
-  /** Waits on the system's clock, because no test advances a manual clock after its application has closed. */
+  /**
+   * Implements {@link delay}. It uses the system clock instead of the injected one: a test does not advance its manual
+   * clock after the application has closed, so the wait would never end.
+   */
   async #delay(signals: readonly AbortSignal[], mayWait: boolean, hasNoRetry: boolean): Promise<void> {
     const { ended, drained } = this.#period;
     const timeoutMs = hasNoRetry ? Infinity : MAX_WAIT_FOR_DRAIN_MS;
@@ -205,8 +241,8 @@ export class Lifecycle {
   }
 
   async #drain(period: Period, graceMs: number): Promise<void> {
-    // The time is only compared with the arrival of requests, which exist only in a Nest application. Elsewhere the
-    // core must read no clock but the injected one.
+    // `closingAtMs` is only compared with the arrival times of requests, which exist only in a Nest application, where
+    // `delaysRejections` is set. Outside Nest, do not read the system clock: the core must use only the injected clock.
     period.closingAtMs = this.delaysRejections ? systemClock.monotonicMs() : -Infinity;
     period.closing.abort();
     if (period.active > 0 && graceMs > 0) {

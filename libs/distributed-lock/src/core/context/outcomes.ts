@@ -32,15 +32,20 @@ export function markOutcomeUnknown<E>(error: E): E {
 
 const leftOnlyIdempotentBodies = new WeakSet<object>();
 
-/** As {@link errorOfStartedWork}, for the body of an idempotent call. See {@link isCoveredByRecord}. */
+/**
+ * The error to throw when the body of an idempotent call has thrown `error`. If a nested call reported `not-started`,
+ * the outcome becomes `unknown`, as in {@link errorOfStartedWork}, and the error is marked so that {@link
+ * isCoveredByRecord} returns true.
+ */
 export function errorOfIdempotentWork(error: unknown): unknown {
   if (didNotRun(error)) leftOnlyIdempotentBodies.add(error as object);
   return errorOfStartedWork(error);
 }
 
 /**
- * True if a nested call did not start, and every started call that encloses it is idempotent. `onCrash` then decides
- * what a redelivery does, as after a crash.
+ * True if `error` comes from a nested call that did not start, and all the enclosing calls that it has passed through
+ * are idempotent. The queue message that caused the call can then be redelivered safely: `onCrash` decides whether the
+ * work runs again, as after a crash.
  */
 export function isCoveredByRecord(error: object): boolean {
   return leftOnlyIdempotentBodies.has(error);
@@ -49,8 +54,8 @@ export function isCoveredByRecord(error: object): boolean {
 export type WorkResult<T> = { readonly value: T } | { readonly cause: unknown };
 
 /**
- * Returns or throws the result of a locked body. If the lock was lost, it throws that loss instead, unless the body's
- * own error already reports it.
+ * Returns the value of work that ran under a lock, or throws its error. If the lease was lost, it throws `loss`
+ * instead, unless the work's own error is already `LEASE_LOST` or `FENCED_OUT`.
  */
 export function resultUnderLock<T>(result: WorkResult<T>, loss: LeaseLostError | undefined): T {
   if (!('cause' in result)) {

@@ -22,7 +22,7 @@ export type LockEventDetails =
       readonly type: 'acquired';
       readonly token: number;
       readonly waitedMs: number;
-      /** How many tries it took. */
+      /** How many requests to the store it took to acquire the lock. */
       readonly attempts: number;
     }
   /** The key is busy, and the call begins to wait. */
@@ -36,7 +36,7 @@ export type LockEventDetails =
       /** With `LOCK_TIMEOUT`: who has the lock. */
       readonly holder?: LockHolder | null;
     }
-  /** The caller's signal has ended the wait. */
+  /** The caller's abort signal has cancelled its wait for the lock. */
   | { readonly type: 'gave-up'; readonly waitedMs: number }
   | { readonly type: 'skipped'; readonly retryAfterMs: number | null }
   | { readonly type: 'acquire-unanswered'; readonly cause: unknown }
@@ -82,7 +82,10 @@ export type LockEventDetails =
       readonly type: 'tick-missed';
       readonly plannedAt: Date;
       readonly reason: 'not-started' | 'backlog' | 'expired' | 'recovery-limit' | 'no-replica';
-      /** With `no-replica`: the earlier ticks that were missed too, newest first. */
+      /**
+       * If the tick was missed because no replica was up (`no-replica`): the earlier ticks that were missed too, newest
+       * first.
+       */
       readonly earlier?: readonly Date[];
       readonly cause?: unknown;
     }
@@ -133,7 +136,7 @@ export type LockEventDetails =
       /** The calling code, innermost frame first. */
       readonly site: string;
       readonly fix: string;
-      /** How often this process has seen it at this site. */
+      /** How often this process has seen this violation at this call site. */
       readonly count: number;
     }
   /** `insertOnce()` found that the row already exists. */
@@ -158,7 +161,7 @@ export type LockEventListener = (event: LockEvent) => void;
  */
 export class LockEventHub {
   readonly #listeners = new Set<LockEventListener>();
-  /** The listeners that do not receive the frequent events of each lock. */
+  /** The listeners that get only infrequent events, and not `waiting`, `acquired`, `renewed` or `released`. */
   readonly #rareListeners = new Set<LockEventListener>();
 
   /** Returns the function that ends the subscription. */
@@ -200,7 +203,8 @@ function subscribeTo(listeners: Set<LockEventListener>, listener: LockEventListe
 }
 
 /**
- * Mutates `details`, which was created for this event only. Copying it would take three times as long, for each lock.
+ * Builds the event by adding the lock's fields to `details`. Mutating `details` is safe, because it was created for
+ * this event only, and a copy would take three times as long.
  */
 function eventOf({ key, template, store, tenant }: LockSubject, details: LockEventDetails): LockEvent {
   const event: LockEventDetails & { -readonly [K in keyof LockSubject]?: LockSubject[K] } = details;

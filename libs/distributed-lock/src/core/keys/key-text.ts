@@ -31,7 +31,10 @@ export function describeValue(value: unknown): string {
   return `a value of type ${typeof value}`;
 }
 
-/** Characters of a value that stay as they are. All others become %XX, so a value never looks like a piece of the template. */
+/**
+ * Matches a value that can be inserted into a key template without escaping. Other characters become %XX, so that a
+ * value never looks like a piece of the template.
+ */
 export const PLAIN = /^[A-Za-z0-9_.-]+$/;
 
 export function escapeValue(text: string): string {
@@ -53,7 +56,7 @@ export function unescapeValue(escaped: string): string | null {
 const ASCII = /^[\0-\x7f]*$/;
 let lastAscii = '';
 
-/** Caches the last ASCII text, because each key is checked several times. */
+/** True if `text` is all ASCII. The last such text is cached, because each key is checked several times. */
 function isAscii(text: string): boolean {
   if (text === lastAscii) return true;
   if (!ASCII.test(text)) return false;
@@ -72,22 +75,26 @@ const DECOMPOSED = /[^\p{M}\u1161-\u11ff][\p{M}\u1161-\u11ff]+/gu;
  * would have two keys, and both would get a lock.
  */
 export function canonicalText(text: string): string {
-  // Normalising takes quadratic time, and joins at most four characters into one. Longer text is rejected as a key anyway.
+  // Skip very long text, because Unicode normalization takes quadratic time. Normalization joins at most four
+  // characters into one, so such text would still be too long for a key, and is rejected anyway.
   if (text.length > 4 * MAX_KEY_LENGTH) return text;
   const joined = isAscii(text) ? text : text.replace(DECOMPOSED, joinParts);
   return joined.length < UUID_LENGTH ? joined : joined.replace(UUID, (uuid) => uuid.toLowerCase());
 }
 
 /**
- * Composes characters (NFC), unless NFC would split a character, as it does in Bengali. Database rows store such a
- * character unsplit.
+ * Joins a letter and its combining marks into one character (NFC). Returns the input unchanged if NFC would instead
+ * split a character, as it does in Bengali, because database rows store such a character unsplit.
  */
 function joinParts(parts: string): string {
   const joined = parts.normalize('NFC');
   return joined.length > parts.length ? parts : joined;
 }
 
-/** All spellings of `value` that a row may have. Databases compare bytes, so a query has to name each of them. */
+/**
+ * All spellings of a key's `value` that a database row may contain. Databases compare bytes, so a query has to list
+ * each spelling.
+ */
 export function spellingsOf(value: string): readonly string[] {
   if (value.length < UUID_LENGTH && isAscii(value)) return [value];
   const others = [value.normalize('NFD'), value.replace(UUID, (uuid) => uuid.toUpperCase())];

@@ -1,4 +1,5 @@
-// Recognizes the lock of a scheduled tick, whose key scheduling/tick-markers.ts builds. Metrics and reports omit it.
+// Recognizes the lock keys of scheduled ticks, so that metrics and reports can omit those locks.
+// scheduling/tick-markers.ts builds the keys.
 
 /** True for the key of a tick's lock. */
 export function isTick(key: string): boolean {

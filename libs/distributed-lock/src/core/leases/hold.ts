@@ -31,7 +31,7 @@ import type {
 /** What {@link Lease.release} found. `already-gone`: the lease had ended before, which is no error. */
 export type ReleaseResult = 'released' | 'already-gone';
 
-/** What a hold needs of its leases. */
+/** The members of `Lease` that {@link BaseHold} uses. */
 export interface HoldLease {
   readonly inUse: boolean;
   readonly hold: { readonly execution: Execution };
@@ -55,10 +55,16 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   readonly qualifiedKey: string;
   readonly tenant: string | null | undefined;
   readonly ownerId: string;
-  /** Identifies an owner of the key. It is a fencing token only for exclusive locks. */
+  /**
+   * Identifies this owner of the key. For an exclusive lock it is the fencing token. The token of a semaphore permit
+   * cannot be used for fencing.
+   */
   readonly token: number;
   readonly permits: number | undefined;
-  /** See {@link nextSequenceNumber}. Shows whether a transaction began before the lock was acquired. */
+  /**
+   * Orders this acquisition among other events in the process, to tell whether a transaction began before the lock was
+   * acquired. It is not a time: see {@link nextSequenceNumber}.
+   */
   readonly takenAt = nextSequenceNumber();
   /** The lease of the call that acquired the lock. */
   readonly lease: L;
@@ -78,7 +84,10 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
    * it to store an idempotent result and release the lock in one command.
    */
   releaseCommand: LockStore['release'] | undefined = undefined;
-  /** Backs {@link execution}. An outermost lock creates it on first use, to save memory while it is held. */
+  /**
+   * The value of the {@link execution} getter. For a lock that is not nested in another call, it is created on first
+   * use, to save memory while the lock is held.
+   */
   #execution: Execution | undefined;
   readonly #graceOver: AbortSignal;
   readonly #releasedBy: HoldOptions['releasedBy'];
@@ -91,7 +100,10 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   #isUncertain = false;
   /** Set if the lease may have expired during the work, and this was noticed only at the release. */
   #lostAtRelease: LossReason | undefined;
-  /** This hold's turn in the local queue of its key. Undefined once it has passed to the next caller. */
+  /**
+   * This holder's place at the head of this process's queue for the key. Undefined once the next caller in the queue
+   * has been let through.
+   */
   #turn: LocalTurn | undefined;
 
   constructor(
@@ -142,7 +154,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     return this.dependencies.renewals.clock;
   }
 
-  /** The store itself. `store` is only its name. */
+  /** The `LockStore` object that granted this lock. The property `store` is only its name. */
   get lockStore(): LockStore {
     return this.dependencies.store;
   }
@@ -186,7 +198,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   assertHeld(): void {
     let { state } = this;
     const doubt = state.kind === 'uncertain' ? this.#monitor.doubt : undefined;
-    // Read the state again: the lease may have ended between the two reads above.
+    // `state` and `doubt` (the reason why the lease is uncertain) were read one after the other. If they disagree, the
+    // state changed in between. The lease may have ended, so read the state again.
     if (state.kind === 'uncertain' && !doubt) state = this.state;
     if (!isLive(state)) throw this.#endError();
     if (doubt === 'clocks')
@@ -231,7 +244,10 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     return state.kind === 'lease-lost' ? leaseLost(this, state.reason, result) : undefined;
   }
 
-  /** As {@link lossError}, but waits for a release that is under way. Its response may be the first sign of the loss. */
+  /**
+   * Resolves with the `LEASE_LOST` error if the lease was lost. Unlike {@link lossError}, it first waits for a release
+   * in flight, whose response may be the first sign of the loss.
+   */
   async knownLoss(): Promise<LeaseLostError | undefined> {
     if (this.state.kind !== 'released') return this.lossError();
     await this.#releasing;
@@ -248,8 +264,9 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     if (!this.#execution?.isNested || callingRequest())
       this.dependencies.lifecycle.noteEffects('unprotected');
     const result = this.#run(lease, work, afterwards);
-    // Enclosing calls release their locks only when this call settles, so a nested call settles as soon as it is
-    // terminated. An outermost call can wait for the result of its work.
+    // A nested call rejects as soon as it is terminated, even if its work hangs, because the enclosing calls cannot
+    // release their locks until it settles. An outermost call holds up no other lock, so it waits for the result of its
+    // work.
     return this.#execution?.isNested && lease === this.lease
       ? this.execution.unlessTerminated(result)
       : result;
@@ -264,7 +281,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     }
     if (afterwards === 'release') {
       lease.userEnded();
-      // An unawaited nested call may still use the lease. The release then comes later, and its result is only an event.
+      // If a nested call that was not awaited still uses the lease, the lock is released later. The result of that
+      // release is then reported only as an event, not to this caller.
       await this.releaseIfUnused();
     }
     const late = afterwards === 'release' ? this.#lostAtRelease : undefined;
@@ -305,7 +323,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   #sendRelease(): Promise<ReleaseResult | Error> {
     const { qualifiedKey: key, ownerId, permits, state } = this;
     const { longestTtlMs } = this.#monitor;
-    // A state listener called release() during the release. It gets the same promise.
+    // A listener of the lease's state has called release() while the first release() is still starting. Wait a
+    // microtask, until `#releasing` is set, so that both calls get the same result.
     if (state.kind === 'released') return Promise.resolve().then(() => this.release());
     this.execution.end();
     this.dependencies.terminations.forget(this);
@@ -340,7 +359,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   #onReleaseFailure(cause: unknown, state: LeaseState): Error {
     this.#releaseSettled = true;
     this.#passTurn();
-    // The machine may have slept past the deadline, and only the store could rule out another owner.
+    // Treat the lease as lost. The machine may have slept past the lease's deadline, and without the store's response
+    // it is unknown whether another owner has had the lock meanwhile.
     if (state.kind === 'uncertain' && state.doubt === 'clocks') this.#lostAtRelease = 'clock-jump';
     this.#emit(() => ({ type: 'release-unanswered', token: this.token, cause }));
     return releaseUnconfirmed(this, this.#monitor.longestTtlMs, cause);
@@ -356,20 +376,21 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   }
 
   /**
-   * Lets the next local caller of this key proceed, at most once, and only if that is safe by now. Call it after each
-   * change of state.
+   * Lets the next caller in this process that waits for the key proceed, if that is safe by now. It does so at most
+   * once. Call it after each change of the lease's state.
    */
   #passTurn(): void {
     const { state } = this;
     const reason = state.kind === 'lease-lost' ? state.reason : undefined;
     const mayEnter =
       this.#releaseSettled ||
-      // Work that hangs must not block local callers for ever. And if the store has freed the key, other processes can
-      // acquire it anyway.
+      // In the next three cases the lease is lost, and the next caller need not wait for the release. After `max-hold`
+      // the work may hang, and must not block local callers for ever. In the other two the store has freed the key, so
+      // other processes can acquire it anyway.
       reason === 'max-hold' ||
       reason === 'taken-over' ||
       reason === 'released-by-hand' ||
-      // After `acquire()`, the caller might never release a lease that it has lost.
+      // Do not wait for the release of a lost lease that came from `acquire()`: its caller might never release it.
       (reason && this.#releasedBy === 'caller' && !this.lease.inUse);
     if (!mayEnter) return;
     const turn = this.#turn;

@@ -107,7 +107,10 @@ const NO_OPTIONS: WithLockOptions = {};
 const RELEASE_GRACE_MS = 1_000;
 /** The timeout for closing a store. A driver that hangs must not prevent the process from exiting. */
 const STORE_CLOSE_MS = 5_000;
-/** The longest wait of a reentrant call. A call that was passed the wrong lease may be waiting for itself. */
+/**
+ * The longest that a reentrant call waits for the other calls that share its lease. Without a limit, a call that was
+ * passed the wrong lease could wait for itself for ever.
+ */
 const LONGEST_TURN_WAIT_MS = 60_000;
 
 /**
@@ -214,8 +217,8 @@ export class LockService {
       const delay = given.lease === undefined ? this.lifecycle.delay(given.signal) : undefined;
       if (delay) await delay;
       if (isList(key)) return await this.#withLocks(key, given, work);
-      // Join before any await. If the caller does not await this call, the hold must count it before the caller
-      // returns.
+      // A reentrant call must register with the lease before the first `await`. Otherwise, if the enclosing work
+      // returns without awaiting this call, the lock would be released too early.
       if (given.lease !== undefined)
         return await this.#join(given.lease, this.#requestFor(key, given, 'library'), given.waitMs, work);
       const backlog = this.#pace.step(queueKeyOf(key));
@@ -503,7 +506,8 @@ export class LockService {
 
   #beforeAcquire(request: LockRequest): void {
     this.fences.beforeAcquire(request);
-    // The caller of acquire() may release after COMMIT, and a permit protects no rows.
+    // Check that the lock would not be released before the COMMIT of an open transaction. Two cases are exempt: the
+    // caller of acquire() can release after the COMMIT, and a semaphore permit protects no rows.
     if (request.releasedBy === 'library' && request.permits === undefined)
       this.fences.ambient.requireOutside('Lock', request.key);
   }
@@ -548,8 +552,9 @@ export class LockService {
   }
 
   /**
-   * Returns a function that acquires a batch of free keys. Undefined if each key needs {@link #take}, because an open
-   * transaction may retain it or the store gains nothing from a batch.
+   * For a call with several keys, returns a function that tries to acquire a batch of them at once. Undefined if the
+   * keys must be acquired one by one with {@link #take}: an open transaction may already retain one, or the store gains
+   * nothing from a batch.
    */
   #batchTaker(
     { store, permits, transaction }: WithLockOptions,
@@ -596,8 +601,9 @@ export class LockService {
     const { signal } = request;
     signal?.throwIfAborted();
     const advice = this.#warnings.beforeJoining(request, lease);
-    // The calls queued ahead share this lease and work for the same caller, so a long wait is fine. The normal `waitMs`
-    // applies if this call may be waiting for itself.
+    // Reentrant calls that share a lease run one at a time, and all work for the same caller, so by default this call
+    // may wait long for its turn. `advice` is set if the call may be waiting for itself, a deadlock. Then the lock's
+    // normal `waitMs` applies.
     const waitMs = givenWaitMs ?? (advice ? request.timing.waitMs : LONGEST_TURN_WAIT_MS);
     const timeoutMs = Math.min(waitMs, LONGEST_TURN_WAIT_MS);
     const own = await lease.join({ timeoutMs, signals: signal ? [signal, lease.signal] : [lease.signal] });
@@ -625,7 +631,10 @@ export class LockService {
   }
 }
 
-/** The name of the {@link EventLoopPacer} queue for a key. During a burst, all callers of one key share a queue. */
+/**
+ * The name of the {@link EventLoopPacer} queue for a lock key. When many calls arrive at once, the pacer spreads them
+ * over event-loop iterations, and calls for the same key wait in the same queue.
+ */
 function queueKeyOf(key: KeyInput): unknown {
   return typeof key === 'object' && key !== null ? key.key : key;
 }

@@ -11,11 +11,13 @@ import { requireRenewalResponses } from '../store/store-responses.js';
 
 /** A lease as {@link Renewals} sees it. `LeaseMonitor` implements it. */
 export interface Renewable {
-  /** The claim that the next renewal sends. */
+  /** The key, owner id and TTL that the next renewal sends to the store. */
   readonly claim: LockClaim;
   /** Monotonic time at which the next renewal has to be sent. */
   readonly renewalDueAtMs: number;
-  /** Called just before a renewal is sent. False when there is nothing left to renew. */
+  /**
+   * Called just before a renewal is sent. Returns false if the lease no longer needs renewing, so that it is left out.
+   */
   renewalSent(): boolean;
   /** @param ttlMs the TTL that was sent; the lease's TTL may have changed since */
   onRenewalResponse(response: RenewalAnswer, sentAt: Instant, ttlMs: number): void;
@@ -24,8 +26,8 @@ export interface Renewable {
 
 const BATCH_SIZE = 100;
 /**
- * A lease that is due within this share of its TTL joins a batch that is due now. So a thousand leases take ten
- * commands.
+ * A lease whose renewal is due within this fraction of its TTL is renewed early, in a batch that is being sent anyway.
+ * Renewing a thousand leases thus takes about ten commands.
  */
 const TOGETHER_SHARE = 1 / 15;
 
@@ -33,9 +35,12 @@ const TOGETHER_SHARE = 1 / 15;
 export class Renewals {
   /** Leases without a renewal in flight. */
   readonly #idle = new TransientSet<Renewable>();
-  /** Leases with a renewal in flight, each with a promise for its end. */
+  /** Leases with a renewal in flight, each with a promise that resolves when that renewal has finished. */
   readonly #inFlight = new Map<Renewable, Promise<void>>();
-  /** Aborts the wait for responses, and its timers, once all leases with a renewal in flight have been removed. */
+  /**
+   * Aborted once all leases with a renewal in flight have been removed. That stops waiting for the responses, and
+   * cancels their timeouts.
+   */
   #unwanted = new AbortController();
   #timer: Timer | undefined;
   #timerAtMs = Infinity;
@@ -66,7 +71,10 @@ export class Renewals {
     await this.#inFlight.get(lease);
   }
 
-  /** As {@link renewNow}, but always sends a new renewal, because one in flight has the old TTL. */
+  /**
+   * Waits for any renewal in flight, and then renews again. Used after the TTL has changed: {@link renewNow} would
+   * settle for the renewal in flight, which has the old TTL.
+   */
   async renewAfresh(lease: Renewable): Promise<void> {
     await this.#inFlight.get(lease);
     await this.renewNow(lease);
@@ -123,8 +131,8 @@ export class Renewals {
   }
 
   #send(leases: readonly Renewable[]): void {
-    // renewalSent() may run listeners, which may end another lease. It may also find that the clocks disagree, and
-    // renew at once.
+    // Filter in two passes, because renewalSent() has side effects. Its listeners may end another lease of this batch.
+    // It may also find that the wall clock and the monotonic clock disagree, and send a renewal itself.
     const live = leases.filter((lease) => lease.renewalSent()).filter((lease) => this.#idle.has(lease));
     if (live.length === 0) return;
     const settled = this.#exchange(live);
@@ -146,7 +154,8 @@ export class Renewals {
       notify = (lease, i) =>
         lease.onRenewalResponse(responses[i] as RenewalAnswer, sentAt, (claims[i] as LockClaim).ttlMs);
     } catch (cause) {
-      // It is unknown whether the store has renewed them, so their deadlines do not move.
+      // The command failed, so it is unknown whether the store has renewed these leases. Their deadlines are not
+      // extended.
       notify = (lease) => lease.onRenewalFailure(cause);
     }
     leases.forEach((lease, i) => {

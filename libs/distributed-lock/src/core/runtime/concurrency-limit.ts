@@ -18,7 +18,7 @@ import {
  */
 export class TurnQueue {
   #taken = 0;
-  /** Created on first contention. */
+  /** The callers that wait for a turn. The set is created only when the first caller has to wait. */
   #waiting: TransientSet<Wait> | undefined;
 
   constructor(private readonly turns = 1) {}
@@ -27,14 +27,17 @@ export class TurnQueue {
     return this.#taken === 0;
   }
 
-  /** Takes a turn if one is free. */
+  /** Takes a slot of the semaphore without waiting. Returns false if none is free. */
   tryTake(): boolean {
     if (this.#taken >= this.turns) return false;
     this.#taken += 1;
     return true;
   }
 
-  /** Waits for a turn. Only `woken` means that the caller got one. */
+  /**
+   * Waits for a slot of the semaphore. Resolves with `woken` if the caller got one; any other result means a timeout or
+   * an abort.
+   */
   take(clock: Clock, limit: WaitLimit): Promise<WaitEnd> {
     if (this.tryTake()) return Promise.resolve('woken');
     const waiting = (this.#waiting ??= new TransientSet());
@@ -47,7 +50,7 @@ export class TurnQueue {
     });
   }
 
-  /** Hands the turn directly to the longest waiter, so no caller can jump the queue. */
+  /** Releases a slot of the semaphore. It goes directly to the longest waiter, so no caller can jump the queue. */
   pass(): void {
     while (this.#waiting?.size) if (this.#waiting.shift()?.wake()) return;
     this.#taken -= 1;
@@ -101,7 +104,10 @@ export class ConcurrencyLimit {
     }
   }
 
-  /** Waits for a turn, however long the queue is, unless no command gets a response for `timeoutMs`. */
+  /**
+   * Waits until this command may be sent, however long the queue is. It times out only if none of the commands in
+   * flight gets a response for `timeoutMs`.
+   */
   async #wait(turns: TurnQueue, timeoutMs: number, signals: readonly AbortSignal[]): Promise<void> {
     const startedAtMs = this.clock.monotonicMs();
     const leftMs = (): number =>
@@ -121,9 +127,12 @@ export class ConcurrencyLimit {
   }
 }
 
-/** How long callers may keep one event-loop iteration busy. */
+/**
+ * The time slice of {@link EventLoopPacer}: how long calls may run in one event-loop iteration before the rest must
+ * wait for the next.
+ */
 const TURN_MS = 5;
-/** How many callers resume together before the clock is read again. */
+/** How many queued calls {@link EventLoopPacer} resumes at once before it checks whether its time slice is used up. */
 const GROUP_SIZE = 20;
 
 /**
@@ -146,8 +155,8 @@ export class EventLoopPacer {
   }
 
   /**
-   * Returns a promise that the caller must await, or undefined if it may continue immediately. Any value can be a queue
-   * key.
+   * Returns undefined if the caller may continue in this event-loop iteration. Otherwise it queues the caller under
+   * `queueKey`, which can be any value, and returns a promise that the caller must await.
    */
   step(queueKey: unknown): Promise<void> | undefined {
     const nowMs = this.clock.monotonicMs();

@@ -19,7 +19,8 @@ const wasFakeAtImport = 'clock' in setNodeTimer || '_isMockFunction' in setNodeT
  * Returns a scheduler for timers that are usually cancelled, which share one Node timer. With a custom clock or fake
  * timers, it returns the clock itself.
  *
- * @param keepsAlive false if the caller calls `unref()` on each timer
+ * @param keepsAlive whether a pending timer keeps the process alive. Pass false if the caller calls `unref()` on each
+ * timer
  */
 export function deadlinesOf(clock: Clock, keepsAlive = false): Scheduler {
   if (clock.schedule !== scheduleOfSystem || setTimeout !== setNodeTimer || wasFakeAtImport) return clock;
@@ -47,7 +48,7 @@ class Deadline extends AsyncResource implements Timer {
     shared.remove(this);
   }
 
-  /** Test runners ask this when they look for open handles. */
+  /** Whether this deadline keeps the process alive. Test runners call it when they look for open handles. */
   hasRef(): boolean {
     return this.keepsAlive && shared.has(this);
   }
@@ -59,7 +60,10 @@ class Deadline extends AsyncResource implements Timer {
  */
 class SharedTimer {
   readonly #deadlines = new TransientSet<Deadline>();
-  /** The timer outlives the call that arms it, and must not keep its async context. */
+  /**
+   * An async context that belongs to no call, in which the timer is set. The timer outlives the call that sets it, and
+   * would otherwise keep that call's async context in memory.
+   */
   readonly #outsideCalls = new AsyncResource('Deadlines').emitDestroy();
   #timeout: NodeJS.Timeout | undefined;
   #armedForMs = Infinity;

@@ -13,7 +13,10 @@ class Link<T> {
   constructor(public member: T | undefined) {}
 }
 
-/** Keeps its members in insertion order. */
+/**
+ * A set in insertion order whose deleted members can be garbage-collected early. With a `Set`, V8's old hash table
+ * still points to them after a resize.
+ */
 export class TransientSet<T extends object> implements Iterable<T> {
   /** The sentinel node, which has no member. The first link follows it, and the last link precedes it. */
   readonly #head = new Link<T>(undefined);
@@ -66,7 +69,10 @@ export class TransientSet<T extends object> implements Iterable<T> {
   }
 }
 
-/** Keeps each value in a box, which it empties on deletion. A discarded table then retains only keys and empty boxes. */
+/**
+ * A map whose deleted values can be garbage-collected early. After a resize, V8's old hash table still points to its
+ * entries, so each value is stored in a wrapper object that `delete()` clears.
+ */
 export class TransientMap<Value extends object> {
   readonly #boxes = new Map<string, { value: Value | undefined }>();
 

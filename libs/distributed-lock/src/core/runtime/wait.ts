@@ -52,7 +52,8 @@ export function withinTime<Response, Result = Response>(
       }
     };
     const giveUp = (): void => settle(recover, new ResponseTimeoutError(timeoutMs));
-    // The command has been sent, so creating the timer does not delay it. onResponseTimeout() explains the nextTurn().
+    // Create the timer only after the command has been sent, so that it adds no latency. After a timeout, nextTurn()
+    // lets Node first read a response that has already arrived: see onResponseTimeout().
     const limit = new Wait(deadlinesOf(clock), { timeoutMs, signals }, (end) => {
       if (end === 'timed-out') nextTurn(giveUp);
       else if (end === 'aborted') giveUp();
@@ -143,7 +144,7 @@ export function commandTimeoutMs(ttlMs: number): number {
 
 export type WaitEnd = 'woken' | 'timed-out' | 'aborted';
 
-/** What may end a wait from outside. With an infinite `timeoutMs`, no timer is set. */
+/** The timeout and the abort signals that end a wait. With an infinite `timeoutMs`, no timer is set. */
 export interface WaitLimit {
   readonly timeoutMs: number;
   readonly signals: readonly AbortSignal[];
@@ -174,12 +175,15 @@ export class Wait {
     this.#timer?.unref?.();
   }
 
-  /** False if the wait had already ended. The caller should then wake another waiter instead. */
+  /**
+   * Ends the wait as `woken`. Returns false if it had already ended. The caller should then wake another waiter
+   * instead.
+   */
   wake(): boolean {
     return this.end('woken');
   }
 
-  /** False if the wait had ended before. */
+  /** Ends the wait. Returns false if it had already ended. */
   end(how: WaitEnd): boolean {
     const onEnd = this.#onEnd;
     if (!onEnd) return false;
@@ -205,7 +209,10 @@ function endWith(signal: AbortSignal, wait: Wait): void {
   signal.addEventListener('abort', endAll, { once: true });
 }
 
-/** The last wait removes the listener, because the signal may live much longer. */
+/**
+ * Unregisters `wait` from `signal`. If it was the last wait, the shared abort listener is removed too, because the
+ * signal may live much longer.
+ */
 function leave(signal: AbortSignal, wait: Wait): void {
   const all = waiting.get(signal);
   if (!all?.delete(wait) || all.size > 0) return;
@@ -219,7 +226,7 @@ function endAll(this: AbortSignal): void {
   if (all) endNext(all[Symbol.iterator]());
 }
 
-/** Ends a thousand waits per event-loop iteration, so that other work can run in between. */
+/** Aborts the given waits, a thousand per event-loop iteration, so that other work can run in between. */
 function endNext(waits: Iterator<Wait, undefined>): void {
   for (let ended = 0; ended < 1_000; ended += 1) {
     const wait = waits.next().value;
@@ -229,7 +236,10 @@ function endNext(waits: Iterator<Wait, undefined>): void {
   nextTurn(() => endNext(waits));
 }
 
-/** When less than this share of a lease is left, its holder has missed its renewals. They are due when two thirds are left. */
+/**
+ * When less than this fraction of a lease's TTL is left, its holder has missed its renewals. A renewal is due when two
+ * thirds are left.
+ */
 const OVERDUE_SHARE = 1 / 2;
 
 /** True if the holder should have renewed its lock by now. It may be dead. */

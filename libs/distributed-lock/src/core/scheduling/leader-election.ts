@@ -131,7 +131,7 @@ export class LeaderElection {
   }
 }
 
-/** A shorter term counts as failed, even if its work resolved. */
+/** A leader's term that is shorter than this counts as failed, even if its work resolved. */
 export const SHORT_TERM_MS = 1_000;
 /** The pause between two campaigns, which gives other processes a head start. It grows with each consecutive short term. */
 const TERM_PAUSES: BackoffPolicy = { firstMs: 1_000, maxMs: 60_000 };
@@ -187,7 +187,10 @@ class Candidate {
     untilShutdown.wake();
   }
 
-  /** Waits for the role, and leads for one term. Undefined if the term never began. */
+  /**
+   * Waits for the role's lock, and runs the leader's work for one term. Returns the term's token, duration and error,
+   * or undefined if this process never became the leader.
+   */
   async #serve(): Promise<{ token: number; ledMs: number; cause?: unknown } | undefined> {
     const { clock } = this.locks;
     const { ttlMs, store, tenant } = this.options;
@@ -202,7 +205,8 @@ class Candidate {
         return this.#lead(lease);
       });
     } catch (cause) {
-      // Work that passes its signal on ends with an AbortError.
+      // Record the error as the cause of the term's end, unless it is an AbortError after a requested stop. That is the
+      // normal way to stop for work that passes its abort signal on.
       if (!this.#isStopRequested || (cause as Error | undefined)?.name !== 'AbortError') ending = { cause };
     }
     this.#grace?.cancel();

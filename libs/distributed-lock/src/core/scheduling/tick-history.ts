@@ -6,10 +6,15 @@ import { Wait } from '../runtime/wait.js';
 import { TickMarkers, type Tick, type TickState } from './tick-markers.js';
 import { MAX_PASSED, reportTick } from './ticks.js';
 
-/** Lists the earlier ticks of one job, newest first. Each call starts at the same tick. */
+/**
+ * A function that lists the earlier ticks of one job, newest first. Every call starts again from the same newest tick.
+ */
 export interface PastTicks<T extends Tick = Tick> {
   (): Iterable<T>;
-  /** For each schedule of the job, the time up to which no tick is marked as expected. The job keeps it between searches. */
+  /**
+   * A cache that the job keeps between searches for missed ticks. For each of its schedules, it has the time up to
+   * which no tick has an `expected` marker, so that those ticks are not read again.
+   */
   readonly unexpectedUntilMs: Map<string, number>;
 }
 
@@ -19,15 +24,17 @@ export interface TickStatus {
   readonly state: TickState;
 }
 
-/** Limits the reads of one search for missed ticks. */
+/** The maximum number of past ticks that one search for missed ticks reads. */
 const MAX_SEARCHED = 200;
 
 /**
- * The ticks that no replica has started, newest first. A slower replica may still start the newest ones.
+ * Returns the past ticks that should have run but that no replica has started, newest first. A slower replica may still
+ * start the newest ones.
  *
  * A tick may also lack markers because it precedes the first deploy, a change of the schedule, or a data loss in the
- * store. So a tick counts only if it, or an earlier tick, has an `expected` marker. That marker is read last: if it
- * still exists, the store had lost nothing when the other markers were read.
+ * store. So a tick counts only if it, or an earlier tick, has an `expected` marker, which a replica writes in advance
+ * for its next tick. That marker is read last: if it still exists, the store had lost nothing when the other markers
+ * were read.
  */
 async function findUnstartedTicks<T extends Tick>(locks: LockService, past: PastTicks<T>): Promise<T[]> {
   const proven: T[] = [];
@@ -45,8 +52,9 @@ async function findUnstartedTicks<T extends Tick>(locks: LockService, past: Past
 }
 
 /**
- * Whether `latest` or an earlier tick is marked as expected. If none is, their other markers need not be read. Only a
- * future tick gets that marker, so an overdue tick without it is not read again.
+ * Whether `latest` or an earlier tick has an `expected` marker. If not, none of them can count as missed, so the caller
+ * need not read their other markers. Only future ticks get an `expected` marker, so an overdue tick without one never
+ * gets it. Such ticks are cached in `unexpectedUntilMs`, and not read again.
  */
 async function wasAnyExpected(locks: LockService, past: PastTicks, latest: Tick): Promise<boolean> {
   const nowMs = locks.clock.wallMs();
@@ -63,7 +71,10 @@ async function wasAnyExpected(locks: LockService, past: PastTicks, latest: Tick)
   return false;
 }
 
-/** The past ticks that may still be marked as expected. Only those of a cron expression ever are. */
+/**
+ * Yields the past ticks that are recent enough to still have an `expected` marker. Only the ticks of a cron schedule
+ * ever get that marker.
+ */
 function* searchable<T extends Tick>(locks: LockService, past: PastTicks<T>): Iterable<[T, TickMarkers]> {
   let searched = 0;
   for (const tick of past()) {
@@ -74,8 +85,8 @@ function* searchable<T extends Tick>(locks: LockService, past: PastTicks<T>): It
 }
 
 /**
- * Marks the job's latest tick as due, if no replica was up for it and it is at most `catchUpMs` old. The caller recovers it like
- * any unfinished tick.
+ * Starts a catch-up: marks the job's latest tick as due, if no replica was up for it and it is at most `catchUpMs` old.
+ * Returns that tick, which the caller then runs like any unfinished tick.
  *
  * @param next the job's next tick, which is marked as expected
  */

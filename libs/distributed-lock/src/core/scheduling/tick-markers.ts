@@ -13,23 +13,41 @@ import type { LockStore } from '../store/store.js';
 /** One run of a schedule. Replicas agree on it by its name and time. */
 export interface Tick extends LockLocation {
   readonly name: string;
-  /** The name that version 0.2 uses. The tick is locked and marked under both, so that the versions can run side by side. */
+  /**
+   * The job's name in version 0.2. The tick is locked and marked under both names, so that replicas of both versions
+   * can run side by side.
+   */
   readonly formerName?: string | undefined;
-  /** True if other jobs have the same `formerName`. */
+  /**
+   * True if other jobs had the same name (`formerName`) in version 0.2, so that a `done` marker under that name may
+   * belong to any of them.
+   */
   readonly sharesFormerName?: boolean;
-  /** The planned time, not the start time, so that clocks may differ. */
+  /**
+   * The time for which the tick was planned. Unlike the actual start time, it is the same on all replicas even if their
+   * clocks differ.
+   */
   readonly plannedAt: Date;
-  /** How long the markers `due` and `done` last, in milliseconds. */
+  /** How long the store keeps the marker keys that say that this tick is `due` or `done`, in milliseconds. */
   readonly rememberMs: number;
-  /** How long after the planned time the store knows that the tick was expected, and its result. Default `rememberMs`. */
+  /**
+   * How long the store keeps the tick's `expected` marker and its result, counted from the planned time. Default
+   * `rememberMs`.
+   */
   readonly historyMs?: number;
   /** How long after the planned time a running replica may still start the tick, as when its clock is behind. */
   readonly startsWithinMs?: number;
   /** Identifies the cron expression and its time zone. */
   readonly scheduleId?: string | undefined;
-  /** The next tick of a cron job. It is marked as expected when the current tick is marked as due. */
+  /**
+   * The next tick of a cron job. When the current tick is marked as due, the next one is marked as expected, so that it
+   * counts as missed if it never runs.
+   */
   readonly next?: Tick | undefined;
-  /** For a recovery: lists the job's later ticks, up to the next planned one. A catch-up is dropped if one of them has started. */
+  /**
+   * Set when this tick is being recovered. Lists the job's later ticks, up to the next planned one. If this tick is a
+   * catch-up run and a later tick has already started, the catch-up is dropped.
+   */
   readonly newer?: (() => Iterable<Tick>) | undefined;
   readonly ttlMs?: number | undefined;
   /**
@@ -53,8 +71,10 @@ export type TickState = 'running' | 'done' | 'failed' | 'missed' | 'ended' | 'un
 export type TickResult = 'succeeded' | 'failed';
 
 /**
- * `split`: the `done` marker of a shared former name was written only for version 0.2, and each job has its own `done`
- * marker.
+ * The markers that a tick can have in the store.
+ *
+ * `split` is for jobs that shared one name in version 0.2. It says that the `done` marker under that shared name was
+ * written only for replicas of 0.2. Newer replicas must check the `done` marker under the job's own name instead.
  */
 type Marker =
   | 'due'
@@ -66,9 +86,15 @@ type Marker =
   | `recovery ${number}`
   | `expected ${string}`;
 
-/** A late run may start only in the first half of the markers' lifetime. The rest allows for clock skew. */
+/**
+ * A tick may be started late only within this fraction of the lifetime of its `due` and `done` markers. The rest is a
+ * margin for clock skew, so that `done` cannot expire while a replica may still start the tick.
+ */
 export const LATE_SHARE = 0.5;
-/** After this share of the markers' lifetime, a missing marker may have expired. */
+/**
+ * Once a tick is older than this fraction of its markers' lifetime, a missing marker proves nothing, because it may
+ * have expired.
+ */
 const RELIABLE_SHARE = 0.9;
 /**
  * Limits how often a tick is recovered, so that a job that crashes its process does not crash every process that starts
@@ -79,11 +105,14 @@ const DEFAULT_TIMEOUT_MS = 5_000;
 
 /** The stored state of a tick. A marker is a key that is acquired and left to expire, so every lock store can hold it. */
 export class TickMarkers {
-  /** The locks that admit one replica to the tick. */
+  /** The keys of the locks that a replica must hold to run this tick. */
   readonly lockKeys: readonly LabelledKey[];
-  /** `rememberMs`, within the limits of the store. */
+  /** How long the tick's `due` and `done` markers last: its `rememberMs`, clamped to the TTLs that the store allows. */
   readonly retentionMs: number;
-  /** `historyMs` of the tick, within the limits of the store. */
+  /**
+   * How long the tick's result and `expected` marker are kept: its `historyMs`, clamped to the TTLs that the store
+   * allows.
+   */
   readonly historyMs: number;
   readonly #store: LockStore;
   readonly #key: string;
@@ -101,7 +130,8 @@ export class TickMarkers {
       throw new LockConfigInvalidError(
         `A ${store.kind} store has no look(), so it cannot check whether a run of "${name}" is done. The job did not run here.`,
       );
-    // Values in keys have no spaces, so this never matches the key of a guarded row.
+    // A tick's lock key contains literal spaces, whereas spaces in the values of other keys are escaped. So it never
+    // collides with the lock key of a fenced row.
     this.lockKeys = [...new Set([name, formerName])].map((one) =>
       labelledKey({ key: `${one} @ ${plannedAt.toISOString()}`, template: `${one} @ …` }),
     );
@@ -145,7 +175,10 @@ export class TickMarkers {
     if (next) await new TickMarkers(this.locks, next).#markExpected().catch(() => undefined);
   }
 
-  /** Whether a replica with this schedule ran the previous tick, and the store has kept its data since. */
+  /**
+   * Whether the tick has an `expected` marker. If so, a replica with this schedule ran the previous tick, and the store
+   * has not lost its data since.
+   */
   wasExpected(): Promise<boolean> {
     return this.#has(this.#key, `expected ${this.tick.scheduleId}`);
   }
@@ -164,16 +197,17 @@ export class TickMarkers {
   }
 
   /**
-   * Marks the tick as missed because this replica could not run it. Another replica still may, so this marker expires
-   * sooner than a `done` marker would. Returns false if it was already marked.
+   * Marks the tick as missed because this replica could not run it. Returns false if it was already marked.
+   * Another replica may still run the tick and mark it as `done`. The `missed` marker must expire before that `done`
+   * marker, or the tick would later show as missed again.
    */
   markAbandoned(): Promise<boolean> {
     return this.#set(this.#key, 'missed', this.retentionMs * LATE_SHARE);
   }
 
   /**
-   * Marks a missed tick for a catch-up run. `due` is written last, so that a replica that sees `due` also sees `caught
-   * up`.
+   * Schedules a late run (catch-up) of a missed tick, by writing its markers `caught up` and `due`. `due` is written
+   * last, so that a replica that finds the tick due also knows that it is a catch-up.
    */
   async markCaughtUp(): Promise<void> {
     await this.#set(this.#key, 'caught up');
@@ -185,7 +219,10 @@ export class TickMarkers {
     return (await this.#has(this.#key, 'succeeded')) ? 'done' : 'running';
   }
 
-  /** The state by the markers alone. `succeeded` overrides the others, and outlasts them because it is written last. */
+  /**
+   * Derives the tick's state from its markers, without checking its lock. The `succeeded` marker overrides all others.
+   * It is written last, so it also expires last.
+   */
   async recordedState(): Promise<TickState> {
     if (await this.#has(this.#key, 'succeeded')) return 'done';
     if (await this.#has(this.#key, 'failed')) return 'failed';
@@ -195,7 +232,10 @@ export class TickMarkers {
     return this.mayStartLate ? 'running' : 'missed';
   }
 
-  /** `done-as-renamed`: the tick is done under this job's name, but a method with another name has run it. */
+  /**
+   * Whether the tick has a `done` marker. `open`: it has none. `done-as-renamed`: it has one under this job's name, but
+   * a method with another name ran the tick.
+   */
   async state(): Promise<'open' | 'done' | 'done-as-renamed'> {
     const former = this.#formerKey;
     const isFormerDone = former !== undefined && (await this.#has(former, 'done'));
@@ -205,8 +245,9 @@ export class TickMarkers {
   }
 
   /**
-   * Marks the tick as done, and then writes its result. In the other order, a crash could leave `failed` on a tick that
-   * a replica of an older version then completes.
+   * Writes the tick's `done` marker, and then its result. In the other order, a crash in between could leave the result
+   * `failed` without `done`. A replica of an older version could then complete the tick, which would still show as
+   * failed.
    */
   async markDone(result: TickResult | undefined): Promise<void> {
     if (this.#formerKey !== undefined) {
@@ -228,8 +269,8 @@ export class TickMarkers {
   }
 
   /**
-   * Marks the tick as expected, but only if it is in the future. A past tick may have run before the store lost its
-   * data.
+   * Records that this tick should run, so that it counts as missed if it never does. Skips a past tick: it may have run
+   * before the store lost its data, and would then wrongly count as missed.
    */
   async #markExpected(): Promise<void> {
     const untilMs = -this.ageMs;
@@ -254,14 +295,15 @@ export class TickMarkers {
     });
   }
 
-  /** Returns false if the marker already existed. */
+  /** Writes a marker, by acquiring its key and leaving it to expire. Returns false if the marker already existed. */
   #set(key: string, marker: Marker, lifetimeMs = this.retentionMs): Promise<boolean> {
     const ttlMs = this.#storable(lifetimeMs);
     const store = this.#store;
     const owner = { key: `${key} ${marker}`, ownerId: newOwnerId() };
     return withinTime(this.locks.clock, this.#timeoutMs, async () => {
       const { kind } = await store.tryAcquire({ ...owner, ttlMs }, this.#timeoutMs);
-      // Some stores hold a session lock for each owner. A marker needs none.
+      // Release with `keepForMs`, so that the key stays taken but has no owner. Some stores hold a session lock for
+      // each owner, and a marker needs no such lock.
       if (kind === 'granted' && store.keepsReleasedKeys)
         await store.release({ ...owner, keepForMs: ttlMs }, this.#timeoutMs);
       return kind === 'granted';

@@ -18,7 +18,7 @@ import { LATE_SHARE, TickMarkers, type Tick, type TickState } from './tick-marke
 export { isTick } from '../keys/tick-keys.js';
 export type { Tick } from './tick-markers.js';
 
-/** What the work of a tick needs in order to make several attempts. */
+/** A tick whose locks this replica holds. It is passed to the tick's work, which needs it to make several attempts. */
 export interface HeldTick {
   readonly ttlMs: number;
   /** The abort signals of the tick's locks. One of them aborts when this replica loses the tick. */
@@ -27,7 +27,10 @@ export interface HeldTick {
   enter<T>(work: () => Promise<T> | T): Promise<T>;
   /** @throws if the tick's lock may have been lost to another replica */
   assertHeld(): void;
-  /** Whether a run that ends with `error` is left to another replica, after a shutdown or the loss of the tick. */
+  /**
+   * True if a run that threw `error` was interrupted by a shutdown or by the loss of the tick's lock. The tick is then
+   * left for another replica to run.
+   */
   isInterruptedBy(error: unknown): boolean;
 }
 
@@ -39,13 +42,19 @@ interface Failure {
 const COMMAND_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
 const RUN_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 10_000 };
 const MAX_QUEUED = 100;
-/** The longest that a run waits for the previous one in its process, which may hang if it has `maxHoldMs: Infinity`. */
+/**
+ * The longest that a scheduled run waits for the job's previous run in this process. That run may hang for ever if it
+ * has `maxHoldMs: Infinity`.
+ */
 const MAX_TURN_MS = 3_600_000;
-/** A search through past ticks stops after this many that need no action. */
+/** A search through past ticks stops once it has seen this many ticks that need no action, such as completed ones. */
 export const MAX_PASSED = 10;
 
 const skippedTicks = new WeakSet<object>();
-/** For each catch-up that has not started yet, the check whether a newer tick has. */
+/**
+ * Maps each late run of a missed tick (a catch-up) to a function that checks whether a newer tick has started. The
+ * entry exists only until the run's work starts.
+ */
 const catchUpChecks = new WeakMap<object, () => Promise<boolean>>();
 
 /**
@@ -89,15 +98,19 @@ export function requireRepeatable({ name, plannedAt }: Tick, state: TickState): 
   );
 }
 
-/** Notes that `onBusy` has dropped the current run, so that it is not recorded as a success. */
+/**
+ * Records that the current tick's work was skipped because its lock was busy (option `onBusy`), so that the tick is not
+ * stored as a success.
+ */
 export function skipCurrentTick(): void {
   const tick = currentExecution()?.scheduledRun;
   if (tick) skippedTicks.add(tick);
 }
 
 /**
- * Runs `work`, unless the current run is a catch-up and a newer tick has started. Call it while `lease`, the job's own
- * lock, is held, so that no newer tick can run between the check and the work.
+ * Runs `work`. If the current run is catching up on a missed tick and a newer tick has already started, it runs
+ * `instead`. Call it while `lease`, the job's own lock, is held, so that no newer tick can run between the check and
+ * the work.
  */
 export function unlessSuperseded<T>(lease: Lease, work: () => T, instead: () => T): T | Promise<T> {
   const tick = currentExecution()?.scheduledRun;
@@ -114,7 +127,7 @@ export function unlessSuperseded<T>(lease: Lease, work: () => T, instead: () => 
 /** Runs the ticks of one job in order. Otherwise all late ticks would poll the store at once, which delays renewals. */
 export class TickQueue {
   #length = 0;
-  /** Aborts when the last queued run has ended. */
+  /** Aborts when the run that was queued last has ended. The next run waits for it. */
   #lastEnded: AbortSignal | undefined;
 
   async run(locks: LockService, tick: Tick, work: Work): Promise<void> {
@@ -156,7 +169,10 @@ export async function findUnfinishedTicks<T extends Tick>(
   return unfinished;
 }
 
-/** One tick on one replica. */
+/**
+ * One replica's effort to run one tick: it takes the tick's lock, runs the work unless the tick is done, and retries if
+ * the work could not start.
+ */
 class TickRun {
   readonly #markers: TickMarkers;
   readonly #closing: AbortSignal;
@@ -178,7 +194,8 @@ class TickRun {
 
   async run(turn: Promise<unknown> | undefined): Promise<void> {
     const { locks, tick } = this;
-    // If the `due` marker cannot be written now, it is written once the tick's lock is held.
+    // Record in the store that the tick is due, so that a replica that starts later can run it. If that write fails
+    // now, it is repeated once the tick's lock is held.
     const isMarked = tick.origin !== 'timer' || !(await failureOf(this.#markers.markDue()));
     await turn;
     const backoff = new Backoff(RUN_RETRIES);
@@ -196,10 +213,14 @@ class TickRun {
     if (notStarted) throw notStarted.error;
   }
 
-  /** Returns the failure if the work did not start. The locks are released between attempts, so that a healthier replica can try. */
+  /**
+   * Takes the tick's locks, and runs its work if that is still needed. Returns the error if the work could not start.
+   * The locks are released after each attempt, so that a healthier replica can try.
+   */
   async #attempt(isMarked: boolean): Promise<Failure | undefined> {
     const { store, tenant, ttlMs, origin } = this.tick;
-    // A standby waits as long as the tick runs. The caller of a repeat waits for the default `waitMs`.
+    // While another replica runs the tick, wait for its lock without a limit, to take over if needed. If the
+    // application has asked to repeat a failed or missed tick, wait only for the default `waitMs`.
     const wait = origin === 'repeat' ? {} : { waitMs: Infinity };
     const leases: Lease[] = [];
     try {
@@ -234,7 +255,8 @@ class TickRun {
       catchUpChecks.set(tick, () => this.#dropIfSuperseded(leases));
     }
     if (!this.#isUncountedRecovery) return true;
-    // If `due` has vanished since it was found, the store has lost its data, and perhaps `done` with it.
+    // This recovery began because the tick had a `due` marker. If that marker is gone now, the store has lost its data,
+    // perhaps including `done`. The tick may then have run already, so do not run it.
     if (!(await this.#retryCommand(leases, () => this.#markers.isDue()))) return false;
     const mayRun = await this.#retryCommand(leases, () => this.#markers.countRecovery());
     this.#isUncountedRecovery = false;
@@ -242,7 +264,10 @@ class TickRun {
     return mayRun;
   }
 
-  /** Reports this catch-up as missed if a newer tick has started, because its older result could overwrite the newer one. */
+  /**
+   * Returns true, and reports the tick as missed, if this is a late run of a missed tick and a newer tick has already
+   * started. The older run's result could otherwise overwrite the newer one.
+   */
   async #dropIfSuperseded(leases: readonly Lease[]): Promise<boolean> {
     const { locks, tick } = this;
     if (this.#isSuperseded) return true;
@@ -258,7 +283,8 @@ class TickRun {
 
   async #execute(leases: readonly Lease[]): Promise<Failure | undefined> {
     const { locks, tick } = this;
-    // The work is nested in the tick, but the tick's leases are not in its context: they protect no rows.
+    // Run the work in the `Execution` of the tick's lock, which tracks it for termination and shutdown. The tick's
+    // leases are not added to the work's async context, because they protect no database rows.
     const { execution, ttlMs } = (leases[0] as Lease).hold;
     execution.scheduledRun = tick;
     const isShutDownBy = (error: unknown): boolean => execution.isCutShort || this.#isShutdownError(error);
@@ -281,7 +307,8 @@ class TickRun {
         ),
       };
     if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort) {
-      // Other replicas do not take over an interrupted repeat. The tick keeps its state, failed or missed.
+      // If the application asked to repeat this tick and the run was interrupted, no other replica takes over, so
+      // throw. The tick keeps its earlier state, failed or missed.
       if (isRepeat)
         throw failure ? failure.error : new Error(`A shutdown has interrupted the repeat of "${tick.name}".`);
       reportTick(locks, tick, { type: 'tick-interrupted', plannedAt: tick.plannedAt, cause: failure?.error });
@@ -322,7 +349,10 @@ function failureOf(promise: Promise<unknown>): Promise<Failure | undefined> {
   );
 }
 
-/** Whether to try again. A `LOCK_TIMEOUT` is not retried, because it means that the job's own `waitMs` is over. */
+/**
+ * Whether a tick that could not start because of `error` is tried again. A `LOCK_TIMEOUT` is not retried, because it
+ * means that the job's own `waitMs` is over.
+ */
 function isTransient(error: unknown): boolean {
   const final = [
     'LOCK_TIMEOUT',

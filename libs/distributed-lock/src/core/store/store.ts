@@ -36,17 +36,21 @@ export interface LockStore {
   readonly maxTtlMs?: number;
   /** @internal Limits the lifetime of the markers of scheduled jobs, if a long ttl has a cost in this store. */
   readonly maxMarkerMs?: number;
-  /** False if a key cannot stay taken after its session has ended. `minHoldMs` is then rejected. */
+  /**
+   * True if the store can keep a key taken after its owner's session has ended. If false, the option `minHoldMs` is
+   * rejected.
+   */
   readonly keepsReleasedKeys: boolean;
   /**
-   * Set it if a newer token is always higher, whatever its key. Old rows of this store in `lock_fence` are then
-   * purged; otherwise they stay.
+   * Set it if a newer token is always higher than an older one, even across different keys. Old rows of this store in
+   * `lock_fence` are then purged; otherwise they stay.
    *
    * - `'time'`: tokens are microseconds since 1970, and never behind the store's clock.
    * - `'log'`: tokens are positions in one log for all keys.
    *
-   * All processes that share a fence table must agree on it. One that lacks it would take a purged row for a
-   * key that never had an owner. The first purge comes a day after the first process has set it.
+   * All processes that share a fence table must use the same value. A process without it would wrongly conclude from a
+   * purged row that the key never had an owner. The first purge comes a day after the first process has set this
+   * property.
    */
   readonly tokenOrder?: 'time' | 'log' | undefined;
   /**
@@ -79,8 +83,9 @@ export interface LockStore {
   /** Reads the current holder, or null if the key is free. Optional. */
   look?(key: string, timeoutMs: number): Promise<Holder | null>;
   /**
-   * Calls `wake` whenever `key` may have become free, and once when it begins to listen, but never before it
-   * has returned. This is only a hint: the core then tries again, and it also polls. Optional.
+   * Calls `wake` whenever `key` may have become free, and once when the subscription becomes active. It must not call
+   * `wake` before `watch()` has returned. A wake-up is only a hint: the core then tries to acquire the key again, and
+   * it also polls. Optional.
    */
   watch?(key: string, wake: () => void): KeyWatch;
   /** @internal Changes the wait queue of a key atomically, and reads it. Without it, processes compete for a busy key in no order. */
@@ -108,7 +113,7 @@ export interface LockClaim {
    */
   readonly ownerId: string;
   readonly ttlMs: number;
-  /** How many owners the key may have at the same time. Undefined: one, and it is a lock. */
+  /** For a semaphore, how many owners the key may have at the same time. Undefined for an exclusive lock. */
   readonly permits?: number | undefined;
 }
 
@@ -137,7 +142,7 @@ export interface WaitQueueChange {
 export interface WaitQueueState {
   /** The waiter ids in queue order, concatenated without separators. */
   readonly waiters: string;
-  /** When the lock expires. Null if it is free. */
+  /** The time until the lock expires. Null if it is free. */
   readonly remainingMs: number | null;
 }
 
@@ -155,7 +160,7 @@ export interface Busy {
 
 /** The store's information about a key that is held. */
 export interface Holder {
-  /** Empty while the key stays taken after its release, because of `minHoldMs`. */
+  /** The holder's owner id. Empty if the lock has been released, but the key stays taken because of `minHoldMs`. */
   readonly ownerId: string;
   /** Null when the key has no owner. */
   readonly token: number | null;
@@ -163,9 +168,9 @@ export interface Holder {
   readonly heldMs: number | null;
   /** When the key will be free if its holder does not renew. Null if unknown. */
   readonly remainingMs: number | null;
-  /** As in the {@link LockClaim} of the owner. */
+  /** For a semaphore, the number of permits that the owner requested in its {@link LockClaim}. */
   readonly permits?: number | undefined;
-  /** The other holders of permits. */
+  /** For a semaphore, the holders of the key's other permits. */
   readonly others?: readonly Holder[];
 }
 
@@ -176,7 +181,7 @@ export interface ProcessRegistry {
   read(timeoutMs: number): Promise<readonly PostedReport[]>;
 }
 
-/** The text that a process posts on a {@link ProcessRegistry}. */
+/** One process's report of the locks that it holds and waits for, as it is written to a {@link ProcessRegistry}. */
 export interface ProcessReport {
   /** The id of the process: 32 hexadecimal digits. */
   readonly id: string;
@@ -184,10 +189,10 @@ export interface ProcessReport {
   readonly keepForMs: number;
 }
 
-/** A text on a {@link ProcessRegistry}. */
+/** One process's report of its locks, as it is read back from a {@link ProcessRegistry}. */
 export interface PostedReport {
   readonly text: string;
-  /** How long ago it was posted, by the store's clock. */
+  /** How long ago the process wrote this report, by the store's clock. */
   readonly ageMs: number;
 }
 
@@ -203,7 +208,7 @@ export interface ReleaseRequest {
    * delayed renewal or a second release with `ownerId` changes nothing.
    */
   readonly keepForMs: number;
-  /** As in the {@link LockClaim}. */
+  /** For a semaphore, the number of permits that the owner requested in its {@link LockClaim}. */
   readonly permits?: number | undefined;
 }
 
@@ -213,8 +218,8 @@ export type ReleaseAnswer = 'released' | 'not-owner';
 /** A subscription to the release notifications of a key. */
 export interface KeyWatch {
   /**
-   * False while notifications cannot arrive, as when the connection is down. The core then polls at short
-   * intervals.
+   * True while release notifications can arrive. While it is false, as when the connection is down, the core polls at
+   * short intervals.
    */
   readonly hears: boolean;
   /** Ends the watch. Safe to call twice. */

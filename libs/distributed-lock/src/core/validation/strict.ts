@@ -54,7 +54,10 @@ export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>
 };
 export const NEWEST_STRICT: StrictVersion = '0.7';
 
-/** How many key templates are warned about. It bounds memory and log volume, because templates may come from data. */
+/**
+ * The maximum number of key templates that get a warning about a mistake in their keys. It bounds memory and log
+ * volume, because templates may come from data.
+ */
 const MAX_TEMPLATES = 100;
 
 /** @throws {LockConfigInvalidError} `given` names no set */
@@ -81,7 +84,7 @@ export class Strictness {
     return this.#own ?? this.#inherited;
   }
 
-  /** The setup mistakes that were only warned of, and that the newest set would reject. */
+  /** The setup mistakes that have only caused a warning, but that the newest value of `strict` would reject. */
   get findings(): readonly Warning[] {
     return [...this.#findings.values()];
   }
@@ -104,7 +107,9 @@ export class Strictness {
     for (const mistake of mistakes) raise(mistake);
   }
 
-  /** As {@link check}, without the warnings. */
+  /**
+   * Throws if `strict` forbids one of these setup mistakes. Unlike {@link check}, it logs no warning for the others.
+   */
   checkSilently(...mistakes: readonly Warning[]): void {
     const forbidden = mistakes.filter(({ code }) => this.has(code as WarningCode));
     if (forbidden.length > 0)

@@ -2,7 +2,7 @@
 
 import { AS_INVALID_CONFIG, type Values, type WarningEntries, AS_UNFENCED_WRITE } from './entry.js';
 
-/** The guard reports each rule that a write breaks in these words. */
+/** The message text shared by the warnings about a write that breaks a rule of the guard. */
 const VIOLATION = {
   message: ({
     entity,

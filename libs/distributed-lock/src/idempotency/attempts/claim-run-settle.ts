@@ -1,9 +1,10 @@
-// One idempotent call from its claim to its settlement. `IdempotencyService` calls it for each admitted call.
+// Runs one idempotent call, from claiming its record to storing its outcome. `IdempotencyService` calls it for each
+// admitted call.
 //
 // 1. Claim the record. If it is done, replay its result. ../claims/claim-loop.ts has the details.
 // 2. If an earlier attempt crashed, let the journal or `onCrash` decide whether the work runs again.
 // 3. Run the call's `Procedure`, which takes the locks and runs the work.
-// 4. Settle the record: store the result, or the ending that record-endings.ts chooses for the failure.
+// 4. Settle the record: store the result or, after a failure, the state that record-endings.ts chooses.
 
 import {
   didNotRun,
@@ -49,7 +50,8 @@ export async function claimRunAndSettle<T>(given: RunOnceCall<T>, procedure: Pro
   const earlierEndings = leases.earlierEndings(identity.id);
   if (earlierEndings) await earlierEndings.catch((cause) => Promise.reject(claimUnconfirmed(call, cause)));
 
-  // With `claim: 'inside'`, the transaction of the work claims the record, so there is none to own yet.
+  // The record that this call has claimed. It stays undefined with `claim: 'inside'`, because the record is then
+  // claimed later, inside the work's transaction.
   let record: OwnedRecord | undefined;
   if (options.transactional?.claim !== 'inside') {
     const claiming = new Claiming(call);
@@ -63,7 +65,8 @@ export async function claimRunAndSettle<T>(given: RunOnceCall<T>, procedure: Pro
     record = claiming.own(decision);
   }
 
-  // `onCrash`, the locks and the work share one `Execution`, so that a shutdown treats them as one admitted call.
+  // The `onCrash` hook, the locks and the work all run in one `Execution`, so that a shutdown treats them as one
+  // running call and lets all of them finish.
   const lease = { clock: call.clock, ttlMs: options.leaseMs };
   const execution = new Execution(call.graceOver, ({ reason }) => record?.lose(reason), lease);
   execution.recordId = identity.id;
@@ -92,7 +95,10 @@ function requireKeyOfRecovery(call: RunOnceCall): void {
     );
 }
 
-/** Runs the work and settles the record (steps 2 to 4 above), for a call that owns its record under a lease. */
+/**
+ * Runs the work of a call that has claimed its record under a lease, and stores the outcome in the record. After a
+ * crash, it first decides whether the work runs again.
+ */
 class ClaimedWork<T> implements Claim<T> {
   /** True once the work may have had an effect. */
   #hasBegun = false;
@@ -101,10 +107,13 @@ class ClaimedWork<T> implements Claim<T> {
   #committed: { readonly value: T } | undefined;
   /** The latest transaction of a `transactional` call. The promise settles after its commit or rollback. */
   #transaction: Promise<T> | undefined;
-  /** Set if the completion was prepared to be sent together with the release of the lock. */
+  /**
+   * The prepared update that marks the record as done. Set if it is to be sent in one command with the release of the
+   * lock.
+   */
   #completion: PendingCompletion | undefined;
   readonly #startedAtMs: number;
-  /** Undefined if the work cannot have steps. */
+  /** Tracks the steps of this call. Undefined if the work cannot have steps. */
   readonly #steps: Steps | undefined;
 
   constructor(
@@ -123,7 +132,8 @@ class ClaimedWork<T> implements Claim<T> {
   }
 
   /**
-   * Decides whether the work runs again after an earlier attempt. A call with stored steps continues without `onCrash`.
+   * Runs the work. If an earlier attempt crashed, `onCrash` first decides whether to run it again, return a given
+   * result or reject the call. A call with stored steps continues without asking `onCrash`.
    */
   async #takeOver(procedure: Procedure<T>): Promise<T> {
     let isContinued = false;
@@ -142,8 +152,8 @@ class ClaimedWork<T> implements Claim<T> {
   /** Asks `onCrash` what to do. If the hook fails, the outcome stays unknown, and the next retry calls it again. */
   async #verdict(): Promise<CrashVerdict<T>> {
     const { onCrash, maxAttempts, steps } = this.call.options;
-    // `maxAttempts` does not apply to a method with `recover`: it gets here only if no earlier step had an effect, so a
-    // rerun repeats nothing.
+    // `maxAttempts` does not apply to a method with `recover`. Such a call reaches this point only if none of its
+    // earlier steps had an effect, so running it again repeats nothing.
     const isExhausted = this.record.attempt > maxAttempts && !steps?.isRecoverable;
     if (steps && (onCrash === 'reject' || isExhausted)) return 'reject';
     try {
@@ -155,7 +165,8 @@ class ClaimedWork<T> implements Claim<T> {
   }
 
   /**
-   * Runs the procedure and settles the record. The procedure may skip the work, swallow its error, or fail after it.
+   * Runs `procedure`, the wrapper that takes the locks and calls the work, and stores the outcome in the record. The
+   * wrapper may skip the work, swallow its error, or fail after it.
    */
   async #proceedAndSettle(procedure: Procedure<T>): Promise<T> {
     const { pairedLock } = this.call.options;
@@ -199,7 +210,7 @@ class ClaimedWork<T> implements Claim<T> {
   /** Runs the work in a transaction whose last statement marks the record as done. */
   async #runInTransaction({ isolation }: TransactionalOptions, runWork: () => Promise<T>): Promise<T> {
     const { transactions } = this.call.store;
-    // Option validation has already rejected such a store.
+    // Only narrows the type: option validation has already rejected `transactional` for a store without transactions.
     if (!transactions) throw new TypeError('the store has no transactions');
     if (!transactions.renewable(isolation)) this.record.stopRenewing();
     let value!: T;
@@ -217,8 +228,8 @@ class ClaimedWork<T> implements Claim<T> {
   }
 
   /**
-   * Prepares a completion that is sent with the release. Skipped with encryption, which may call another service and
-   * would prolong the lock.
+   * Prepares the update that marks the record as done, so that it can be sent in one command with the release of the
+   * lock. Skipped if results are encrypted: encryption may call another service, and the lock would be held meanwhile.
    */
   #prepareCompletion(value: T): Promise<PendingCompletion> | undefined {
     const { call, record } = this;
@@ -236,7 +247,8 @@ class ClaimedWork<T> implements Claim<T> {
     if (outer) return this.#completeWith(outer, value);
     const settlement = response ?? (await this.record.end(ending ?? (await doneWith(this.call, value))));
     if (settlement === 'refused') return this.#replayRecorded(() => this.record.lossError({ value }));
-    // The work is done even if the store did not respond. An error would suggest that it is not.
+    // Return the value even if the store did not confirm that the record is done. The work has succeeded, and an error
+    // would suggest otherwise.
     return settlement === 'settled' ? this.#emitCompleted(value) : value;
   }
 
@@ -273,15 +285,16 @@ class ClaimedWork<T> implements Claim<T> {
   }
 
   /**
-   * Settles the record after a failure. Returns the stored result if the record turns out to have one. Otherwise throws
-   * `error`, or an error with an unknown outcome.
+   * Updates the record after the attempt has failed. Returns the stored result if the record turns out to have one.
+   * Otherwise throws the failure, or an error with an unknown outcome.
    */
   async #fail(failure: unknown): Promise<T> {
     const { call, record } = this;
     const error = this.#steps ? await this.#steps.failed(failure) : failure;
     const ending = await this.#endingAfter(error);
     const settlement = await this.#endFailed(ending, error);
-    // Either another attempt has taken over, or our COMMIT succeeded and its response was lost. The record shows which.
+    // The store rejected the update because this attempt no longer owns the record. Either another attempt has taken
+    // over, or our COMMIT succeeded and its response was lost. Read the record to find out which.
     if (settlement === 'refused' && (this.#hasBegun || hasCode(error, 'IDEMPOTENCY_LEASE_LOST')))
       return this.#replayRecorded(() => record.lossError({ cause: error }));
     if (settlement === 'unconfirmed' && this.#mayBeCommitted)
@@ -323,8 +336,9 @@ class ClaimedWork<T> implements Claim<T> {
   }
 
   /**
-   * Reads the record after an unconfirmed COMMIT, whose error was then stored as final. If the record has the result,
-   * the COMMIT succeeded, and the result is replayed. If the record has the error, the error is thrown.
+   * Handles a call that failed with a final error, which is stored for replay, although its COMMIT may have succeeded.
+   * Reads the record to find out. If the record has the work's result, the COMMIT succeeded, and that result is
+   * replayed. If it has the error, the error is thrown.
    */
   async #replayUnlessFailed(error: unknown): Promise<T> {
     const result = await this.#recordedResult();
@@ -334,8 +348,8 @@ class ClaimedWork<T> implements Claim<T> {
   }
 
   /**
-   * Replays the result of a done record, even if another attempt did the work: every caller of a key gets the same
-   * result.
+   * Reads the record and replays its result, even if another attempt did the work: every caller of a key gets the same
+   * result. Throws `otherwise()` if no result is found.
    */
   async #replayRecorded(otherwise: () => Error): Promise<T> {
     const result = await this.#recordedResult();

@@ -1,5 +1,5 @@
-// Chooses the ending that settles a record after an attempt, and so decides what a retry does. claim-run-settle.ts and
-// transaction-with-claim.ts call it.
+// Chooses the state in which an attempt leaves its record (a `RecordEnding`: done, freed, lapsed or abandoned), and so
+// decides what a retry does. claim-run-settle.ts and transaction-with-claim.ts call it.
 
 import { hasCode, type LockError } from '../../core/index.js';
 import type { ClaimedAttempt } from '../claims/claimed-attempt.js';
@@ -10,7 +10,10 @@ import { uncountedAttempts, type RecordEnding } from '../store/idempotency-store
 import type { RecordCompletion } from '../store/paired-stores.js';
 import { encodeResult } from './results.js';
 
-/** Calls the `onCrash` function if there is one and this attempt follows a crash. In all other cases the work runs. */
+/**
+ * Decides whether the work runs. If this attempt follows a crash and `onCrash` is a function, that function decides.
+ * Otherwise the verdict is `rerun`.
+ */
 export async function crashVerdict<T>(
   { options: { onCrash } }: RunOnceCall<T>,
   attempt: Attempt,
@@ -18,7 +21,7 @@ export async function crashVerdict<T>(
   return attempt.takenOver && typeof onCrash === 'function' ? onCrash(attempt) : 'rerun';
 }
 
-/** The record's ending for work that has returned `value`. */
+/** Builds the update that marks the record as done, with `value` as its stored result. */
 export async function doneWith<T>(call: RunOnceCall<T>, value: T): Promise<RecordCompletion['ending']> {
   const { result, omittedBecause } = await encodeResult(call.identity.id, 'value', value, call);
   if (result.outcome === 'omitted') call.emit({ type: 'result-omitted', cause: omittedBecause });
@@ -28,7 +31,10 @@ export async function doneWith<T>(call: RunOnceCall<T>, value: T): Promise<Recor
 /** The reasons why a failed call may have had an effect: an earlier attempt crashed, or a COMMIT got no response. */
 type Doubts = Pick<ClaimedAttempt, 'takenOver' | 'hasUnknownEffect'>;
 
-/** For a call whose journal proves that none of its attempts has had an effect. */
+/**
+ * Says that no earlier attempt crashed and no COMMIT is in doubt. Used for a failed call whose journal proves that none
+ * of its attempts has had an effect, so that its record can be freed.
+ */
 export const NO_EFFECT: Doubts = { takenOver: false, hasUnknownEffect: false };
 
 /** After these errors a newer owner may be running the same work, so the outcome of this attempt is unknown. */
@@ -39,7 +45,7 @@ export const UNKNOWN_OUTCOME = [
   'IDEMPOTENCY_LEASE_LOST',
 ] as const;
 
-/** The record's ending for work that has started and thrown `error`. */
+/** Chooses the state in which to leave the record after the work has started and thrown `error`. */
 export async function failedWith<T>(
   call: RunOnceCall<T>,
   error: unknown,
@@ -47,8 +53,9 @@ export async function failedWith<T>(
 ): Promise<RecordEnding> {
   if (hasCode(error, ...UNKNOWN_OUTCOME) || attempt.hasUnknownEffect) return CRASHED;
   const description = call.options.finalErrors?.describe(error);
-  // After an error with an unknown outcome, such as a busy nested lock, the record lapses and `onCrash` decides on the
-  // retry. The attempt is not counted, or contention would use up `maxAttempts`.
+  // If the error's outcome is unknown, as when a nested lock was busy, leave the record `lapsed`, as after a crash.
+  // `onCrash` then decides whether a retry runs the work. The attempt is not counted, or lock contention would use up
+  // `maxAttempts`.
   if (description === undefined && (error as Partial<LockError> | undefined)?.outcome === 'unknown')
     return UNCOUNTED_LAPSE;
   if (description === undefined) return notDone(call, attempt, { countsAttempt: true });
@@ -58,10 +65,12 @@ export async function failedWith<T>(
 }
 
 /**
- * Resets the attempt count if a call failed on a busy lock after ordinary failures had used up `maxAttempts`. Otherwise
- * the next claim would abandon the lapsed record and block the key, although nothing has crashed.
+ * Resets the attempt count if a call timed out on a busy lock after ordinary failures had used up `maxAttempts`. The
+ * timeout leaves the record `lapsed`, as a crash does. Without the reset, the next claim would see too many attempts
+ * and block the key until an operator steps in, although nothing has crashed.
  *
- * @param claimed the claim that `ending` settles. If it is no takeover, all earlier attempts were ordinary failures
+ * @param claimed the current attempt. If it did not take over a lapsed record, all earlier attempts were ordinary
+ * failures
  */
 export function withRetryAfterBusyLock<T>(
   { options }: RunOnceCall<T>,
@@ -76,16 +85,20 @@ export function withRetryAfterBusyLock<T>(
 }
 
 export const NOT_BEGUN = { countsAttempt: false };
-/** The outcome stays unknown, so the retry takes the record over. The attempt does not count towards `maxAttempts`. */
+/**
+ * Leaves the record with an unknown outcome, so that a retry takes it over as after a crash. Unlike a crash, this
+ * attempt does not count towards `maxAttempts`.
+ */
 export const UNCOUNTED_LAPSE: RecordEnding = { kind: 'lapsed', countsAttempt: false };
 /** Leaves the record as a crash would: the outcome is unknown, and the attempt counts towards `maxAttempts`. */
 export const CRASHED: RecordEnding = { kind: 'lapsed', countsAttempt: true };
 
 /**
- * The ending that lets the next call run the work.
+ * Frees the record, so that the next call with this key runs the work.
  *
- * If an earlier attempt crashed, the record stays lapsed, because the outcome of that attempt is still unknown. Only
- * crashes then count as attempts. Otherwise an outage of a payment provider would use up `maxAttempts`.
+ * If an earlier attempt crashed, the record stays `lapsed` instead, because the outcome of that attempt is still
+ * unknown. From then on only crashes count towards `maxAttempts`. Otherwise ordinary failures, as during an outage of a
+ * payment provider, would use it up.
  */
 export function notDone<T>(
   { options }: RunOnceCall<T>,
@@ -95,13 +108,15 @@ export function notDone<T>(
   return takenOver ? UNCOUNTED_LAPSE : { kind: 'freed', countsAttempt, keepMs: options.retentionMs };
 }
 
-/** The ending that blocks all further attempts until an operator has resolved the record. */
+/** Marks the record as abandoned, which blocks all further attempts until an operator has resolved it. */
 export function abandoned<T>({ options }: RunOnceCall<T>): RecordEnding {
   return { kind: 'abandoned', keepMs: options.unknownRetentionMs };
 }
 
 /**
- * Emits the event of a failed attempt. If it failed on a busy lock, this also notes whether a retry is routine.
+ * Emits the event of a failed attempt. If the cause is a `LOCK_TIMEOUT`, it also notes whether a retry would run the
+ * work again without `onCrash` or an operator having to decide. `isRetryableBusyLock()` later returns that answer for
+ * the error.
  *
  * @param hasStepOrCommit true if a step has begun, or the transaction of the call may have been committed
  */

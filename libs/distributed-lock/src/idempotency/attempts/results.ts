@@ -15,14 +15,14 @@ export class UnstoredResult {
   constructor(readonly why: string) {}
 }
 
-/** The part of a call that matters for its result. */
+/** The fields of a call that `encodeResult()` needs to serialize and encrypt the call's result. */
 interface ResultRules {
   readonly options: { readonly classes?: ResultClasses | undefined; readonly maxResultBytes: number };
   readonly encryption?: ResultEncryption | undefined;
   readonly emit?: RunOnceCall['emit'];
   /**
-   * `lifecycle` and `fences` identify the application, to find its entities. Without them, only registered classes are
-   * stored.
+   * `lifecycle` and `fences` are the keys under which the application's entity classes are looked up. If they are
+   * missing, only instances of the classes in `options.classes` can be stored.
    */
   readonly lifecycle?: RunOnceCall['lifecycle'];
   readonly fences?: RunOnceCall['fences'];
@@ -47,7 +47,8 @@ export async function encodeResult(
     const onPlain = (className: string): void => emit?.({ type: 'class-not-registered', className });
     const toReturn = outcome === 'value';
     const known = toReturn && lifecycle ? knownClassesOf({ lifecycle, fences }) : undefined;
-    // `encrypt` may also compress, so the size limit does not apply to the plaintext.
+    // With encryption, do not apply `maxResultBytes` to the plaintext, because the application's `encrypt()` may also
+    // compress it.
     const maxLength = encryption ? undefined : maxResultBytes;
     const text = toTypedJson(value, {
       classes,
@@ -114,12 +115,15 @@ function read(
   return decrypted(encryption, body, identity.id).then(parse);
 }
 
-/** Async, because decrypt() may also return or throw without a promise. */
+/** Declared async so that it always returns a promise: the user's `decrypt()` may return or throw synchronously. */
 async function decrypted(encryption: ResultEncryption, body: string, recordId: string): Promise<string> {
   return encryption.decrypt(body, recordId);
 }
 
-/** The timeout for storing a response, which the client waits for. After it, the record keeps its earlier result. */
+/**
+ * The timeout for storing an HTTP response in its record. The client waits during that write. If the write times out,
+ * the record keeps the result that it had before.
+ */
 const TIMEOUT_MS = 2_000;
 
 /**
@@ -163,7 +167,7 @@ export class SentResponseStore {
     classes?: ResultClasses,
   ): Promise<void> {
     const { store, encryption, clock = systemClock } = this.options;
-    // Every attempt has both fields, although the public `Attempt` type omits them.
+    // At runtime every attempt has `id` and `ownerId`, although the public `Attempt` type omits them.
     const { id, ownerId } = attempt as RecordOwner;
     const rules = { options: { classes, maxResultBytes: Infinity }, encryption };
     const { result } = await encodeResult(id, outcome, value, rules);

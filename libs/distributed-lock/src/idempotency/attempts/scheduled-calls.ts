@@ -7,12 +7,13 @@ import type { StoredRecord } from '../store/idempotency-store.js';
 import type { IdempotentCall } from '../records/record-identity.js';
 
 /**
- * The clock difference that is allowed between replicas. A record that is at most this much older than the tick counts as one
- * of that tick.
+ * The clock skew that is tolerated between replicas. A record that was stored at most this long before a tick's planned
+ * time still counts as stored by that tick.
  */
 const CLOCK_SKEW_MS = 100;
 /**
- * Because clocks differ, a record counts as possibly expired early: by a tenth of its retention, and at most by this.
+ * Replica clocks differ, so a record is treated as possibly expired shortly before its retention ends. That safety
+ * margin is a tenth of the retention, capped at this value.
  */
 const MAX_SKEW_MARGIN_MS = 60_000;
 
@@ -54,7 +55,8 @@ export function keyedByTick(
 }
 
 /**
- * Rejects a call of a repeated tick if the record of its first run may have expired. It could otherwise run twice.
+ * Throws if the scheduled run repeats a tick so old that the record from the tick's first run may have expired. Without
+ * that record, the work could run twice.
  *
  * @throws {IdempotencyKeyInvalidError}
  */
@@ -72,7 +74,10 @@ export function requireRetainedRecord(
   );
 }
 
-/** For each run, the methods whose replay was checked. A method is checked once, even if it is called with many keys. */
+/**
+ * For each scheduled run, the labels of the methods that `warnIfOfEarlierTick()` has already checked. A method is
+ * checked once per run, even if it is called with many keys.
+ */
 const checked = new WeakMap<ScheduledRun, Set<string>>();
 
 interface Replay {
@@ -82,8 +87,9 @@ interface Replay {
 }
 
 /**
- * Warns if a scheduled run was replayed a result that an earlier tick stored. The record's age is computed from its
- * remaining TTL, so it does not depend on the clock of the replica that stored it.
+ * Warns if an idempotent call in a scheduled run did not run, but replayed a result that an earlier tick had stored.
+ * The record's age is computed from its remaining TTL, so it does not depend on the clock of the replica that stored
+ * it.
  */
 export async function warnIfOfEarlierTick(
   run: ScheduledRun,

@@ -58,11 +58,16 @@ type RunWork<T> = (attempt: ClaimedAttempt) => Promise<T>;
  * Other connections cannot see the claim before the commit.
  */
 export class TransactionWithClaim<T> implements Claim<T> {
-  /** The attempt of the latest transaction. Undefined until its claim is granted. */
+  /**
+   * The attempt that runs in this call's latest transaction. Undefined until that transaction has claimed the record.
+   */
   #attempt: UnleasedAttempt<T> | undefined;
   /** The latest run of the work. The promise settles after its commit or rollback. */
   #running: Promise<T> | undefined;
-  /** Set once the transaction is committed. A later failure of the procedure is ignored. */
+  /**
+   * Holds the result once the transaction is committed. The caller then gets this result even if the code around the
+   * work (the `Procedure`) throws afterwards.
+   */
   #committed: { readonly value: T } | undefined;
   readonly #startedAtMs: number;
 
@@ -70,7 +75,10 @@ export class TransactionWithClaim<T> implements Claim<T> {
     this.#startedAtMs = call.clock.monotonicMs();
   }
 
-  /** Reads the record first, since a replay needs neither a lock nor a transaction. */
+  /**
+   * Runs the call and completes its record. Reads the record before anything else, because a stored result can be
+   * replayed without a lock or a transaction.
+   */
   async runAndSettle(procedure: Procedure<T>): Promise<T> {
     const earlier = await this.#readRecord();
     if (earlier && isOtherRequest(earlier, this.call)) throw keyReused(this.call);
@@ -100,7 +108,10 @@ export class TransactionWithClaim<T> implements Claim<T> {
     }
   }
 
-  /** The record of a concurrent transaction cannot be read before its commit. So this polls by repeating the claim. */
+  /**
+   * Runs the transaction, and repeats it while a concurrent call holds the record. It polls by claiming again instead
+   * of reading, because the other call's record is invisible until its transaction commits.
+   */
   async #transactUntilDecided(work: RunWork<T>): Promise<T> {
     const { call } = this;
     const { waitMs } = call.options;
@@ -189,8 +200,8 @@ export class TransactionWithClaim<T> implements Claim<T> {
 }
 
 /**
- * An attempt that claimed its record inside its transaction. No other attempt can take over before that ends, so there
- * is no lease.
+ * An attempt that claimed its record inside its transaction. It needs no lease, because no other attempt can take the
+ * record over while that transaction is open.
  */
 class UnleasedAttempt<T> extends ClaimedAttempt {
   readonly idempotencyKey: string;
@@ -199,7 +210,10 @@ class UnleasedAttempt<T> extends ClaimedAttempt {
   value: T | undefined;
   /** True if `onCrash` returned `'reject'`, so an operator must resolve the record. */
   rejected = false;
-  /** Set when the body has returned. From then on, the transaction may have been committed. */
+  /**
+   * True once the work has returned inside the transaction. From then on, an error does not prove a rollback: the
+   * transaction may have been committed.
+   */
   mayBeCommitted = false;
   #hasBegun = false;
 
@@ -235,14 +249,19 @@ class UnleasedAttempt<T> extends ClaimedAttempt {
   }
 
   /**
-   * The record's ending after `error`. If the work has not started, `onCrash` threw, and the next retry calls it again.
+   * Returns the outcome to store in the record after the attempt has failed with `error`. If the work never started,
+   * the error came from the `onCrash` function. The record is then left lapsed, so that the next retry calls `onCrash`
+   * again.
    */
   async endingAfter(error: unknown): Promise<RecordEnding> {
     return this.#hasBegun ? failedWith(this.call, error, this) : UNCOUNTED_LAPSE;
   }
 }
 
-/** Only a running or done record can mismatch. After a lost or failed attempt, the key accepts another request. */
+/**
+ * True if the record belongs to a different request with the same key. Only running and done records are compared:
+ * after a lost or failed attempt, the key may be used for another request.
+ */
 function isOtherRequest({ state, fingerprint }: StoredRecord, call: RunOnceCall): boolean {
   return (state === 'running' || state === 'done') && !matchesRequest(call, fingerprint);
 }

@@ -1,5 +1,6 @@
-// Runs the work of one attempt, and is its entry in the async context. It decides whether an error that leaves the work
-// may still report `not-started`. See docs/adr/0026-one-life-cycle.md.
+// Runs the work of one attempt, and represents that attempt in the async context. If the work throws an error with the
+// outcome `not-started`, this file decides whether that outcome is still true for the attempt as a whole. See
+// docs/adr/0026-one-life-cycle.md.
 
 import {
   didNotRun,
@@ -18,7 +19,10 @@ import { UndoneError } from '../outcomes/undone-error.js';
 import type { AttemptSteps, ClaimedAttempt } from './claimed-attempt.js';
 import type { RunOnceCall } from './owned-record.js';
 
-/** Limits each of the two warnings to once per call label. The set is bounded, because labels may come from data. */
+/**
+ * These two sets limit the warnings `OUTCOME_FROM_SOURCE` and `CALL_AFTER_NOT_STARTED` to once per operation name or
+ * key template. The sets are bounded, because those names may come from data.
+ */
 const warnedOfSource = new WarnOnce(100);
 const warnedOfLateCall = new WarnOnce(100);
 
@@ -27,23 +31,28 @@ const warnedOfLateCall = new WarnOnce(100);
  * effect. Otherwise the outcome becomes `unknown`.
  */
 export class AttemptBody extends Execution {
-  /** True if a nested call failed after the grace period. The result is then incomplete, even if the work caught the error. */
+  /**
+   * True if a nested locked or idempotent call failed after the shutdown's grace period had ended. The work's result is
+   * then incomplete, even if the work caught that error.
+   */
   #wasInterrupted = false;
   /**
-   * The global sequence number at the work's first `await`. It shows whether an error was created before that point.
+   * The value of the process-wide sequence counter when the work reached its first `await`. It is used to tell whether
+   * an error was created before that point.
    */
   #yieldedAt = Infinity;
   #nestedCalls = 0;
-  /** The errors of the nested calls that did not start. */
+  /** The errors of the work's nested locked or idempotent calls that failed with the outcome `not-started`. */
   #rejections: unknown[] | undefined;
   /** The error of a nested call that the work made before its first `await`. */
   #errorOfImmediateCall: unknown;
   #hasReportedNotStarted = false;
 
   /**
-   * Runs `work` in a new body.
+   * Creates an `AttemptBody`, and runs `work` in it.
    *
-   * @param beginsWithOneCall whether the user's source begins with one call and nothing else. Default: read from `work`
+   * @param beginsWithOneCall whether the user's source code does nothing before its first call. Default: detected from
+   * the source of `work`
    * @throws {ShuttingDownError} the grace period of a shutdown is over; `work` did not run
    */
   static run<T>(
@@ -67,7 +76,7 @@ export class AttemptBody extends Execution {
     return this.attempt.steps;
   }
 
-  /** True for a method with `recover`. */
+  /** True if the method sets the `@Idempotent` option `recover`, so that a replica retries its unfinished calls. */
   get isRecoverable(): boolean {
     return this.call.options.steps?.isRecoverable ?? false;
   }
@@ -104,8 +113,8 @@ export class AttemptBody extends Execution {
   }
 
   /**
-   * Warns of a nested call made after the work has reported `not-started`. It does not throw, because an in-process
-   * queue may run another caller's call in this async context.
+   * Warns if a nested call begins after the work has already failed with the outcome `not-started`. It only warns,
+   * because the call may be unrelated: an in-process queue can run another caller's call in this async context.
    */
   override noteLateCall(): void {
     const { label } = this.call.identity;
@@ -124,8 +133,10 @@ export class AttemptBody extends Execution {
       this.#nestedCalls === 0
         ? error.predates?.(this.#yieldedAt) // a decorator rejected the arguments before it called a service
         : this.#nestedCalls === 1 && error === this.#errorOfImmediateCall;
-    // An error that matches none of these comes from an untracked call, such as one run by an in-process queue. Other
-    // untracked calls may have had an effect.
+    // `onlyDelegates` is the user's promise that the work has effects only through nested locked or idempotent calls.
+    // Even then, keep `not-started` only for an invalid key, or for the error of a nested call that this attempt saw
+    // begin. Any other error comes from a call outside its async context, as in an in-process queue. More such calls
+    // may exist, and may have had an effect.
     if (onlyDelegates)
       return (
         wasImmediate ||

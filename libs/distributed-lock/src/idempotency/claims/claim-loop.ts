@@ -40,13 +40,19 @@ import type { ClaimAnswer } from '../store/idempotency-store.js';
 /** `claimed`: this call must run the work. `done`: another call has completed it. */
 export type Decision = Extract<ClaimAnswer, { readonly kind: 'claimed' | 'done' }>;
 
-/** What differs between a claim with a lease and a claim inside a transaction. */
+/**
+ * How to send a claim and wait for the record's owner. A claim with a lease and a claim inside a transaction each
+ * implement this.
+ */
 interface ClaimStrategy {
-  /** Sends one claim, and corrects its response for equivalent fingerprints (steps 1 and 2 above). */
+  /**
+   * Sends one claim. If the request has several equivalent fingerprints, corrects the store's response so that any of
+   * them counts as a match.
+   */
   claim(): Promise<ClaimAnswer>;
   /** Waits for the attempt that owns the record. Resolves with false if the call may not wait any longer. */
   waitForOwner(): Promise<boolean>;
-  /** The wait that `IdempotencyInProgressError` reports. */
+  /** Returns how long the call has waited so far, for the `IdempotencyInProgressError`. */
   waitedMs(): number;
 }
 

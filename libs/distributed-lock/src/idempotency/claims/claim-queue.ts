@@ -10,12 +10,16 @@ import {
 } from '../../core/index.js';
 
 /**
- * A claim waits here for as long as the store makes progress, and its timeout starts when it is sent. A claim that fails in the queue
- * has never reached the store.
+ * Queues claims before they are sent to the store. A claim may wait in the queue for as long as the store keeps
+ * responding to other claims: its own timeout starts only when it is sent. A claim that fails while queued has never
+ * reached the store.
  */
 export class ClaimQueue {
   readonly #limit: ConcurrencyLimit | undefined;
-  /** The last command of each record. Duplicates wait for it, so that one hot or blocked key occupies one slot. */
+  /**
+   * The most recently queued command for each record id. The next command for the same record waits for it, so that a
+   * hot or blocked key takes only one slot of the concurrency limit.
+   */
   readonly #lastByRecord = new TransientMap<Promise<unknown>>();
 
   /** @param claimsAtOnce undefined: each command is sent at once */
@@ -36,8 +40,8 @@ export class ClaimQueue {
     const limit = this.#limit;
     if (!limit) return withinTime(this.clock, timeoutMs, command, { recover });
     const send = (): Promise<Response> => limit.run(timeoutMs, command, { signals });
-    // If the command ahead times out, its queued duplicates fail with it. Otherwise each would wait a whole timeout for
-    // a stalled store, one after the other.
+    // If the previous command for this record timed out, fail the commands queued behind it too. Otherwise each would
+    // wait a whole timeout for a stalled store, one after the other.
     const unlessStalled = (cause: unknown): Promise<Response> =>
       cause instanceof ResponseTimeoutError ? Promise.reject(cause) : send();
     const sent = this.#lastByRecord.get(id)?.then(send, unlessStalled) ?? send();

@@ -1,5 +1,5 @@
-// The base of the `Attempt` that the work receives after a granted claim. `OwnedRecord` adds a lease, and
-// `UnleasedAttempt` a transaction.
+// The base class of the `Attempt` that the work receives after a granted claim. The subclass `OwnedRecord` holds the
+// claim by a lease, and `UnleasedAttempt` holds it by a database transaction.
 
 import { LockConfigInvalidError, warnDeprecated, type LossReason } from '../../core/index.js';
 import type { Attempt, IdempotentWork } from '../options/idempotency-options.js';
@@ -9,24 +9,31 @@ import type { RecordIdentity } from '../records/record-identity.js';
 /** A granted claim, which lets the call's {@link Procedure} run the work. */
 export interface Claim<T> {
   /**
-   * Runs the work as an attempt. A retry decorator may call it again.
+   * Runs the work as an attempt. A retry decorator may call this method more than once.
    *
-   * @param beginsWithOneCall whether the user's source begins with one call and nothing else. Default: read from `work`
+   * @param beginsWithOneCall whether the user's source code does nothing before its first call. Default: detected from
+   * the source of `work`
    */
   run(work: IdempotentWork<T>, beginsWithOneCall?: boolean): Promise<T>;
 }
 
-/** What a call does between the claim and the settlement of its record. `runOnce()` and `@Idempotent` each have one. */
+/**
+ * The code that runs after a record is claimed and before its outcome is stored. `runOnce()` and `@Idempotent` each
+ * supply an implementation.
+ */
 export interface Procedure<T> {
-  /** Does what surrounds the work, such as taking a lock, and calls `claim.run()`. It may skip the work, or drop its error. */
+  /**
+   * Calls `claim.run()` inside whatever wraps the work, such as a lock. The wrapper may also skip the work, or swallow
+   * the work's error.
+   */
   proceed(claim: Claim<T>): Promise<T> | T;
   /** Converts the result of `proceed()` if it skipped the work. The converted result is returned, and not stored. */
   onSkipped?(value: T): T;
 }
 
-/** The members of an attempt that belong to its steps. */
+/** The part of an attempt that implements `attempt.step()`, `attempt.transaction()` and `attempt.resumed`. */
 export interface AttemptSteps extends Pick<Attempt, 'resumed' | 'step' | 'transaction'> {
-  /** Runs the work, and waits for the steps and transactions that it has not awaited. */
+  /** Runs the work, and then waits for any steps and transactions that the work started without awaiting them. */
   around<T>(work: () => Promise<T> | T): Promise<T>;
   /** Notes that the work has sent a SQL statement. `table` returns the table that the statement writes to, if any. */
   noteWrite(table: () => string | undefined): void;
@@ -43,7 +50,7 @@ export abstract class ClaimedAttempt implements Attempt, RecordOwner {
   abstract readonly idempotencyKey: string;
   abstract readonly signal: AbortSignal;
   abstract readonly manager: unknown;
-  /** Undefined if the work cannot have steps. */
+  /** Implements `step()` and `transaction()` for this attempt. Undefined if the work may not use them. */
   steps: AttemptSteps | undefined;
   /** True if a COMMIT of the work got no response, so its writes may or may not be stored. */
   hasUnknownEffect = false;
@@ -62,14 +69,14 @@ export abstract class ClaimedAttempt implements Attempt, RecordOwner {
 
   abstract assertOwned(): void;
 
-  /** Gives up the record, because the work was terminated. */
+  /** Marks this attempt as having lost its record. Called when the library terminates the running work. */
   abstract lose(reason: LossReason): void;
 
   get resumed(): boolean {
     return this.steps?.resumed ?? false;
   }
 
-  /** A getter, so that the work may destructure its attempt. */
+  /** Returns `step()` bound to this attempt, so that it still works after `const { step } = attempt`. */
   get step(): Attempt['step'] {
     return this.steps ? this.steps.step.bind(this.steps) : rejectStep;
   }

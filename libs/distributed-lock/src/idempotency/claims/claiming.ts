@@ -44,10 +44,8 @@ export class Claiming {
   }
 
   /**
-   * Queues one claim. Pass its response to {@link decide}.
-   *
-   * Not async: with AsyncLocalStorage in use, every promise costs time, and a replay needs only this one.
-   *
+   * Queues one claim. Pass its response to {@link decide}. The method is not `async`, which saves a promise: with
+   * AsyncLocalStorage in use, every promise costs time.
    * @throws {StoreUnavailableError}
    */
   sendOnce(): Promise<ClaimAnswer | undefined> {
@@ -73,10 +71,11 @@ export class Claiming {
   }
 
   /**
-   * Returns the first response if it decides the call. While another attempt is running, this repeats the claim for up to
-   * `waitMs`, and returns a promise.
+   * Turns the response to the first claim into a decision. Returns synchronously if the claim was granted or the record
+   * is done. If another attempt is running, returns a promise, and repeats the claim for up to `waitMs`.
    *
-   * @throws {IdempotencyInProgressError | IdempotencyKeyReusedError | IdempotencyOutcomeUnknownError | StoreUnavailableError}
+   * @throws {IdempotencyInProgressError | IdempotencyKeyReusedError | IdempotencyOutcomeUnknownError |
+   * StoreUnavailableError}
    */
   decide(response: ClaimAnswer | undefined): Decision | Promise<Decision> {
     const { call } = this;
@@ -104,8 +103,8 @@ export class Claiming {
   }
 
   /**
-   * Returns the error for a claim without a valid response. If the claim was sent, the store may have granted it, so it
-   * is undone.
+   * Returns the error to throw for a claim that got no valid response. If the claim was sent, the store may have
+   * granted it, so this also releases the record in the background.
    */
   #claimFailure(cause: unknown): Error {
     const { call } = this;
@@ -139,15 +138,16 @@ export async function retryClaim<T>(
     try {
       return await run();
     } catch (next) {
-      // Keep the first error, which has the driver's reason. That of a retry may be a bare timeout.
+      // If the store is still unavailable, keep the first error, which has the driver's reason. The error of a retry
+      // may be a bare timeout.
       error = !call.local.hasClaimed && isRetryable(next) ? failure : next;
     }
   }
 }
 
 /**
- * True for `STORE_UNAVAILABLE` caused by a retryable driver error. Without a cause, it is a definite response, such as
- * that of a full store.
+ * True for a `STORE_UNAVAILABLE` error whose cause is a retryable driver error. An error without a cause is not
+ * retried: it means that the store did respond and rejected the command, for example because it is full.
  */
 function isRetryable(error: unknown): boolean {
   if (!hasCode(error, 'STORE_UNAVAILABLE')) return false;
@@ -158,7 +158,8 @@ function isRetryable(error: unknown): boolean {
 export function claimBy(ownerId: string, { identity, options }: RunOnceCall): RecordClaim {
   const { id, label } = identity;
   const { fingerprint, leaseMs, keepMs, onCrash, steps } = options;
-  // Only the journal can tell whether a method with steps may be repeated, so `ClaimedWork` decides that.
+  // For a method with steps, always ask to take over a crashed attempt's record, and set no attempt limit. Only the
+  // journal shows whether such a method may be repeated, so `ClaimedWork` decides that after the claim.
   const takeOver = onCrash !== 'reject' || Boolean(steps);
   const maxAttempts = steps ? UNLIMITED_ATTEMPTS : options.maxAttempts;
   return { id, ownerId, fingerprint, leaseMs, keepMs, takeOver, maxAttempts, label };

@@ -1,8 +1,10 @@
 // Finds a call's legacy record: one that an earlier release stored under another id, or that was stored before the
 // application set `caller`. The option `findLegacyRecords: false` turns these look-ups off.
 //
-// The Nest layer has a file of the same name, which computes the former keys of a decorated call. The last two functions
-// here compare fingerprints of 0.1 for record-matching.ts. They stay on, because current records have that version too.
+// The Nest layer has a file of the same name, which computes the former keys of a decorated call.
+//
+// The last two functions here help record-matching.ts compare fingerprints that release 0.1 stored. `findLegacyRecords`
+// does not turn them off, because current records use that fingerprint format too.
 
 import { commandTimeoutMs, exactKey, type KeySpace } from '../../core/index.js';
 import type { RunOnceCall } from './owned-record.js';
@@ -19,7 +21,8 @@ import {
 } from '../records/record-identity.js';
 
 /**
- * The legacy records that may hold this call, in order of precedence. Undefined if there are none, as for most calls.
+ * Returns the ids under which this call's record may have been stored by an earlier release, or before the application
+ * set `caller`, in order of precedence. Undefined if there are none, as for most calls.
  */
 export function legacyIdentitiesOf(
   call: string | IdempotentCall,
@@ -47,7 +50,8 @@ export function legacyIdentitiesOf(
 }
 
 /**
- * Redirects the call to its legacy record, unless the current id has a record. That costs one round trip.
+ * Returns the call with the identity of its legacy record, if such a record exists and there is none under the current
+ * id. Otherwise returns the call unchanged. Reading the records costs one round trip.
  *
  * @throws {StoreUnavailableError}
  */
@@ -62,8 +66,9 @@ export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOn
     throw claimUnconfirmed(call, cause);
   };
   const records = await call.leases.claimQueue.run(current.id, timeoutMs, readAll, { signals: [], recover });
-  // The record of a failed attempt is reused, so that the retry forwards the same key to other services. The exception
-  // is a record with another label, which several providers may have shared.
+  // Use the first record that exists. That includes the record of a failed attempt (state `absent`), so that the retry
+  // forwards the same idempotency key to other services. Skip a failed record that was stored under another operation
+  // name or key template, because several Nest providers may have shared it.
   for (const [i, identity] of identities.entries()) {
     const record = records[i];
     if (!record || (identity.label !== current.label && record.state === 'absent')) continue;
@@ -74,8 +79,9 @@ export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOn
 }
 
 /**
- * Redirects a call to a legacy record. A record from before `caller` was set is compared by the fingerprint that the
- * call had then. Returns undefined if the record belongs to another sender.
+ * Returns a copy of the call that uses the record stored under its former id. If that record dates from before the
+ * application set `caller`, the copy also uses the fingerprint that the call had then. Returns undefined if the record
+ * belongs to another client.
  */
 function withFormerRecord<T>(
   call: RunOnceCall<T>,
@@ -89,16 +95,18 @@ function withFormerRecord<T>(
 }
 
 /**
- * Redirects a call to a record that earlier releases shared among several calls. Those releases stored no fingerprint
- * in it, and this one always does. Returns undefined if the fingerprint shows that another call has taken the record.
+ * Redirects a call to a legacy record that earlier releases shared among several calls. Those releases stored no
+ * fingerprint in such a record, whereas this release always stores one. So a fingerprint other than this call's means
+ * that another call has taken the record, and the function returns undefined.
  */
 function withSharedRecord<T>(
   call: RunOnceCall<T>,
   identity: RecordIdentity,
   record: StoredRecord,
 ): RunOnceCall<T> | undefined {
-  // If the shared record's last attempt failed, the first call to arrive takes it by storing this fingerprint. That
-  // call then keeps the idempotency key that was forwarded to other services.
+  // Earlier releases let several calls share this record. If its last attempt failed, the first call to arrive reserves
+  // it by storing this fingerprint of its own record id. That call then reuses the idempotency key that the failed
+  // attempt forwarded to other services.
   const mark = fingerprintOfRequest(call.identity.id);
   const isOwn = record.fingerprint === mark;
   if (!isOwn && record.fingerprint !== NO_FINGERPRINT) return undefined;
@@ -110,14 +118,17 @@ function withSharedRecord<T>(
   };
 }
 
-/** Whether version 0.1 may have stored this fingerprint. Current fingerprints of arguments look the same. */
+/**
+ * True if the fingerprint has a format that release 0.1 stored. That does not prove its age: the current release uses
+ * the same format for fingerprints of arguments.
+ */
 export function mayBeFrom01(fingerprint: string): boolean {
   return fingerprint.startsWith(OF_DATA) || !isVersionedFingerprint(fingerprint);
 }
 
 /**
- * True if 0.1 used another fingerprint algorithm for this call. Stores accept any fingerprint of another algorithm, so
- * they cannot compare the call with a record of 0.1.
+ * True if release 0.1 computed this call's fingerprint with a different algorithm. A store treats fingerprints of
+ * different algorithms as matching, so it cannot detect a reused key when the record was written by 0.1.
  */
 export function hadOtherVersionIn01({ givenFingerprint }: RunOnceCall['options']): boolean {
   if (givenFingerprint === NO_FINGERPRINT) return false;

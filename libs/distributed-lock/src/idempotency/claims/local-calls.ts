@@ -27,7 +27,10 @@ export class LocalCalls {
 export class LocalCall {
   hasClaimed = false;
   #wait: Wait | undefined;
-  /** The owner finished while this call was querying the store, so the next pause is skipped. */
+  /**
+   * True if the attempt that this duplicate call waits for finished while the call was polling the store. The call then
+   * skips its next pause between polls, so that the wake-up is not lost.
+   */
   #wasWoken = false;
 
   constructor(readonly identity: RecordIdentity) {}

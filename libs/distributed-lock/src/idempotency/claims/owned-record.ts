@@ -30,10 +30,13 @@ import { ClaimedAttempt, type StepsHook } from './claimed-attempt.js';
 import { LateClaims } from './late-claims.js';
 import type { LocalCall } from './local-calls.js';
 
-/** One call of `runOnce()`, with everything that its steps need. */
+/** One call of `runOnce()`: its identity, its options, and the dependencies needed to claim, run and settle it. */
 export interface RunOnceCall<T = unknown> {
   readonly identity: RecordIdentity;
-  /** Other records to read before the claim. See legacy-records.ts. */
+  /**
+   * The identities under which an older record of this call may exist. They are read before the claim. See
+   * legacy-records.ts.
+   */
   readonly legacyIdentities: readonly RecordIdentity[] | undefined;
   readonly options: ResolvedOptions<T>;
   readonly store: IdempotencyStore;
@@ -61,12 +64,15 @@ export interface RunOnceCall<T = unknown> {
  * run.
  */
 export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwner {
-  /** Set when the transaction of the work has begun. */
+  /** The entity manager of a `transactional` call. Set once the work's transaction has begun. */
   manager: unknown;
   /** True if the record is settled after the call has returned, when an enclosing transaction ends. */
   isDeferred = false;
   readonly #lease: LeaseMonitor;
-  /** Created when `signal` is first read, which is rare. */
+  /**
+   * The controller behind `signal`, aborted when the record is lost. Created on the first read of `signal`, because
+   * most work never reads it.
+   */
   #lost: AbortController | undefined;
 
   /** @param sentAt when the claim was sent: the lease counts from then on */
@@ -141,11 +147,11 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
   }
 
   /**
-   * Undefined while this attempt certainly owns the record.
+   * Why this attempt has lost the record. Undefined while it certainly still owns the record.
    *
-   * It reads the clocks, because no timer fires while the event loop is blocked or the process is stopped. After the
-   * machine was suspended, only the wall clock may show that the lease has expired. The record then counts as lost
-   * until the store has confirmed it.
+   * The getter checks the clocks itself, because no timer fires while the event loop is blocked or the process is
+   * stopped. After a machine suspend, the wall clock alone may show that the lease has expired. The record then counts
+   * as lost until the store has confirmed the lease.
    */
   get #lossReason(): LossReason | undefined {
     const state = this.#lease.check();
@@ -154,30 +160,38 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
   }
 }
 
-/** `'unconfirmed'`: it is unknown whether the store has saved the ending. The command is retried in the background. */
+/**
+ * The result of sending an attempt's outcome to the store. `'unconfirmed'` means that it is unknown whether the store
+ * has saved the outcome. The command is then retried in the background.
+ */
 export type SettleOutcome = 'settled' | 'refused' | 'unconfirmed';
 
-/** The longest that a caller waits for the store to save the ending of its call. */
+/** The longest that a caller waits for the store to save the outcome of its call. */
 const TIMEOUT_MS = 2_000;
-/** How long an unconfirmed ending is retried. A restart or failover of the store is assumed to take less. */
+/**
+ * How long the command that stores an attempt's outcome is retried while the store does not confirm it. A restart or
+ * failover of the store is assumed to take less.
+ */
 const LONGEST_OUTAGE_MS = 10 * 60_000;
 /**
- * Bounds memory during an outage. Beyond this many pending endings, freeing a record is retried for one lease only.
+ * Bounds memory during a store outage. Once this many commands that store an attempt's outcome are unconfirmed, a
+ * further command that only releases a claim is retried for `leaseMs` instead of `LONGEST_OUTAGE_MS`.
  */
 const MAX_PENDING_ENDINGS = 1_000;
 const CLOSE_MS = 1_000;
 
 /**
- * The leases of all records that this process owns. It renews them, and retries each ending until the store responds.
+ * Manages the leases of all records that this process owns. It renews them, and resends each attempt's outcome
+ * (`RecordEnding`) until the store responds.
  *
- * It reuses `Renewals` and `Releases`, which use the terms of locks: `key` is the id of the record, and a release is
- * its ending.
+ * It reuses the lock classes `Renewals` and `Releases`. In their terms, `key` is the record id, and a "release" is the
+ * command that stores the outcome.
  */
 export class RecordLeases {
   renewals: Renewals;
   readonly claimQueue: ClaimQueue;
   readonly #lateClaims: LateClaims;
-  /** Endings that the store has not confirmed yet. */
+  /** The commands that store an attempt's outcome, and that the store has not confirmed yet. */
   readonly #pendingEndings: Releases<RecordRelease, 'settled' | 'refused'>;
   readonly #store;
 
@@ -201,8 +215,9 @@ export class RecordLeases {
   }
 
   /**
-   * Sends the ending to the store. Without a response within two seconds, the caller continues, and the command is
-   * retried in the background. Without the ending, other calls would treat the attempt as crashed.
+   * Stores the attempt's outcome (`ending`) in the record. If the store does not respond within two seconds, the caller
+   * continues, and the command is retried in the background. If the outcome were never stored, other calls would treat
+   * the attempt as crashed.
    */
   async endRecord(
     { identity, options: { leaseMs }, emit }: RunOnceCall,
@@ -221,8 +236,9 @@ export class RecordLeases {
     const retried = this.#sendUntilConfirmed(release, leaseMs);
     const leftMs = Math.max(0, untilMs - this.clock.monotonicMs());
     const response = await withinTime(this.clock, leftMs, () => retried).catch(() => 'unconfirmed' as const);
-    // The first command may have succeeded. The retry is then rejected, unless the ending is `done`: only a done record
-    // remembers its owner.
+    // If the store rejects the resent command, report `unconfirmed`: the first command may have succeeded and ended
+    // this attempt's ownership. A rejection is definite only when storing a result (`done`), because a done record
+    // keeps its owner's id, and so accepts that owner's repeated command.
     return response === 'refused' && ending.kind !== 'done' ? 'unconfirmed' : response;
   }
 
@@ -245,16 +261,19 @@ export class RecordLeases {
     await runOutside(() => this.#lateClaims.track(release.key, leaseMs, undo, underWay));
   }
 
-  /** Call it when the store has confirmed that the record of `call` is done. */
+  /**
+   * Tells the tracker of unanswered claims (`LateClaims`) that the record of `call` is done. Call it once the store has
+   * confirmed that.
+   */
   noteDone({ identity, options }: RunOnceCall): void {
     this.#lateClaims.noteDone(identity.id, options.retentionMs);
   }
 
   /**
-   * Resolves when the store has confirmed this process's pending endings for the record. A claim sent earlier could run
-   * the work again.
+   * Resolves once the store has confirmed the outcomes that this process is still sending for the record. A new claim
+   * must wait for that: if it arrived first, the work could run again.
    *
-   * Undefined if no ending is pending. Rejects if the store does not respond within two seconds.
+   * Returns undefined if nothing is pending. Rejects if the store does not respond within two seconds.
    */
   earlierEndings(id: string): Promise<unknown> | undefined {
     const confirmed =
@@ -263,15 +282,15 @@ export class RecordLeases {
   }
 
   /**
-   * Stops renewing without releasing. Work that outlasts the grace period keeps its record until the lease expires, so
-   * that no retry starts while the process exits.
+   * Stops renewing the leases of all records, without releasing them. Work that outlasts the shutdown's grace period
+   * keeps its record until the lease expires, so that no retry starts while the process exits.
    */
   stopRenewing(): void {
     this.renewals.close();
     this.renewals = new Renewals(this.#store, this.clock);
   }
 
-  /** Gives up endings that the store has not confirmed within a second. */
+  /** Waits up to one second for the store to confirm the pending outcomes of attempts, and then stops retrying them. */
   close(): Promise<void> {
     this.#lateClaims.close();
     return this.#pendingEndings.close(CLOSE_MS);
@@ -282,8 +301,9 @@ export class RecordLeases {
     leaseMs: number,
     underWay?: Promise<unknown>,
   ): Promise<'settled' | 'refused'> {
-    // In a long outage, only the first claims were in flight when it began. Later claims are unlikely to have reached
-    // the store, so their releases are retried for one lease only.
+    // To bound memory, a command that only releases a claim is retried for just `leaseMs` once very many commands are
+    // pending. Such a backlog means a long outage. Claims sent after the outage began are unlikely to have reached the
+    // store, so there is probably nothing to release.
     const matters = release.ending.kind !== 'freed' || this.#pendingEndings.size < MAX_PENDING_ENDINGS;
     const forMs = matters ? Math.max(leaseMs, LONGEST_OUTAGE_MS) : leaseMs;
     // Runs outside the request's async context, which would otherwise stay in memory during the retries.

@@ -1,5 +1,5 @@
-// The journal entry of one call, as the owner of its record sees and writes it. The steps of an attempt use it, and so do
-// the changes of an operator.
+// Reads and writes the journal entry of one call, on behalf of the current owner of the call's record. It is used by an
+// attempt's steps, and to apply an operator's changes.
 
 import type { JournalPosition } from '../store/journal-store.js';
 import type { Journals } from './journals.js';
@@ -21,29 +21,36 @@ interface Owner extends Omit<JournalPosition, 'version'> {
   readonly onAdopted?: () => void;
 }
 
-/** The fields that must be stored before a transaction begins. */
+/**
+ * The fields of `SavedCall` that record which refusals and errors the method has caught, and whether the call waits. A
+ * change to them must reach the store before a transaction begins.
+ */
 const DECISIONS = ['afterRefusals', 'caughtErrors', 'afterErrors', 'waiting'] as const;
 
 export class CallJournal implements CallState {
   call: SavedCall | undefined;
   #steps = new Map<string, SavedStep>();
-  /** True if the stored entry may be open (unfinished), as after a write without a response. */
+  /** True if the store may list the call as unfinished, for example after a write that got no response. */
   mayBeOpen = false;
   /** True if a write of this attempt or an earlier one may still arrive at the store. */
   mayGetLateWrite = false;
   /**
-   * The version of the latest write. It stays 0 until the store has responded once. A write with version 0 only takes an
-   * existing entry over, so this attempt cannot overwrite steps that it has not seen.
+   * The version number of this attempt's latest write. Writes use version 0 until the store has responded once. If an
+   * entry already exists, a version 0 write takes ownership of it without changing its body. So this attempt cannot
+   * overwrite steps that it has not read.
    */
   #version = 0;
   #hasSeenEntry = false;
-  /** The bodies that were sent with version 0. */
+  /**
+   * The bodies that this attempt has sent with version 0. If the store returns any other body, an earlier attempt wrote
+   * the entry.
+   */
   readonly #firstBodies: string[] = [];
-  /** The call as the store has confirmed it. */
+  /** The value of `call` that the store last confirmed. It is compared with `call` to detect unsaved changes. */
   #storedCall: SavedCall | undefined;
   #dueInMs = 0;
   #latest: Promise<unknown> | undefined;
-  /** The write that waits for the one in flight. Concurrent steps share it. */
+  /** The next write, queued behind the write in flight. Concurrent steps share this one queued write. */
   #next: Promise<WriteOutcome> | undefined;
 
   constructor(
@@ -62,13 +69,16 @@ export class CallJournal implements CallState {
     return false;
   }
 
-  /** True if the store may not know that the method has caught a refusal or an error, or that the call no longer waits. */
+  /**
+   * True if the store may be missing one of these local changes: the method has caught a refusal or a transaction
+   * error, or the call has stopped waiting for a retry or an operator.
+   */
   get hasUnstoredDecision(): boolean {
     const [now, stored] = [this.call, this.#storedCall];
     return DECISIONS.some((field) => now?.[field] !== stored?.[field]);
   }
 
-  /** Whether this attempt has sent a write. */
+  /** True once this attempt has sent a write of the journal entry to the store. */
   get isUsed(): boolean {
     return this.#firstBodies.length > 0;
   }
@@ -91,8 +101,8 @@ export class CallJournal implements CallState {
   }
 
   /**
-   * Stores the entry, after any write in flight. Concurrent calls share one write. An open entry becomes due for
-   * recovery after `dueInMs`.
+   * Stores the entry, after any write in flight. Concurrent callers share one write. If the call is unfinished, it
+   * becomes due for recovery after `dueInMs`.
    */
   write(dueInMs: number): Promise<WriteOutcome> {
     this.#dueInMs = dueInMs;
@@ -105,8 +115,9 @@ export class CallJournal implements CallState {
   }
 
   /**
-   * Closes the entry of a completed call. The store keeps a closed entry only to reject a late write, or because the
-   * next keys of its steps depend on their refusal counts.
+   * Marks the journal entry as finished, after the call has completed. The store retains a finished entry in two cases
+   * only: a delayed write may still arrive and must be rejected, or the entry has refusal counts, from which the steps'
+   * next idempotency keys are derived.
    */
   close(): Promise<boolean> {
     const { id, fence, keepMs } = this.owner;
@@ -141,7 +152,8 @@ export class CallJournal implements CallState {
     if (isForeign) this.#adopt(await journals.decode(stored));
     this.#hasSeenEntry = true;
     if (isForeign) return 'adopted';
-    // The store still has an earlier write of this attempt, whose response was lost. So this one is sent again.
+    // The store returned the body of an earlier write of this attempt, whose response was lost. The current body was
+    // therefore not stored, so send it again.
     if (version === 0 && stored.body !== body) return this.#send();
     this.#storedCall = saved.call;
     return 'written';

@@ -18,12 +18,13 @@ import { closed, hasEffect, type SavedCall, type SavedJournal } from './saved-ca
 /** The timeout of journal requests that no call waits for, such as those of a sweep. */
 export const BACKGROUND_TIMEOUT_MS = 5_000;
 
-/** The first character of a stored body says whether it is plain or encrypted. */
+/** The first character of a stored journal entry's body says whether the body is plain text or encrypted. */
 const PLAIN = 'p';
 const ENCRYPTED = 'e';
 /**
- * Precedes the body of a call with caught errors. Versions up to 0.6 would ignore those, and run a transaction whose steps are
- * undone. They reject a body that begins with an unknown character, and so leave the call to a newer replica.
+ * The prefix of a body whose call has `caughtErrors`. Releases up to 0.6 would ignore that field, and rerun a
+ * transaction although the method has undone its steps. Those releases reject a body with an unknown first character,
+ * so this prefix makes them leave the call to a newer replica.
  */
 const HAS_CAUGHT_ERRORS = 'c';
 const SPACE_LENGTH = 22;
@@ -37,7 +38,7 @@ interface JournalsOptions {
 }
 
 interface JournalHooks {
-  /** If it throws, the journal stays closed. */
+  /** Called before the journal is prepared for its first use. If this hook throws, the journal is not opened. */
   beforeOpen(): void;
   /** Called once, when the application has begun to use steps. */
   onOpen(): void;
@@ -77,19 +78,25 @@ export class Journals {
     }).finally(() => (this.#opening = undefined)));
   }
 
-  /** Logs the changes that an operator has made to the call on the command line. Call it before acting on them. */
+  /**
+   * Logs the changes that an operator has made to the call on the command line. Call it before continuing the changed
+   * call.
+   */
   logChanges(call: SavedCall): void {
     if (call.unlogged) this.hooks?.onUnlogged(call);
   }
 
-  /** Reads one entry. It does not open the journal, so programs without steps need no table for it. */
+  /**
+   * Reads one journal entry. It skips `open()`, which fails if the journal's table is missing, so that an application
+   * without steps needs no such table.
+   */
   async get(id: string, timeoutMs = BACKGROUND_TIMEOUT_MS): Promise<JournalEntry | null> {
     const { journal } = this.options.store;
     if (!journal) return null;
     return withinTime(this.clock, timeoutMs, () => journal.get(this.#space, id, timeoutMs));
   }
 
-  /** Reads one page of unfinished entries, without opening the journal. */
+  /** Reads one page of the entries of unfinished calls. It skips `open()`, so the journal's table need not exist. */
   async list(cursor: string, limit: number): Promise<JournalPage> {
     const { journal } = this.options.store;
     if (!journal) return { entries: [], next: '' };
@@ -98,7 +105,10 @@ export class Journals {
     );
   }
 
-  /** Counts the unfinished entries that are at least `minAgeMs` old, without opening the journal. */
+  /**
+   * Counts the unfinished calls that are at least `minAgeMs` old. It skips `open()`, so the journal's table need not
+   * exist.
+   */
   async count(minAgeMs: number): Promise<number> {
     const { journal } = this.options.store;
     if (!journal) return 0;
@@ -107,7 +117,10 @@ export class Journals {
     );
   }
 
-  /** The store's time, in milliseconds since 1970. If the store cannot tell it, the time of this process. */
+  /**
+   * Returns the store's current time, in milliseconds since 1970. Falls back to this process's clock if the store
+   * cannot report its time.
+   */
   now(timeoutMs = BACKGROUND_TIMEOUT_MS): Promise<number> {
     return this.send(
       (journal, space) => journal.now?.(space, timeoutMs) ?? Promise.resolve(this.clock.wallMs()),
@@ -115,13 +128,16 @@ export class Journals {
     );
   }
 
-  /** Opens the journal, and sends one request to it. */
+  /** Sends one request to the store's journal, with a timeout. On first use, it prepares the journal with `open()`. */
   async send<T>(request: Request<T>, timeoutMs = BACKGROUND_TIMEOUT_MS): Promise<T> {
     if (!this.#isOpen) await this.open();
     return withinTime(this.clock, timeoutMs, () => request(this.#journal, this.#space, timeoutMs));
   }
 
-  /** Closes the entry of a call that has ended. Returns false if a newer attempt owns the entry and keeps it open. */
+  /**
+   * Marks the entry of an ended call as finished. Returns false if the entry stays unfinished, because a newer attempt
+   * owns it.
+   */
   async close({ id, fence, version }: JournalPosition, saved: SavedJournal, forMs: number): Promise<boolean> {
     const body = await this.encode(id, closed(saved));
     const write = { id, fence, version: version + 1, isOpen: false, body, forMs };
@@ -129,8 +145,8 @@ export class Journals {
   }
 
   /**
-   * Serializes and encrypts an entry. That of an ended call has only step names and counts, and stays unencrypted, so
-   * that it can be read after a key rotation.
+   * Serializes and encrypts an entry. The entry of an ended call has only step names and refusal counts. It is left
+   * unencrypted, so that it stays readable after a key rotation.
    */
   async encode(id: string, saved: SavedJournal): Promise<string> {
     const { encryption } = this.options;
@@ -149,14 +165,16 @@ export class Journals {
     const decrypted = await this.#decrypt(body.slice(1), id);
     if (typeof decrypted === 'string') return JSON.parse(decrypted) as SavedJournal;
     if (isOpen) throw decrypted;
-    // Version 0.5 encrypted closed entries too. Without its key, such an entry counts as expired.
+    // The call has ended, but its entry cannot be decrypted: release 0.5 encrypted the entries of ended calls too.
+    // Treat the entry as expired. This loses each step's count of refusals, from which its next idempotency key is
+    // derived.
     warnOnce('REFUSAL_COUNT_UNREADABLE');
     return { steps: [] };
   }
 
   /**
-   * Returns an error if the decryption key is missing. Rejects if even a test text cannot be encrypted and decrypted,
-   * as when the key service is down.
+   * Decrypts an entry's body. Returns an error, instead of throwing it, if the decryption key is missing. Rejects if
+   * even a test text cannot be encrypted and decrypted, as when the key service is down.
    */
   async #decrypt(text: string, id: string): Promise<string | LockConfigInvalidError> {
     const { encryption } = this.options;

@@ -9,11 +9,12 @@ type RevivedArguments = () => readonly unknown[];
 const BRAND = Symbol.for('nestjs-distributed-lock/recovery');
 
 /**
- * Marks a call as a recovery, so that it cannot begin a payment that no client has asked for. It is passed both as a hidden
- * last argument and through the async context, because a foreign decorator may drop either.
+ * Marks a method call as a recovery. A recovery may only continue an existing call, so that it never begins a payment
+ * that no client has asked for. The object is passed both as a hidden last argument and through the async context,
+ * because a third-party decorator may drop either.
  */
 export class Recovery {
-  /** Also true for instances from another copy of the package. */
+  /** Makes `instanceof Recovery` also true for instances from another installed copy of this package. */
   static [Symbol.hasInstance](value: unknown): boolean {
     return typeof value === 'object' && value !== null && BRAND in value;
   }
@@ -26,7 +27,10 @@ export class Recovery {
    */
   hasArrived = false;
   #obsolete: Error | undefined;
-  /** It is private, because a decorator may log the arguments with `structuredClone()`, which rejects functions. */
+  /**
+   * A private field, so that `structuredClone()` skips it. A decorator may clone the arguments, including this object,
+   * to log them, and `structuredClone()` throws on a function.
+   */
   #revivedArguments: RevivedArguments | undefined;
 
   /**
@@ -40,8 +44,8 @@ export class Recovery {
   ) {}
 
   /**
-   * A function that returns the stored arguments. The method gets those, because an outer decorator may have converted
-   * the passed arguments a second time.
+   * A function that returns the arguments stored in the journal. The method is called with these instead of the
+   * arguments that reach `@Idempotent`, because an outer decorator may have converted the latter a second time.
    */
   get revivedArguments(): RevivedArguments | undefined {
     return this.#revivedArguments;

@@ -1,8 +1,12 @@
-// The format of a journal entry's body, and what follows from it. docs/formats.md describes it for operators.
+// The types of a journal entry's body, and functions that derive a call's state from it. docs/formats.md describes the
+// format for operators.
 
 import type { ResultShape } from './result-shapes.js';
 
-/** `unknown`: a request may have been sent. `refused`: no request has had an effect, and that is proven. */
+/**
+ * `unknown`: a request may have been sent, and its outcome is not known. `refused`: it is proven that no request of the
+ * step has had an effect.
+ */
 export type StepState = 'unknown' | 'done' | 'refused';
 
 /** A step or a transaction, by its name. */
@@ -11,41 +15,47 @@ export type Operation = readonly [kind: 'step' | 'transaction', name: string];
 export interface SavedStep {
   readonly state: StepState;
   /**
-   * How many idempotency keys the step has used up, usually by refusals. The next key ends with this count plus one.
+   * How many idempotency keys the step has used up, usually because the provider refused the request. If the count is
+   * above 0, the next key gets the suffix `#<count + 1>`.
    */
   readonly refusals: number;
-  /** The fingerprint of the input. Without it, a rerun may have any input. */
+  /** The fingerprint of the step's input, which a rerun must match. If undefined, a rerun may pass any input. */
   readonly input?: string | undefined;
-  /** The key that the provider got. */
+  /** The idempotency key that the step sent to the provider. */
   readonly key?: string | undefined;
-  /** Wall clock: when the first request with this key began. */
+  /** The wall-clock time at which the step began its first request with its current idempotency key. */
   readonly firstSentAtMs?: number | undefined;
-  /** When the latest request began or failed. For a step with a look-up, by the store's clock. */
+  /**
+   * When the latest request began or failed. If the step's `onUnknown` is a look-up function, this is measured by the
+   * store's clock.
+   */
   readonly lastSentAtMs?: number;
   /** The step's result, as typed JSON. Undefined for a done step whose result could not be stored. */
   readonly result?: string | undefined;
   /**
-   * A data-only copy, stored instead of a `result` with classes or functions. Dropped if a rerun reads a part that it
-   * lacks.
+   * The data properties of the step's result, stored instead of `result` if the result contains functions or instances
+   * of unregistered classes. If a rerun reads a member that is missing from this copy, the copy is deleted, so that the
+   * next attempt fetches the result from the provider.
    */
   readonly copy?: string | undefined;
   readonly refusal?: SavedError | undefined;
   /**
-   * Set if the method caught this step's refusal and began another step or transaction: the index of that one in
-   * `afterRefusals`. Each rerun then gets the same refusal.
+   * Set if the method caught this step's refusal and then began another step or transaction. The value is the index of
+   * that following operation in `SavedCall.afterRefusals`. While it is set, each rerun gets the same refusal.
    */
   readonly caughtAt?: number | undefined;
   /** The steps and transactions nested in this step's request. A rerun that replays this step does not reach them. */
   readonly inner?: readonly Operation[] | undefined;
   /**
-   * `forget()` dropped the step while its outcome was unknown. Its key is reused, so the provider may already know it.
+   * True if `forget()` dropped the step while its outcome was unknown. The next request reuses the step's idempotency
+   * key, which the provider may already have seen.
    */
   readonly isForgotten?: boolean | undefined;
 }
 
 export interface SavedError {
   readonly className: string;
-  /** The name of the error's nearest class among those in the step's `refusals` option. */
+  /** The name of the most specific class in the step's `refusals` option that the error is an instance of. */
   readonly listedClass?: string | undefined;
   /** True if an operator has marked the step as refused, so that no real error exists. */
   readonly isByOperator?: boolean;
@@ -59,11 +69,13 @@ export interface CaughtError {
   readonly error: SavedError;
   /** The errors nested in the error's properties, such as `cause` or `driverError`. */
   readonly nested?: Readonly<Record<string, SavedError>> | undefined;
-  /** The index in `afterErrors` of the first step or transaction that followed. */
+  /** The index in `SavedCall.afterErrors` of the first step or transaction that the method began after this error. */
   readonly caughtAt: number;
   /**
-   * True if a run got this error and did not end with `UndoneError`. The operations that followed the error may then
-   * belong to a parallel branch, and not to a `catch` block.
+   * True if the steps and transactions after this error may be unrelated to it: started in parallel, as with
+   * `Promise.all()`, instead of by a `catch` block that undoes earlier work. Set when an attempt gets this error and
+   * then fails without `UndoneError`, which would have confirmed the undoing. The next attempt then waits before it
+   * replays the error. If the method calls them all without having got an error, the transaction runs again.
    */
   readonly mayBeParallel?: boolean | undefined;
 }
@@ -71,19 +83,25 @@ export interface CaughtError {
 /** Why no attempt may continue a call until an operator has decided. */
 export type Obstacle = 'unknown-step' | 'input-changed' | 'result-omitted' | 'max-attempts' | 'code-changed';
 
-/** Why a call waits after a refusal. A client's retry runs the method again, and no recovery does. */
+/**
+ * The reasons for which a call stays unfinished after a step was refused. No recovery runs for such a call: only a
+ * client's retry runs the method again.
+ */
 type RefusalReason = 'refused' | 'refusal-final';
 
-/** Why the reruns of a call make no progress. Neither stops the next rerun. */
+/** The reasons for which a call's reruns make no progress. They are only reported: further reruns still happen. */
 export type MissReason = 'step-missed' | 'error-caught';
 
-/** An unfinished call, apart from its steps. */
+/**
+ * The data that the journal stores about an unfinished call as a whole. Its steps are stored separately, as
+ * `SavedStep`.
+ */
 export interface SavedCall {
   /**
    * A random id. It distinguishes this call from a later one with the same key, and is part of the ids of its markers.
    */
   readonly callId: string;
-  /** The stored name of the method. For `runOnce()`, the label of the record. */
+  /** The name of the decorated method. For `runOnce()`, the operation name or the key's template. */
   readonly method: string;
   readonly label: string;
   readonly key: string;
@@ -93,21 +111,26 @@ export interface SavedCall {
   readonly fingerprint: string;
   /** The method's arguments, as typed JSON. Stored only for a method with `recover`. */
   readonly args?: string | undefined;
-  /** The names of the method's parameters, or empty texts. Only with `recover`. */
+  /**
+   * The names of the method's parameters, with an empty string where a name is unknown or this library fills the
+   * parameter. Stored only for a method with `recover`.
+   */
   readonly parameters?: readonly string[] | undefined;
   readonly leaseMs: number;
   readonly retentionMs: number;
   readonly keepMs: number;
   /**
-   * True for `runOnce()` with `onCrash: 'reject'`. An operator's change then frees the record, because no retry would take it
-   * over.
+   * True for `runOnce()` with `onCrash: 'reject'`. A retry of such a call never takes over a record whose lease has
+   * expired. So an operator's change must release the record completely, or no retry could continue the call.
    */
   readonly rejectsTakeover?: boolean | undefined;
-  /** Wall clock: when its first step began. */
+  /** The wall-clock time at which the call's first step began. */
   readonly begunAtMs: number;
   /** True once a second attempt has taken the call over. */
   readonly isContinued?: boolean | undefined;
-  /** How many attempts came before the call last made progress. They do not count towards `maxAttempts`. */
+  /**
+   * The number of attempts made before the call last made progress. These attempts do not count towards `maxAttempts`.
+   */
   readonly earlierAttempts: number;
   /** How many recoveries have failed since a client last tried the call. */
   readonly recoveries: number;
@@ -121,19 +144,29 @@ export interface SavedCall {
   readonly caughtErrors?: readonly CaughtError[] | undefined;
   /** The steps and transactions that have begun after one of the `caughtErrors`, in order. */
   readonly afterErrors?: readonly Operation[] | undefined;
-  /** Set while the call waits: after a refusal for a client's retry, and otherwise for an operator. */
+  /**
+   * Set while the call is paused, with the reason and the step concerned. After a refusal, the call waits for a
+   * client's retry. For any other reason, it waits for an operator.
+   */
   readonly waiting?:
     { readonly reason: Obstacle | RefusalReason; readonly step: string | undefined } | undefined;
   /**
    * True if a replica that lacks the method has twice found the call due for recovery, and no attempt has run since.
    */
   readonly isMethodMissing?: boolean | undefined;
-  /** How many reruns in a row have not reached the work of earlier runs, or have not got past a stored error. */
+  /**
+   * How many reruns in a row made no progress. Such a rerun either did not reach a step or transaction of an earlier
+   * run, or failed after it was given a stored transaction error.
+   */
   readonly misses?: number | undefined;
-  /** True if the latest of those `misses` has skipped nothing, and has only failed after a stored error. */
+  /**
+   * True if the latest rerun without progress skipped no earlier step or transaction, but failed after a transaction
+   * rethrew its stored error. The call is then reported with the reason `error-caught` instead of `step-missed`.
+   */
   readonly isStuckAtError?: boolean | undefined;
   /**
-   * The step with an unknown outcome that the failed reruns have not reached. Set once `misses` is `MISSES_TO_REPORT`.
+   * The step with an unknown outcome that the failed reruns have not reached. Set once `MISSES_TO_REPORT` reruns in a
+   * row have made no progress.
    */
   readonly missedStep?: string | undefined;
   readonly lastError?: string | undefined;
@@ -153,7 +186,8 @@ export interface UnloggedChange {
 }
 
 /**
- * The body of a journal entry. A closed entry has no `call`, and keeps only the step data that later keys depend on.
+ * The body of a journal entry. Once the call has ended, `call` is absent, and `steps` keeps only the data from which
+ * the steps' later idempotency keys are derived.
  */
 export interface SavedJournal {
   readonly call?: SavedCall | undefined;
@@ -170,12 +204,17 @@ export function obstacleOf({ waiting }: SavedCall): Obstacle | undefined {
 }
 
 /**
- * A call is reported after this many reruns in a row have failed before reaching the work of earlier runs. A single
- * failure may be a lost connection, after which the next recovery finishes the call.
+ * A call is reported as needing attention after this many reruns in a row have failed before reaching the steps and
+ * transactions of earlier runs. One failure is not enough: it may be a lost connection, after which the next recovery
+ * finishes the call.
  */
 export const MISSES_TO_REPORT = 2;
 
-/** Undefined until the misses are to be reported. Entries of earlier versions have `missedStep` without `misses`. */
+/**
+ * Returns the reason to report for a call whose reruns make no progress. Undefined while fewer than `MISSES_TO_REPORT`
+ * reruns in a row have failed that way. Entries from earlier releases have no `misses` count, so `missedStep` alone is
+ * also enough.
+ */
 export function reasonOfMisses({
   misses = 0,
   missedStep,
@@ -190,8 +229,9 @@ export function isMissReason(reason: UnfinishedReason): reason is MissReason {
 }
 
 /**
- * Reduces an entry to what is kept after the call has ended: the refusal counts. Later calls need them to avoid step
- * keys that the provider still remembers.
+ * Reduces a journal entry to what is kept after the call has ended: how often each step was refused. A later call with
+ * the same key derives new idempotency keys from these counts, because the provider may still replay a refusal for the
+ * old keys.
  */
 export function closed({ steps }: SavedJournal): SavedJournal {
   return {
@@ -209,41 +249,43 @@ export function currentStepOf({ call, steps }: SavedJournal): string | undefined
 
 const MAX_SWEEP_PERIOD_MS = 5_000;
 const MAX_DOUBLINGS = 8;
-/** How often a call that nothing will recover is reported again. */
+/** The interval at which the warning is repeated for an unfinished call that no recovery will finish. */
 export const REMINDER_MS = 60 * 60_000;
 
 export function sweepPeriodMs(leaseMs: number): number {
   return Math.min(leaseMs, MAX_SWEEP_PERIOD_MS);
 }
 
-/** The pause before the next recovery. It doubles with each one that has failed. */
+/** The pause before the call's next recovery. It doubles with each failed recovery. */
 export function pauseMs({ recoveries, leaseMs }: SavedCall): number {
   return recoveries === 0 ? 0 : sweepPeriodMs(leaseMs) * 2 ** Math.min(recoveries - 1, MAX_DOUBLINGS);
 }
 
 /**
- * Why a call needs attention. No recovery will come, except after `step-missed` and `error-caught`. Later releases may add
- * reasons.
+ * Why an unfinished call needs attention. Recoveries continue only after `step-missed` and `error-caught`. Later
+ * releases may add reasons.
  *
- * - `no-recover`: the method has no `recover`, or was renamed, so only a client's retry continues it.
- * - `refused`: a step was refused after another was done. Only a client's retry tries it again.
- * - `refusal-final`: the method threw a refusal after it had acted on it, and a step is done. The refused step is not sent
- *   again. Let the method throw `UndoneError`, or end the call with `resolve()`.
- * - `gave-up`: its recoveries have failed for `retentionMs`.
+ * - `no-recover`: the method has no `recover`, or was renamed, so only a client's retry continues the call.
+ * - `refused`: a step was refused after another was done. Only a client's retry sends the refused step again.
+ * - `refusal-final`: the method acted on a refusal and then threw it, and another step is done. The refused step is not
+ * sent again. Let the method throw `UndoneError`, or end the call with `resolve()`.
+ * - `gave-up`: the call's recoveries have failed for `retentionMs`.
  * - `unknown-step`: `onUnknown` has left a step to an operator.
- * - `input-changed`: a rerun gave a done or unknown step another input.
+ * - `input-changed`: a rerun passed a different input to a done or unknown step.
  * - `result-omitted`: a rerun needs the result of a done step, which could not be stored.
- * - `max-attempts`: it has crashed or lost its lock `maxAttempts` times without progress.
- * - `code-changed`: the method's parameters have moved. Version 0.6 also gave it to a rerun that passed over done work.
+ * - `max-attempts`: the call has crashed or lost its lock `maxAttempts` times without progress.
+ * - `code-changed`: the method's parameters have changed position. Release 0.6 also used this reason for a rerun that
+ * skipped done work.
  * - `step-missed`: two reruns in a row have not reached a step or a committed transaction of an earlier run.
- * - `error-caught`: the method went on after a transaction had failed, so that does not run again. Two reruns in a row got
- *   its stored error, and failed without `UndoneError`.
+ * - `error-caught`: the method went on after a transaction had failed, so that transaction does not run again. Two
+ * reruns in a row got its stored error, and failed without `UndoneError`.
  */
 export type UnfinishedReason = 'no-recover' | 'gave-up' | MissReason | RefusalReason | Obstacle;
 
 /**
- * Returns why no recovery will come, or undefined if one will. Recoveries give up when their pauses add up to `retentionMs`, so
- * a downtime does not count.
+ * Returns why the call will get no further recovery, or undefined if it will get one. Recoveries give up when the
+ * planned pauses between them add up to `retentionMs`. Elapsed time is not used, so that downtime of the application
+ * does not count.
  */
 export function reasonToWait(call: SavedCall): UnfinishedReason | undefined {
   if (call.waiting) return call.waiting.reason;

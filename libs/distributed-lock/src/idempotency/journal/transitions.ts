@@ -17,7 +17,10 @@ export interface CallState {
 
 interface Request {
   readonly input: string;
-  /** The key for the provider. Ignored if the step's outcome is unknown, because such a step keeps its earlier key. */
+  /**
+   * The idempotency key to send to the provider. Ignored if the step's outcome is unknown, because such a step keeps
+   * its earlier key.
+   */
   readonly key: string;
   readonly firstSentAtMs: number;
   readonly lastSentAtMs: number;
@@ -67,8 +70,8 @@ export function withInner(step: SavedStep, operation: Operation): SavedStep {
 }
 
 /**
- * Records that the method caught the refusals of the steps `names`, and begins `next`. Each rerun then gets the same
- * refusals. If it sent those steps again, both a step and its fallback could succeed.
+ * Records that the method caught the refusals of the steps `names`, and now begins the operation `next`. Each rerun
+ * then gets the same refusals. If a rerun sent those steps again instead, both a step and its fallback could succeed.
  */
 export function caught({ call, steps }: CallState, names: ReadonlySet<string>, next: Operation): CallState {
   const begun = call?.afterRefusals ?? [];
@@ -86,8 +89,8 @@ export function begunAfter(call: SavedCall | undefined, { caughtAt }: SavedStep)
 }
 
 /**
- * True if a transaction began after the step's refusal, and may have acted on it, as by releasing a reservation. Such a
- * step is never sent again.
+ * True if the method began a transaction after the step was refused. That transaction may have reacted to the refusal,
+ * for example by releasing a reservation, so the step is never sent again.
  */
 export function wasActedOn(call: SavedCall | undefined, step: SavedStep): boolean {
   return begunAfter(call, step).some(([kind]) => kind === 'transaction');
@@ -98,7 +101,10 @@ export function isFollowedByDoneStep({ call, steps }: CallState, step: SavedStep
   return begunAfter(call, step).some(([kind, name]) => kind === 'step' && steps.get(name)?.state === 'done');
 }
 
-/** Records that the method caught these transaction errors, and begins `next`. Each rerun then gets the same errors. */
+/**
+ * Records that the method caught these transaction errors, and now begins the step or transaction `next`. In each
+ * rerun, those transactions then throw their stored errors instead of running.
+ */
 export function withCaughtErrors(
   call: SavedCall,
   errors: readonly Omit<CaughtError, 'caughtAt'>[],
@@ -128,8 +134,9 @@ export function withoutCaughtError(call: SavedCall, name: string): SavedCall {
 }
 
 /**
- * Restores the `caughtAt` that version 0.5 clears when it stores a call as `refused`, even if a transaction has acted
- * on the refusal. Such an entry has a transaction in `afterRefusals` that no step's `caughtAt` covers.
+ * Repairs an entry written by release 0.5. When that release stored a call as `refused`, it cleared the step's
+ * `caughtAt` even if a transaction had followed the refusal. Such an entry is recognized by a transaction in
+ * `afterRefusals` that comes before every step's `caughtAt`. This function sets `caughtAt` on the refused step again.
  */
 export function withCatchRestored({ call, steps }: CallState): CallState {
   const firstCatch = Math.min(...[...steps.values()].map(({ caughtAt = Infinity }) => caughtAt));
@@ -153,7 +160,10 @@ const OPERATORS_REFUSAL: SavedError = {
   isByOperator: true,
 };
 
-/** Applies an operator's decision. Undefined if there is no such step, or if it must not be sent again. */
+/**
+ * Applies an operator's decision to the step `name`. Returns undefined if there is no such step. Also returns undefined
+ * for `'no-effect'` if a transaction has followed the step's refusal, because the step must then not be sent again.
+ */
 export function resolved(
   { call, steps }: CallState,
   name: string,

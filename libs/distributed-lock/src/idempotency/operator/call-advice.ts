@@ -6,18 +6,20 @@ import type { UnfinishedReason } from '../journal/saved-call.js';
 import type { UnfinishedCall } from './unfinished-calls.js';
 
 /**
- * - `completed`: the step has happened, with a result.
- * - `refused`: the provider has refused the step. The method gets a refusal from it.
- * - `no-effect`: the step has had no effect.
- * - `recover`: a recovery should try now.
- * - `resolve`: the whole call is done, with a result.
- * - `forget`: the next call runs as if the unknown attempt had not.
+ * The actions that an operator can take on a call.
+ *
+ * - `completed`: mark the step as done, with a result.
+ * - `refused`: mark the step as refused by the provider. The step then throws a refusal in the method.
+ * - `no-effect`: mark the step as having had no effect.
+ * - `recover`: start a recovery now.
+ * - `resolve`: mark the whole call as done, with a result.
+ * - `forget`: let the next call run as if the attempt with the unknown outcome had never run.
  */
 export const CALL_ACTIONS = ['completed', 'refused', 'no-effect', 'recover', 'resolve', 'forget'] as const;
 export type CallAction = (typeof CALL_ACTIONS)[number];
 
 export interface CallAdvice {
-  /** A few words for a list. */
+  /** The call's state in a few words, as shown in a list of calls. */
   readonly status: string;
   readonly advice: string;
   /** The actions that fit the state, the usual ones first. */
@@ -85,17 +87,17 @@ export function adviceOnCall({
       actions: [],
     };
   if (state === 'running') return RUNNING;
-  // After `code-changed`, no action on a step is offered: the changed code would stop at the same place again.
+  // If the reason is `code-changed`, offer no action on a step: the changed code would stop at the same place again.
   const stepState = step === undefined || reason === 'code-changed' ? undefined : steps[step];
   const actions: CallAction[] = [];
-  // A done step offers `completed`, to correct its result. It offers `no-effect`, which sends the step again, only if its
-  // input has changed.
+  // For a done step, offer `completed`, which corrects the stored result. Offer `no-effect`, which sends the step
+  // again, only if the step's input has changed.
   if (stepState && stepState !== 'refused') actions.push('completed');
   if (stepState === 'unknown') actions.push('refused');
   if (stepState === 'unknown' || (stepState === 'done' && reason === 'input-changed'))
     actions.push('no-effect');
-  // After `code-changed`, retries are rejected until the action `recover` is taken. So it is offered even if the method
-  // lacks the option `recover`.
+  // A call stopped as `code-changed` rejects all retries until an operator takes the action `recover`. So offer that
+  // action even if the method lacks the option `recover`.
   if (hasRecover || reason === 'code-changed') actions.push('recover');
   actions.push('resolve');
   if (reason) return { status: describeWait(reason).status, advice: REASONS[reason].join(' '), actions };
@@ -143,7 +145,7 @@ const RECORD_ADVICE: Readonly<Record<StoredRecord['state'], CallAdvice>> = {
   absent: { status: 'failed', advice: 'Its attempts have failed. The next call runs it again.', actions: [] },
 };
 
-/** The advice for a record without unfinished steps. */
+/** Returns the status, advice and possible actions to show an operator for a record that has no unfinished steps. */
 export function adviceOnRecord({ state }: StoredRecord): CallAdvice {
   return RECORD_ADVICE[state];
 }

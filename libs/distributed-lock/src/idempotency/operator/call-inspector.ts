@@ -1,5 +1,6 @@
-// Finds, describes and settles calls for the command line and the dashboard. Each change needs a reason and the revision
-// that was shown. Nothing here starts a recovery in this process, and only a change needs the journal's table.
+// Finds, describes and settles calls for the command line and the dashboard. To change a call, the operator must give a
+// reason, and the revision of the call that they were shown. Nothing here starts a recovery in this process. Reads work
+// without the journal's table; only changes need it.
 
 import {
   hasCode,
@@ -33,32 +34,35 @@ import type { ChangeOutcome, UnfinishedCall, UnfinishedCalls } from './unfinishe
 /** The calls whose first step began more than the default `leaseMs` ago. A younger call is usually just running. */
 export interface OverdueCalls {
   readonly count: number;
-  /** 0 if there is none. */
+  /** The age of the oldest overdue call. 0 if no call is overdue. */
   readonly oldestMs: number;
 }
 
 /** What an operator has typed: a key or the id of a record, and the other parts of the call's identity. */
 export type CallAddress = Pick<IdempotentCall, 'operation' | 'caller' | 'tenant'> & {
   readonly key: string;
-  /** The business key, if `key` is an id and that is known. */
+  /** If `key` holds a record id: the call's readable key, such as `payout:42`, when known. */
   readonly keyOfId?: string | undefined;
 };
 
 export interface CallChange {
   readonly action: CallAction;
   readonly step?: string | undefined;
-  /** Typed JSON, as the operator has written it. */
+  /** The result that the operator has entered for the step or the call, as typed JSON text. */
   readonly result?: string | undefined;
   readonly revision: string;
   readonly reason: string;
   /** Forces a change that contradicts the stored state, or whose result does not fit the step. */
   readonly confirmed?: boolean | undefined;
-  /** Set by the command line, which cannot write to the application's log. */
+  /** True if the change comes from the command line, a separate process that cannot write to the application's log. */
   readonly isRemote?: boolean;
 }
 
 export interface ChangeReport {
-  /** `unconfirmed`: the change looks wrong, and is only made if it is repeated with `confirmed`. */
+  /**
+   * The result of the change. `unconfirmed`: nothing was changed, because the change looks wrong. The operator must
+   * repeat it with `confirmed`.
+   */
   readonly outcome: ChangeOutcome | 'unconfirmed';
   /** Tells the operator what was changed and what happens next, or why nothing was changed. */
   readonly message: string;
@@ -66,7 +70,7 @@ export interface ChangeReport {
   readonly key?: string;
 }
 
-/** The name of the change in the event `repaired`. */
+/** Maps each operator action to the value of `by` in the `repaired` event. */
 const REPAIRS = {
   completed: 'resolveStep',
   refused: 'resolveStep',
@@ -84,7 +88,7 @@ const REJECTIONS: Readonly<Record<Exclude<ChangeOutcome, 'changed'>, string>> = 
 
 const COMPLETED = 'the call is already completed';
 
-/** Long, because one request of a scan may read a whole table. */
+/** The timeout of each request of a scan for records. It is long, because one request may read a whole table. */
 const SCAN_TIMEOUT_MS = 60_000;
 const READS_AT_ONCE = 50;
 const MAX_REASON_LENGTH = 200;
@@ -92,7 +96,10 @@ const RECORD_ID = /^[\w-]{43}$/;
 
 interface Dependencies {
   readonly calls: UnfinishedCalls;
-  /** The `Journals` that attempts write to. It is open once this process has run a step. */
+  /**
+   * The `Journals` instance that this process's attempts write to. Its `isOpen` is true once the process has run a
+   * step.
+   */
   readonly journals: Journals;
   readonly log: CallLog;
   /** The flags that the command line needs to find this application's stores. */
@@ -110,15 +117,18 @@ export class CallInspector {
 
   constructor(private readonly dependencies: Dependencies) {}
 
-  /** True if the application is known to use steps. Only then may the journal be read on a schedule. */
+  /** True if the application is known to use steps. Callers may poll the journal only if this is true. */
   get hasSteps(): boolean {
     return this.dependencies.journals.isOpen || this.#hasSeenEntry;
   }
 
-  /** Looks once for the unfinished calls of other processes, unless {@link hasSteps} is true already. Never rejects. */
+  /**
+   * Checks whether the journal has any unfinished call, such as one from another process, and sets {@link hasSteps} if
+   * so. Does nothing if `hasSteps` is already true. Never rejects.
+   */
   async lookForSteps(): Promise<void> {
     if (this.hasSteps) return;
-    // An application without steps may lack the privilege for this command.
+    // Ignore errors: an application without steps may lack the store permission to read the journal.
     const page = await this.dependencies.journals.list('', 1).catch(() => undefined);
     if (page?.entries.length) this.#hasSeenEntry = true;
   }
@@ -143,7 +153,7 @@ export class CallInspector {
     const matches = ({ key, method }: SavedCall): boolean =>
       `${key} ${readableKey(key)} ${method}`.toLowerCase().includes(part);
     const [exact, similar] = await Promise.all([
-      // The search text need not be a valid key.
+      // Also look up the search text as an exact key. If it is not a valid key, that look-up finds nothing.
       this.find({ key: text }).catch((error: unknown) =>
         hasCode(error, 'LOCK_KEY_INVALID') ? [] : Promise.reject(error as Error),
       ),
@@ -153,8 +163,8 @@ export class CallInspector {
   }
 
   /**
-   * Scans the store for the records without unfinished steps whose outcome is unknown. A record does not name its
-   * namespace, so this includes those of other applications on the store.
+   * Scans the store for records that have an unknown outcome and no unfinished steps. A record does not store its
+   * namespace, so the result includes records of other applications that share the store.
    */
   scan(): Promise<CallView[]> {
     return this.#send(async () => {
@@ -172,25 +182,25 @@ export class CallInspector {
   }
 
   /**
-   * Describes one call. Null if there is neither an unfinished call nor a record.
-   *
-   * @param isKeyExact whether the record id can be computed from the other parts of `name`. False for a key from a
-   * report, which lacks its tenant
+   * Describes one call for an operator. Null if there is neither an unfinished call nor a record.
+   * @param isKeyExact true if `name` has every part from which the record id is computed. False for a key taken from
+   * the activity that a replica publishes for the dashboard, which lacks the tenant
    */
   async show(name: CallName, isKeyExact = false): Promise<CallView | null> {
     const call = await this.#send(() => this.dependencies.calls.get(name.id));
     return call ? viewOfCall(call, this.dependencies.flags) : this.showRecord(name, isKeyExact);
   }
 
-  /** As {@link show}, for an application without steps. */
+  /** As {@link show}, but reads only the record and not the journal. For an application without steps. */
   async showRecord(name: CallName, isKeyExact = false): Promise<CallView | null> {
     const record = await this.#send(() => this.dependencies.calls.readRecord(name.id));
     return record && viewOfRecord(name, record, this.dependencies.flags, isKeyExact);
   }
 
   /**
-   * Finds the calls at an address. If a bare key matches no call exactly, this returns the unfinished calls that have
-   * the key under any tenant, operation or caller, or that have sent it to a provider in a step.
+   * Finds the calls that match what the operator has typed. If only a key was given and no call matches it exactly, the
+   * search widens to unfinished calls: those with that key under any tenant, operation or caller, and those with a step
+   * that sent that key to a provider.
    */
   async find(address: CallAddress): Promise<CallView[]> {
     const { key: typed, operation, caller, tenant = null } = address;
@@ -222,7 +232,8 @@ export class CallInspector {
   }
 
   /**
-   * Changes the call at `address` that has the revision, and reports the change.
+   * Finds the call at `address` whose revision equals `change.revision`, applies the change to it, and reports the
+   * change.
    *
    * @throws {LockConfigInvalidError} the change is incomplete, or does not fit the call; nothing was changed
    * @throws {StoreUnavailableError} the call may have changed or not
@@ -263,7 +274,10 @@ export class CallInspector {
     };
   }
 
-  /** Emits the event of a change, logs it, and publishes it for the dashboard. */
+  /**
+   * Announces an operator's change to a call: emits the `repaired` event, logs the change, and publishes it for the
+   * dashboard.
+   */
   report(
     record: NamedRecord,
     action: CallAction,
@@ -278,8 +292,8 @@ export class CallInspector {
       ...(why !== undefined && { reason: why }),
     });
     if (!isRemote) log.noteChange(record, change, why);
-    // A remote change that is saved in the journal entry (`unlogged`) counts as logged, because a replica logs it
-    // later.
+    // `isLogged` tells replicas not to log the published change again. It is also true for a command-line change that
+    // is saved in the journal entry (`unlogged`), because a replica will log it from there.
     const isLogged = !isRemote || unlogged !== undefined;
     return reports.publishChange(record, { change, reason: why ?? 'from code', isLogged });
   }
@@ -300,7 +314,8 @@ export class CallInspector {
       const encoded = await encodeResult(id, 'value', parseResult(result), rules);
       if (encoded.result.outcome === 'omitted')
         throw invalid(`the result cannot be stored. ${(encoded.omittedBecause as Error).message}`);
-      // The method's own retentionMs is unknown here. The record keeps at least the time that it had left.
+      // The method's own `retentionMs` is unknown here. So keep the result for the default retention, or for the
+      // record's remaining lifetime if that is longer.
       return calls.resolve(
         id,
         encoded.result,
@@ -357,7 +372,9 @@ export class CallInspector {
   }
 }
 
-/** The error never quotes the text, because a result may be confidential. */
+/**
+ * Parses a result that an operator has typed. The error never quotes the text, because a result may be confidential.
+ */
 function parseResult(text: string | undefined): unknown {
   if (text === undefined) throw invalid('give the result as JSON, or null if there is none');
   let isExact = true;

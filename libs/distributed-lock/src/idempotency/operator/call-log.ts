@@ -25,26 +25,41 @@ import { describeWait } from './call-advice.js';
 import type { CallReports, NamedRecord } from './call-reports.js';
 import { callCommand } from './call-view.js';
 
-/** The subject of an event: the identity of an attempt, or the saved call if a sweep has emitted it. */
+/**
+ * The call that an event is about. An attempt's event has the call's identity. A recovery sweep's event has the
+ * `SavedCall` from the journal.
+ */
 type Subject = Pick<NamedRecord, 'key' | 'label'> & Partial<NamedRecord & SavedCall>;
 
 /** What this process has last logged about a call. */
 type Logged =
-  /** An attempt continues the call, and nothing has been logged. `busyAttempt` has failed on a busy lock, and was not counted. */
+  /**
+   * An attempt is continuing an earlier attempt's call, and the call has not been logged as unfinished. `busyAttempt`
+   * is the number of an attempt that failed on a busy lock. The next attempt gets the same number, and must not be
+   * logged as a takeover after a crash.
+   */
   | { readonly state: 'continued'; readonly busyAttempt?: number }
   | { readonly state: 'unfinished'; readonly recoveryError?: string }
   | { readonly state: 'waiting'; readonly reason: UnfinishedReason; readonly step: string | undefined };
 
-/** A reported call, for which this process polls the changes of operators. All times are monotonic. */
+/**
+ * A call that this process has warned about. The process polls for an operator's changes to the call, to log them. All
+ * times are from the monotonic clock.
+ */
 interface Watch {
   readonly key: string;
-  /** Changes before this time are ignored: they have been logged, or concern an earlier alarm. */
+  /**
+   * Operator changes made before this time are ignored: they are already logged, or they respond to an earlier warning.
+   */
   sinceMs: number;
   readonly alarmAtMs: number;
   untilMs: number;
 }
 
-/** Bounds the tracked calls by evicting the oldest, because a call that another replica finishes is never removed. */
+/**
+ * The most calls that are tracked; beyond it, the oldest is evicted. The limit is needed because this process never
+ * removes a call that another replica finishes.
+ */
 const MAX_CALLS = 10_000;
 const WATCH_PERIOD_MS = 5_000;
 const OUTAGE_PAUSE_MS = 5 * 60_000;
@@ -102,11 +117,13 @@ export class CallLog {
   }
 
   #claimed(call: Subject, { takenOver, attempt }: Event<'claimed'>, isRecovery: boolean): void {
-    // An operator may have ended the earlier call with this id. Log that change before any alarm about the new call.
+    // This process has warned about an earlier call with this record id. A fresh claim suggests that an operator has
+    // ended that call. Log the operator's change now, before any warning about the new call.
     if (!takenOver && this.#watched.has(call.id ?? '')) void this.#logRemoteChanges();
     if (!takenOver && !isRecovery) return void (this.#calls.size > 0 && this.#calls.delete(nameOf(call)));
     const logged = this.#calls.get(nameOf(call));
-    // Attempt 1 follows no crash: an ordinary error that leaves the record lapsed is not counted as an attempt.
+    // Warn of a takeover only after a crash, and only once per call. A crash uses up an attempt number. So if the new
+    // attempt is number 1, its predecessor did not crash, but failed with an error that does not count as an attempt.
     const isNews = !logged || (logged.state === 'continued' && logged.busyAttempt !== attempt);
     if (takenOver && attempt > 1 && isNews)
       warn('CALL_TAKEN_OVER', { label: call.label, key: readableKey(call.key) });
@@ -116,8 +133,8 @@ export class CallLog {
   }
 
   /**
-   * Clears a `step-missed` alarm once the missed step has a known outcome. The start of a recovery does not clear it,
-   * because recoveries go on during the alarm.
+   * Clears the logged reason `step-missed` (reruns do not reach a step of an earlier run) once that step has a known
+   * outcome. The start of a recovery does not clear this reason, because recoveries keep running while it applies.
    */
   #reached(call: Subject, { step, outcome }: Event<'step'>): void {
     if (this.#calls.size === 0 || outcome === 'unknown') return;
@@ -132,7 +149,8 @@ export class CallLog {
     const state = this.#calls.get(nameOf(call))?.state ?? 'continued';
     if (attempt > 1 && state === 'continued' && isRetryableBusyLock(cause))
       return this.#set(call, { state, busyAttempt: attempt });
-    // Only a call with steps gets this error after its claim, and `CALL_UNFINISHED` has already been logged for it.
+    // Mark `IDEMPOTENCY_OUTCOME_UNKNOWN` as already logged. After a granted claim, only a call with steps fails with
+    // this error, and `CALL_UNFINISHED` has been logged for that call.
     if (hasCode(cause, 'IDEMPOTENCY_OUTCOME_UNKNOWN') && cause.key === call.key) markLogged(cause);
     if (!hasCode(cause, 'IDEMPOTENCY_UNFINISHED')) return;
     markLogged(cause);
@@ -154,8 +172,8 @@ export class CallLog {
     const logged = this.#calls.get(nameOf(call));
     if (logged?.state === 'waiting' || (logged?.state === 'unfinished' && logged.recoveryError === why))
       return;
-    // A store outage fails every recovery, and is logged separately. So log one failed recovery only, without its
-    // stack.
+    // A store outage fails every recovery, and is logged separately. So log at most one such failed recovery per
+    // `OUTAGE_PAUSE_MS`, without its stack.
     const isOutage = hasCode(applicationError(cause), 'STORE_UNAVAILABLE');
     if (isOutage && this.clock.monotonicMs() - this.#outageAtMs < OUTAGE_PAUSE_MS) return;
     if (isOutage) this.#outageAtMs = this.clock.monotonicMs();
@@ -171,10 +189,12 @@ export class CallLog {
     const isOfSweep = call.begunAtMs !== undefined;
     this.#set(call, { state: 'waiting', reason, step });
     this.#watch(call);
-    // Each failed retry of a client repeats these two reasons, so log them once. Other reasons recur only after an
-    // operator's change.
+    // Log `no-recover` and `refused` only once, because each failed retry of a client emits them again. Other reasons
+    // are emitted again only after an operator's change.
     if (isKnown && !isOfSweep && (reason === 'no-recover' || reason === 'refused')) return;
-    // If `lastError` is set, the failed attempt has already logged the alarm, maybe on another replica.
+    // If a recovery sweep finds a call that was reported before, it logs a reminder instead of a first alert. A call
+    // older than `REMINDER_MS` with a `lastError` counts as reported: its failed attempt has logged the first alert,
+    // maybe on another replica.
     const isOld = this.clock.wallMs() - (call.begunAtMs ?? Infinity) >= REMINDER_MS;
     const isReminder = isOfSweep && (isKnown || (isOld && call.lastError !== undefined));
     const { status, why } = describeWait(reason);
@@ -195,7 +215,8 @@ export class CallLog {
     const log = (): void => inform('log', 'CALL_FINISHED', { key: readableKey(call.key), outcome });
     const watch = this.#watched.get(call.id ?? '');
     if (!watch) return log();
-    // The command line publishes a change only after making it, so keep the call watched for one more poll.
+    // An operator may have ended the call from the command line, which publishes a change only after making it. So poll
+    // for operator changes once more, or that change might never be logged.
     watch.untilMs = this.clock.monotonicMs();
     void this.#logRemoteChanges().then(log);
   }
@@ -210,8 +231,9 @@ export class CallLog {
   }
 
   /**
-   * Polls the reports for an operator's change to this call, until the next reminder is due. A change that ends the
-   * call leaves no journal entry from which a replica could log it.
+   * Starts polling the store, for `REMINDER_MS`, for a change that an operator makes to this call from another process.
+   * Polling is needed because a change that ends the call leaves no journal entry from which a replica could log the
+   * change.
    */
   #watch({ id, key }: Subject): void {
     if (id === undefined) return;
@@ -235,7 +257,10 @@ export class CallLog {
     this.#timer.unref?.();
   }
 
-  /** Logs the changes that operators have made to watched calls from other processes. Never rejects. */
+  /**
+   * Logs the changes that operators have made from other processes to the calls that this process has warned about.
+   * Never rejects.
+   */
   async #logRemoteChanges(): Promise<void> {
     const changes = await this.reports.readChanges();
     const nowMs = this.clock.monotonicMs();

@@ -1,5 +1,5 @@
-// Passes failed retries, takeovers, unknown outcomes and the changes of operators to the report of this process.
-// `IdempotencyService` calls it with each event of a call.
+// Adds failed retries, takeovers, unknown outcomes and operator changes to the activity report that this process
+// publishes for the dashboard. `IdempotencyService` calls it with each event of a call.
 
 import { hasCode, type LockService, type ReportedRecord, type SettledCall } from '../../core/index.js';
 import { isRetryableBusyLock } from '../outcomes/busy-locks.js';
@@ -18,7 +18,7 @@ export class CallReports {
   note(record: NamedRecord, event: IdempotencyHappening): void {
     switch (event.type) {
       case 'claimed':
-        // Only a takeover after a crash is reported. A crash counts as an attempt, so attempt 1 cannot follow one.
+        // Report only a takeover after a crash. A crash uses up an attempt number, so attempt 1 cannot follow a crash.
         if (!event.takenOver || event.attempt === 1) return;
         return this.locks?.inspector.mainActivity.noteTakeover(record.label);
       case 'in-progress':
@@ -36,7 +36,10 @@ export class CallReports {
     }
   }
 
-  /** Publishes an operator's change at once, because the command line exits before its next report. Never rejects. */
+  /**
+   * Publishes an operator's change immediately, because the command line exits before its next periodic report would be
+   * sent. Never rejects.
+   */
   async publishChange(
     record: NamedRecord,
     change: Pick<SettledCall, 'change' | 'reason' | 'isLogged'>,
@@ -44,7 +47,10 @@ export class CallReports {
     await this.locks?.inspector.publishSettled({ ...this.#reported(record), ...change });
   }
 
-  /** The changes of all processes in the last day. Empty if the store keeps no reports, or does not respond. */
+  /**
+   * Returns the operator changes that any process has published in the last day. Empty if the store keeps no reports,
+   * or does not respond.
+   */
   async readChanges(): Promise<readonly SettledCall[]> {
     const inspector = this.locks?.inspector;
     return (await inspector?.snapshot(inspector.mainStore).catch(() => null))?.past.settled ?? [];

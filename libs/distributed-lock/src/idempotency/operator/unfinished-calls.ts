@@ -33,18 +33,21 @@ import type { MarkerDatabases } from '../steps/markers.js';
 export interface UnfinishedCall {
   /** The id of its record. */
   readonly id: string;
-  /** Empty if the call cannot be read here, as without the right `encryption`. `lastError` then says why. */
+  /**
+   * The call's key. Empty if this process cannot read the call, for example without the right `encryption`. `lastError`
+   * then says why.
+   */
   readonly key: string;
   readonly tenant?: string | null;
   readonly operation?: string;
   readonly caller?: string;
-  /** E.g. `BillingService.pay`. For `runOnce()`, the template of the key. */
+  /** The method's name, e.g. `BillingService.pay`. For `runOnce()`, the template of the key. */
   readonly method: string;
   /**
-   * - `lapsed`: a retry or a recovery continues it.
-   * - `running`: one is doing so now, or its first attempt has run for longer than `leaseMs`.
-   * - `refused`: a step was refused after another was done. Only a client's retry tries it again.
-   * - `abandoned`: it waits for an operator.
+   * - `lapsed`: no attempt is running. A retry or a recovery will continue the call.
+   * - `running`: a retry or a recovery is in progress, or the first attempt has run for longer than `leaseMs`.
+   * - `refused`: a step was refused after another was done. Only a client's retry sends the refused step again.
+   * - `abandoned`: the call waits for an operator.
    */
   readonly state: 'lapsed' | 'running' | 'refused' | 'abandoned';
   /** Why it needs attention. Undefined if a recovery will finish it. */
@@ -60,7 +63,10 @@ export interface UnfinishedCall {
   readonly recoveries: number;
   /** The error of the latest attempt. Undefined after a crash. */
   readonly lastError: string | undefined;
-  /** Changes whenever a step does. */
+  /**
+   * A short digest of the steps' states, which changes whenever a step changes. It detects that a call has moved on
+   * since it was listed.
+   */
   readonly revision: string;
   /** @internal */
   readonly label?: string;
@@ -72,11 +78,17 @@ export interface UnfinishedCall {
   readonly resultShape?: ResultShape | undefined;
 }
 
-/** `moved-on`: the call has changed since the given revision. `absent`: it is not unfinished, or has no such step. */
+/**
+ * The result of an operator's change. `moved-on`: the call has changed since the given revision. `absent`: the call is
+ * not unfinished, or has no such step.
+ */
 export type ChangeOutcome = 'changed' | 'running' | 'moved-on' | 'absent';
 
 const PAGE_SIZE = 100;
-/** A search by key decodes, and may decrypt, each entry. So it ends after this many pages. */
+/**
+ * The most pages that a search by key reads. The limit exists because the search must decode, and maybe decrypt, each
+ * entry.
+ */
 const SEARCHED_PAGES = 10;
 const REVISION_LENGTH = 8;
 
@@ -105,7 +117,7 @@ export class UnfinishedCalls {
     return calls.map(({ label: _, hasRecover: __, hasTransaction: ___, resultShape: ____, ...call }) => call);
   }
 
-  /** The calls that match, among the oldest thousand. */
+  /** Returns the unfinished calls for which `matches` is true. Only the oldest 1,000 are searched. */
   async search(
     matches: (call: SavedCall, steps: SavedJournal['steps']) => boolean,
     limit = Infinity,
@@ -129,7 +141,7 @@ export class UnfinishedCalls {
     return calls.filter((call) => call !== null);
   }
 
-  /** Null unless the call is unfinished. */
+  /** Returns the unfinished call with this record id, or null if there is none. */
   async get(id: string): Promise<UnfinishedCall | null> {
     const entry = await this.journals.get(id);
     return entry?.isOpen ? this.#viewOf(entry, undefined) : null;
@@ -146,19 +158,28 @@ export class UnfinishedCalls {
     return this.#change(id, revision, (state) => resolved(state, name, outcome), { unlogged });
   }
 
-  /** Lets the next sweep try again, also if the call waits or its recoveries have stopped. */
+  /**
+   * Makes the call due for recovery at the next sweep, even if it is waiting for an operator or a retry, or its
+   * recoveries have given up.
+   */
   recoverNow(id: string, revision?: string, unlogged?: UnloggedChange): Promise<ChangeOutcome> {
     return this.#change(id, revision, retried, { unlogged });
   }
 
-  /** Lists the call as `no-recover` until an attempt continues it. A replica that has its method still recovers it. */
+  /**
+   * Records that this replica lacks the call's method. The call is then listed with the reason `no-recover` until an
+   * attempt continues it. A replica that has the method still recovers the call.
+   */
   async noteMissingMethod(id: string): Promise<void> {
     const mark = ({ call, steps }: CallState): CallState | undefined =>
       call && !call.waiting ? { call: { ...call, isMethodMissing: true }, steps } : undefined;
     await this.#change(id, undefined, mark, {});
   }
 
-  /** Deletes a record. An unfinished call only loses its unknown steps. They keep their keys, in case they had an effect. */
+  /**
+   * Deletes a record. For an unfinished call, it drops only the steps with an unknown outcome. If those steps are sent
+   * again, they reuse their idempotency keys, in case they had an effect.
+   */
   async forget(id: string, revision?: string, unlogged?: UnloggedChange): Promise<ChangeOutcome> {
     const entry = await this.journals.get(id);
     if (entry?.isOpen) {
@@ -176,7 +197,10 @@ export class UnfinishedCalls {
     return response === 'forgotten' ? 'changed' : response;
   }
 
-  /** Completes a record whose outcome is unknown. An unfinished call ends with it. */
+  /**
+   * Stores `result` in a record whose outcome is unknown, and marks the record as done. If the call is unfinished, this
+   * also ends it.
+   */
   async resolve(id: string, result: StoredResult, keepMs: number, revision?: string): Promise<ChangeOutcome> {
     const entry = await this.journals.get(id);
     if (entry?.isOpen) {
@@ -192,7 +216,10 @@ export class UnfinishedCalls {
     return response === 'resolved' ? 'changed' : 'moved-on';
   }
 
-  /** Closes the entry of a call whose record is done, and starts the retention of its markers. */
+  /**
+   * Marks the journal entry as finished for a call whose record is done, and schedules the expiry of the call's
+   * markers.
+   */
   async close(entry: JournalEntry): Promise<void> {
     const saved = await this.journals.decode(entry);
     if (saved.call && (await this.journals.close(entry, saved, saved.call.keepMs)))
@@ -200,8 +227,8 @@ export class UnfinishedCalls {
   }
 
   /**
-   * Keeps the transaction markers of an unfinished call from expiring. Their expiry may have started if the call had
-   * ended, and the store then lost that write.
+   * Cancels the expiry of an unfinished call's transaction markers. They can have an expiry if the call had ended, and
+   * the store then lost the write that recorded the end.
    */
   async keepMarkers(call: SavedCall): Promise<void> {
     // If this fails, the next recovery sweep or attempt tries again.
@@ -247,7 +274,8 @@ export class UnfinishedCalls {
       if (completion) {
         if ((await this.#settle(id, ownerId, completion)) === 'refused') return 'moved-on';
         ending = undefined;
-        // If this fails, a sweep closes the entry.
+        // Mark the journal entry as finished, and schedule the expiry of the call's markers. If this fails, a recovery
+        // sweep does it later.
         await journal.close().then(
           () => this.markers.expireAll(call),
           () => undefined,
@@ -270,14 +298,15 @@ export class UnfinishedCalls {
       if (!journal.isOpen || call.rejectsTakeover) ending = FREED_AFTER_TAKEOVER;
       return 'changed';
     } finally {
-      // If this fails, the record lapses with its lease.
+      // Release the claim that was taken for this change. If that fails, the claim ends when its lease expires.
       if (ending) await this.#settle(id, ownerId, ending).catch(() => undefined);
     }
   }
 
   /**
-   * Forgets a lapsed record by claiming and freeing it. The store's `forget` could delete the result of a retry that
-   * has just taken the record over, whereas a claim is rejected after such a retry.
+   * Forgets a lapsed record by claiming it and then freeing it. The store's `forget` is not used, because it could
+   * delete the result of a retry that has just taken the record over. A claim is safe: the store rejects it after such
+   * a retry.
    */
   async #forgetLapsed(id: string, record: StoredRecord): Promise<ChangeOutcome> {
     const { fingerprint, label, attempt, expiresInMs: keepMs } = record;
@@ -355,12 +384,18 @@ export class UnfinishedCalls {
   }
 }
 
-/** Why no recovery will finish the call. A version of the method without steps may have abandoned its record. */
+/**
+ * Returns why no recovery will finish the call, or undefined if one will. An abandoned record counts as `unknown-step`
+ * even if the journal gives no reason, because a deployment of the method without steps may have abandoned the record.
+ */
 export function reasonOf(call: SavedCall, record: StoredRecord | null): UnfinishedReason | undefined {
   return record?.state === 'abandoned' && !call.waiting ? 'unknown-step' : reasonToWait(call);
 }
 
-/** Why a call needs attention although its recoveries go on. */
+/**
+ * Returns a reason for attention that does not stop the call's recoveries: a replica lacks the method, or reruns make
+ * no progress. Undefined if neither applies.
+ */
 function reasonBesideRecoveries(call: SavedCall): UnfinishedReason | undefined {
   return call.isMethodMissing ? 'no-recover' : reasonOfMisses(call);
 }
@@ -389,8 +424,8 @@ function revisionOf({ call, steps }: SavedJournal): string {
 }
 
 /**
- * The revision of a record. It changes with each attempt and when the outcome becomes known, but not when a retry is
- * rejected.
+ * Returns a short digest that shows whether a record has changed since an operator saw it. The digest changes with each
+ * attempt and when the outcome becomes known, but not when a retry is rejected.
  */
 export function revisionOfRecord(id: string, { state, fence }: StoredRecord): string {
   return shortDigest([id, fence, state === 'abandoned' ? 'lapsed' : state]);

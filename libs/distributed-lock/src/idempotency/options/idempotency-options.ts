@@ -49,8 +49,9 @@ export interface Attempt<Manager = any> {
   /** @throws {IdempotencyLeaseLostError} another attempt may be running by now */
   assertOwned(): void;
   /**
-   * True if an earlier attempt has left a done step or a committed transaction. Do not skip a check with it, because
-   * another method may have changed the row since. Check the row in a first `transaction()`, and mark it there.
+   * True if an earlier attempt has left a done step or a committed transaction. Do not use this flag to skip a check of
+   * a database row, because another method may have changed the row since. Instead, check the row and mark it in the
+   * call's first `transaction()`.
    */
   readonly resumed: boolean;
   /**
@@ -76,7 +77,8 @@ export interface Attempt<Manager = any> {
     options: StepOptions<NoInferring<T>>,
   ): Promise<T>;
   /**
-   * Runs a fenced transaction that commits once in this call. A rerun gets its result instead.
+   * Runs a fenced transaction that commits at most once per idempotent call. A rerun gets the stored result instead of
+   * running the transaction again.
    *
    * @param name unique within the call, and the same in every attempt
    * @param work gets TypeORM's `EntityManager`, or the `tx` of a `FencedDatabase`
@@ -88,7 +90,7 @@ export interface Attempt<Manager = any> {
   ): Promise<T>;
 }
 
-/** As `NoInfer`, which TypeScript has only since 5.4. */
+/** Equivalent to the built-in `NoInfer`, which needs TypeScript 5.4. */
 type NoInferring<T> = [T][T extends unknown ? 0 : never];
 
 /** Options of one call of `runOnce()`. */
@@ -208,7 +210,10 @@ export interface TransactionalOptions {
  */
 export type CrashHook<T> = (attempt: Attempt) => CrashVerdict<T> | Promise<CrashVerdict<T>>;
 
-/** `'rerun'`: run the work again. `'reject'`: leave it to an operator. `completed`: it was done, and this is its result. */
+/**
+ * What to do about a crashed attempt. `'rerun'`: run the work again. `'reject'`: leave the call to an operator. `{
+ * completed }`: the crashed attempt did the work, and this is its result.
+ */
 export type CrashVerdict<T> = 'rerun' | 'reject' | { readonly completed: T };
 
 /**
@@ -223,7 +228,10 @@ export type CrashVerdict<T> = 'rerun' | 'reject' | { readonly completed: T };
  * await idempotency.runOnce('payout:42', { finalErrors }, ({ idempotencyKey }) => bank.pay({ id: '42', idempotencyKey }));
  */
 export interface FinalErrors {
-  /** What to store of an error. Undefined if it is not final: a retry then runs the work again. */
+  /**
+   * Returns the data to store for `error`, so that retries get the same error. Return undefined for an error that
+   * should not be replayed: a retry then runs the work again.
+   */
   describe(error: unknown): unknown;
   /** Creates the error to throw from the value that `describe` returned. */
   revive(description: unknown): unknown;
@@ -286,8 +294,8 @@ const TRANSACTIONAL_RULES = {
 } satisfies OptionRules<TransactionalOptions>;
 
 /**
- * Validates the options of `runOnce()`. Those of `@Idempotent`, recognized by `minRetryMs`, were checked at
- * declaration.
+ * Validates the options of `runOnce()`. Options from `@Idempotent` are returned unchanged, because the decorator has
+ * already validated them. They are recognized by `minRetryMs`, which only the decorator sets.
  */
 export function readCallOptions<T>(options: RunOnceOptions<T>): RunOnceOptions<T> {
   return options.minRetryMs === undefined ? convertOptions(options, CALL_RULES, 'runOnce()') : options;
@@ -317,7 +325,8 @@ export function resolveOptions<T>(
   const { fingerprint = NO_FINGERPRINT, onCrash = ON_CRASH_RULE.default } = options;
   requireCrashRule(onCrash);
   const keepMs = Math.max(retentionMs, unknownRetentionMs);
-  // No spread: objects that are built by spreading are slow to create and to read, and this runs for every call.
+  // List each property instead of using an object spread. Objects built by spreading are slow to create and to read,
+  // and this runs for every call.
   return {
     leaseMs,
     retentionMs,
@@ -342,7 +351,10 @@ export function resolveOptions<T>(
   };
 }
 
-/** The defaults of an application, and those of the library where it has none. */
+/**
+ * Merges the application's defaults with the library's. The library's value is used for each option that the
+ * application has not set.
+ */
 export function resolveDefaults(defaults: IdempotencyDefaults = {}): Required<IdempotencyDefaults> {
   const given = convertOptions(defaults, IDEMPOTENCY_DEFAULT_RULES);
   const values = Object.entries(IDEMPOTENCY_DEFAULT_RULES).map(([name, rule]) => {

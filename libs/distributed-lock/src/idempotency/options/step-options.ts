@@ -55,7 +55,10 @@ export interface StepOptions<T> {
 
 /** Options of `attempt.transaction()`. */
 export interface AttemptTransactionOptions {
-  /** A guarded `DataSource` or a `FencedDatabase`. Default: the one that the call's locks protect, or the only one. */
+  /**
+   * The database to run the transaction in: a guarded `DataSource` or a `FencedDatabase`. Default: the database that
+   * the call's locks protect, or the application's only database.
+   */
   readonly database?: object;
   /** The isolation level. Default: that of the DataSource or database. */
   readonly isolation?: IsolationLevel;

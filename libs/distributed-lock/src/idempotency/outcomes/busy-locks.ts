@@ -1,15 +1,16 @@
-// Tracks whether a call that failed on a busy lock can simply be retried with its key. Each attempt that the error
-// passes through adds its verdict. The dashboard's reports and the `@Idempotent` routes read the result.
-// See docs/adr/0026-one-life-cycle.md.
+// Tracks whether a call that failed on a busy lock can simply be retried with the same key. As the error propagates
+// through nested idempotent calls, each one records whether a retry would run it again. The dashboard's reports and the
+// `@Idempotent` routes read the combined answer. See docs/adr/0026-one-life-cycle.md.
 
 import { hasCode } from '../../core/index.js';
 
 const isRetryable = new WeakMap<object, boolean>();
 
 /**
- * Records the verdict of one attempt that has failed with `error`. Other errors than `LOCK_TIMEOUT` are ignored.
+ * Records whether an attempt that failed with a `LOCK_TIMEOUT` error can simply be retried. Other errors are ignored.
  *
- * @param retryRuns false if a retry of this attempt would not just run it again. An enclosing attempt cannot override that
+ * @param retryRuns whether a retry would just run this attempt's work again. Once a nested attempt has passed false for
+ * this error, an enclosing attempt cannot change it to true
  */
 export function noteBusyLock(error: unknown, retryRuns: boolean): void {
   if (!hasCode(error, 'LOCK_TIMEOUT')) return;

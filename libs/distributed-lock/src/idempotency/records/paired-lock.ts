@@ -13,22 +13,31 @@ import {
 import type { ClaimAnswer, IdempotencyStore, RecordClaim } from '../store/idempotency-store.js';
 import type { PairableStore, PairedStores, RecordCompletion } from '../store/paired-stores.js';
 
-/** A completion that may be sent with the release. */
+/**
+ * The command that marks a record as done, prepared so that it can be sent in one round trip with the lock's release.
+ */
 export interface PendingCompletion extends RecordCompletion {
   readonly onSend: () => void;
   response?: 'settled' | 'refused' | undefined;
 }
 
 /**
- * The lock of an idempotent call, when both use one server. The acquisition is sent with the claim, and the completion
- * with the release.
- * No user code may run between the record and the lock. See docs/adr/0035-record-and-lock-share-their-round-trips.md.
+ * The lock of an idempotent call whose lock store and idempotency store use the same server. The lock is acquired in
+ * the same round trip as the record's claim, and released in the same round trip as the record's completion. So no user
+ * code may run between the claim and the acquisition, or between the release and the completion. See
+ * docs/adr/0035-record-and-lock-share-their-round-trips.md.
  */
 export class PairedLock {
-  /** Encodes the result, so that one command stores it and releases the lock. Undefined before the work, and after `cancel()`. */
+  /**
+   * Encodes the work's result, so that one command can both store it and release the lock. Undefined before the work
+   * starts, and after `cancel()`.
+   */
   prepareCompletion: ((value: unknown) => Promise<PendingCompletion> | undefined) | undefined;
   #hasSentClaim = false;
-  /** The timeout of commands on the record. The record's lease survives a pause in renewals of this length. */
+  /**
+   * The timeout of commands on the record. It is also how long renewals can safely pause without the record's lease
+   * expiring.
+   */
   #recordTimeoutMs = 0;
   #cancelAcquisition: (() => void) | undefined;
   #lease: Lease | undefined;
@@ -40,7 +49,10 @@ export class PairedLock {
     private readonly options: LockOptions,
   ) {}
 
-  /** Sends the claim. Only a call's first claim also acquires the lock; later ones follow a duplicate or a failure. */
+  /**
+   * Sends the claim. Only a call's first claim also acquires the lock. A repeated claim, after a concurrent duplicate
+   * or a failure, is sent alone.
+   */
   claim(store: IdempotencyStore, claim: RecordClaim, timeoutMs: number): Promise<ClaimAnswer> {
     const send = this.#hasSentClaim ? undefined : this.stores.claimAndAcquire?.bind(this.stores);
     this.#hasSentClaim = true;
@@ -57,7 +69,8 @@ export class PairedLock {
         });
         return both.then((response) => response.lock ?? { kind: 'busy', retryAfterMs: null });
       },
-      // Wait one more event-loop turn, because the earlier call joins the lock's queue in the turn of its response.
+      // Preserve the order of calls for this lock. An earlier call has requested it, and joins the local wait queue
+      // only in the event-loop turn in which the store responds. So this call waits for that response, plus one turn.
       queueBehind: (response) => {
         earlierCall = response.then(() => new Promise<void>((resolve) => nextTurn(resolve)));
       },
@@ -74,8 +87,9 @@ export class PairedLock {
       if (!this.prepareCompletion) return value; // the call was terminated meanwhile
       this.#lease = lease;
       lease.hold.releaseCommand = (request, timeoutMs) => {
-        // The record is not renewed during the combined command. If that may take too long, release the lock alone: a
-        // lapsed record would let a retry repeat the work.
+        // The record's lease is not renewed while the combined release-and-complete command is in flight. If the lock's
+        // timeout is longer than the record's, send the release alone. Otherwise the record could lapse meanwhile, and
+        // a retry would repeat the work.
         if (timeoutMs > this.#recordTimeoutMs) return lease.hold.lockStore.release(request, timeoutMs);
         completion.onSend();
         return send(request, completion, timeoutMs).then(({ lock, record }) => {
@@ -87,7 +101,10 @@ export class PairedLock {
     });
   }
 
-  /** Releases the lock if it was acquired with the claim and never used. A later release no longer completes the record. */
+  /**
+   * Stops combining the lock's commands with the record's. Releases the lock if it was acquired with the claim and
+   * never used. A later release of the lock no longer marks the record as done.
+   */
   cancel(): void {
     this.#cancelAcquisition?.();
     if (this.#lease) this.#lease.hold.releaseCommand = undefined;
@@ -95,13 +112,20 @@ export class PairedLock {
   }
 }
 
-/** Makes a call with a separate claim wait for an earlier call with a paired one. Otherwise it could take that call's lock, and run first. */
+/**
+ * Delays a granted claim until `earlierCall` resolves. That earlier call sent its claim together with its request for
+ * the same lock. Without the delay, this call could take the lock first, and overtake the earlier call.
+ */
 async function inOrder(response: ClaimAnswer, earlierCall: Promise<void> | undefined): Promise<ClaimAnswer> {
   if (response.kind === 'claimed') await earlierCall;
   return response;
 }
 
-/** Paired operations bypass the methods of both stores, so a store that the application has wrapped is never paired. */
+/**
+ * Returns the commands that combine a record operation and a lock operation in one round trip, if these stores support
+ * them. The combined commands bypass the stores' own methods, so this returns undefined if the application has wrapped
+ * either store.
+ */
 export function pairStores(records: PairableStore, locks: LockStore): PairedStores | undefined {
   const mayPair =
     records.pairWith &&

@@ -24,7 +24,7 @@ class Hidden {
   }
 }
 
-/** Its currency shows, its amount does not. */
+/** A class with hidden state: `currency` is an enumerable property, but the amount is a private field. */
 class Money {
   readonly #cents: number;
   constructor(

@@ -17,8 +17,8 @@ export interface IdempotentCall {
   /** E.g. `'payout:42'`, `PayoutKey({ id: 42 })`, or what a client sent in a header. */
   readonly key: KeyInput;
   /**
-   * The operation name, such as `'payments.create'`, if the key does not contain it. Records under another
-   * name are not found.
+   * The operation name, such as `'payments.create'`, for a key that does not contain it. The name is part of the record
+   * id, so a call does not find records stored under another name.
    */
   readonly operation?: string;
   /** The only caller that may see the result, such as a user id. */
@@ -53,17 +53,20 @@ interface RecordWithoutCaller {
   readonly key: string;
   readonly fingerprint: string | undefined;
   /**
-   * True if unidentified senders still use this record id. The record then belongs to the call only if `fingerprint`
-   * matches.
+   * True if requests without an identified caller still use this record id. The record then belongs to this call only
+   * if `fingerprint` matches.
    */
   readonly isStillInUse: boolean;
 }
 
 export interface RecordIdentity {
-  /** The name of the record in the store: a digest of everything in {@link IdempotentCall}. */
+  /** The id of the record in the store: a digest of everything in {@link IdempotentCall}. */
   readonly id: string;
   readonly key: string;
-  /** For events, metrics and operators who inspect the store. It contains no values, and so no personal data. */
+  /**
+   * The operation name or the key's template, shown in events, in metrics and to operators who inspect the store. It
+   * contains none of the key's values, and so no personal data.
+   */
   readonly label: string;
   /** The key that the work forwards to other services: see `Attempt.idempotencyKey`. */
   readonly idempotencyKey: string;
@@ -71,13 +74,16 @@ export interface RecordIdentity {
   readonly operation: string | undefined;
   readonly caller: string | undefined;
   readonly needsFingerprint?: boolean | undefined;
-  /** Set on a legacy record that several calls shared. */
+  /** Set if this identity is that of a record which earlier releases shared among several users or client keys. */
   readonly shared?: FormerlyShared | undefined;
-  /** Set on the record from before `caller` was set. */
+  /** Set if this identity is that of the record which the call had before the application set the option `caller`. */
   readonly withoutCaller?: RecordWithoutCaller;
 }
 
-/** Payment providers accept 255 characters. The rest is left for a suffix, such as `:mail`. */
+/**
+ * The longest key that is forwarded to other services as it is; a longer key is replaced by its digest. Payment
+ * providers accept 255 characters, which leaves room for a suffix such as `:mail`.
+ */
 const MAX_READABLE_LENGTH = 200;
 
 const MAX_ARGUMENTS_LENGTH = 10_000_000;
@@ -106,7 +112,8 @@ export function identityOf(
   // Quotes keep the parts apart, so 'a' and 'bc' never look like 'ab' and 'c'.
   const parts = `[${[qualified, operation ?? null, caller ?? null].map(quoted).join()}]`;
   const id = sha256(parts);
-  // A client's key may be personal data, and two clients may send the same one. Other services get the digest instead.
+  // Forward the key itself only if it has no operation or caller. Otherwise it may come from a client: it may be
+  // personal data, and two clients may send the same key. Other services then get the record id, a digest, instead.
   const readable = operation === undefined && caller === undefined && qualified.length <= MAX_READABLE_LENGTH;
   const idempotencyKey = readable ? qualified : id;
   return { id, key, tenant, operation, caller, label: operation ?? template, idempotencyKey };
@@ -117,9 +124,12 @@ function quoted(part: string | null): string {
   return JSON.stringify(part);
 }
 
-/** Requests are not compared: every request with the key counts as the same. */
+/** The fingerprint that turns comparison off: all requests with the same key count as the same request. */
 export const NO_FINGERPRINT = '';
-/** The first two characters name the algorithm. Stores compare only within one algorithm; record-matching.ts does the rest. */
+/**
+ * The prefix of a fingerprint of arguments or other data. A prefix identifies the fingerprint's algorithm. Stores
+ * compare two fingerprints only if their prefixes are equal. record-matching.ts compares those with different prefixes.
+ */
 export const OF_DATA = '1:';
 /** The prefix of a fingerprint of an HTTP request. Version 0.1 hashed the handler's arguments instead. */
 const OF_REQUEST = '2:';
@@ -170,14 +180,15 @@ export function fingerprintOfRequest(data: unknown): string {
 }
 
 /**
- * Hashes the option `fingerprint`, which may be any text, unless this library has computed it. Otherwise stores would
- * read its first two characters as an algorithm, and accept different requests as the same.
+ * Converts the user's `fingerprint` option, which may be any text, to a fingerprint with an algorithm prefix. A value
+ * that this library computed is returned unchanged. Any other text is hashed: stores would mistake its first two
+ * characters for the prefix, and treat two requests with different prefixes as the same.
  */
 export function asFingerprint(given: string): string {
   return given === NO_FINGERPRINT || OURS.test(given) ? given : fingerprintOf(given);
 }
 
-/** Whether this library has computed the fingerprint, in this version or another. */
+/** True if the fingerprint starts with an algorithm prefix, as those computed by any release of this library do. */
 export function isVersionedFingerprint(fingerprint: string): boolean {
   return /^\d:[\w-]{43}$/.test(fingerprint);
 }

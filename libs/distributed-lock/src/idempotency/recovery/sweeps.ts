@@ -1,5 +1,6 @@
-// Finds the unfinished calls that are due, and runs their recoveries. Every replica sweeps, and needs no lock for it: the store hands each due entry to
-// one sweep, and the claim of the record lets one attempt in.
+// Finds the unfinished calls that are due for recovery, and runs their recoveries. Every replica does this periodically
+// (a "sweep"), without a lock: the store hands each due journal entry to only one sweep, and the claim on the record
+// admits only one attempt.
 
 import {
   describeDuration,
@@ -40,9 +41,15 @@ interface MethodLimits {
 /** How many recoveries of one method a process runs at a time. */
 const SLOTS_PER_METHOD = 16;
 const PAGE_SIZE = 64;
-/** How many calls of one method's backlog become due again in each sweep period. */
+/**
+ * Limits how much of a backlog each sweep reads. When many calls of one method await recovery, their due times are
+ * spread out so that about this many become due per sweep period.
+ */
 const BACKLOG_PER_PERIOD = 256;
-/** A call is suspected of crashing its process after this many crashes. One is not enough, because a crash hits all running calls. */
+/**
+ * After this many crashes, a call is suspected of being what crashes its process. One crash is not enough evidence,
+ * because a crash hits all calls that are running in the process.
+ */
 const CRASHES_OF_A_SUSPECT = 2;
 /** The pause after a recovery that has failed before it could claim the record. */
 const AFTER_EARLY_FAILURE_MS = 60_000;
@@ -67,14 +74,21 @@ export class Sweeps {
     (method, position, freeSlot) =>
       this.#visit(position, freeSlot, () => this.#suspects.add(method, position)),
   );
-  /** The calls that may be crashing their process. They run one at a time, so that a crash counts against only one. */
+  /**
+   * The queue for calls that are suspected of crashing their process. They are recovered one at a time, so that a crash
+   * uses up an attempt of only one suspect.
+   */
   readonly #suspects = new RecoveryQueue({ perMethod: 1, total: 1 }, (_, position, freeSlot) =>
     this.#visit(position, freeSlot),
   );
-  /** The entries that this process cannot recover, though another one may. Each is reported once. */
+  /**
+   * The ids of the entries that this process has failed to recover, so that each failure is reported once. Another
+   * replica may still recover them.
+   */
   readonly #reported = new WarnOnce(10_000);
   /**
-   * The entries whose method this process lacks, by id and fence. A repeat shows that no attempt has run in between.
+   * The journal entries that this process could not recover because it lacks their method, keyed by record id and
+   * fencing token. Seeing the same pair in a later sweep shows that no attempt has run in between.
    */
   readonly #withoutMethod = new WarnOnce(10_000);
   #periodMs: number;
@@ -118,7 +132,9 @@ export class Sweeps {
     this.#suspects.clear();
   }
 
-  /** For `LockTesting`: visits each unfinished call once, whether it is due or not. */
+  /**
+   * For `LockTesting`: handles each unfinished call once as a recovery sweep would, whether or not its recovery is due.
+   */
   async visitAll(): Promise<void> {
     const { calls, journals } = this.dependencies;
     for (const { id } of await calls.all()) {
@@ -127,19 +143,24 @@ export class Sweeps {
     }
   }
 
-  /** Queues all due calls. It waits for no recovery, so the backlog of one method does not hide the calls of another. */
+  /**
+   * Queues every call that is due for recovery. It does not wait for the recoveries, so the backlog of one method does
+   * not delay the calls of another.
+   */
   async #sweep(): Promise<void> {
     const { journals, lifecycle } = this.dependencies;
     const seen = new Set<string>();
     const takenByMethod = new Map<string, number>();
-    // `takeDue` postpones each entry by `heldMs`. Reusing the previous page's delay usually saves a `postpone` per
-    // entry.
+    // `takeDue` fetches a page of due entries, and postpones their next due time by `heldMs`. Each page reuses the
+    // longest delay that the previous page needed. That is usually close enough, which saves a separate `postpone`
+    // command per entry.
     let heldMs = this.#periodMs;
     while (!this.isPaused && !this.#isStopped && !lifecycle.closing.aborted) {
       const due = await journals.send((journal, space, timeoutMs) =>
         journal.takeDue(space, PAGE_SIZE, heldMs, timeoutMs),
       );
-      // In a sweep that lasts longer than a period, its first entries become due again.
+      // Stop at a page that has only entries seen before. That happens when a sweep lasts longer than one period, so
+      // that its first entries become due again.
       const hasGoneRound = due.every(({ id }) => seen.has(id));
       for (const { id } of due) seen.add(id);
       const holdsMs = await Promise.all(due.map((entry) => this.#enqueue(entry, heldMs, takenByMethod)));
@@ -171,10 +192,10 @@ export class Sweeps {
   }
 
   /**
-   * Recovers the call, or closes its entry, or reports it. Never rejects: after a failure the entry is due again at a
-   * later sweep.
+   * Handles one due journal entry: recovers the call, or marks the entry as finished if the record is done, or reports
+   * that the call needs attention. Never rejects: after a failure the entry is due again at a later sweep.
    *
-   * @param freeSlot called if the recovery takes longer than its lease
+   * @param freeSlot frees this recovery's slot in the queue. Called if the recovery takes longer than its lease
    * @param setAside called in place of a recovery if the call may be crashing its process
    */
   async #visit(position: JournalPosition, freeSlot?: () => void, setAside?: () => void): Promise<void> {
@@ -185,7 +206,8 @@ export class Sweeps {
     let overdue: Timer | undefined;
     try {
       const [entry, record] = await Promise.all([journals.get(position.id), calls.readRecord(position.id)]);
-      // An attempt that has written since the sweep has also set the next due time.
+      // Skip an entry that has finished or changed since the sweep fetched it. The attempt that changed it has also set
+      // its next due time.
       if (!entry?.isOpen || entry.fence !== position.fence || entry.version !== position.version) return;
       if (record?.state === 'running') return;
       if (record?.state === 'done') return await calls.close(entry);
@@ -207,7 +229,8 @@ export class Sweeps {
       const name = this.currentNameOf(call);
       const method = this.#methods.get(name);
       if (!method) {
-        // Mark the call only at the second visit: at the first, a replica with the method may not have swept yet.
+        // Mark the call's method as missing only when this process sees the unchanged entry a second time. The first
+        // time, a replica that has the method may simply not have swept yet.
         if (!this.#withoutMethod.isFirst(`${entry.id} ${entry.fence}`) && !call.isMethodMissing)
           await calls.noteMissingMethod(entry.id);
         throw new Error(
@@ -244,8 +267,8 @@ export class Sweeps {
         hasCode(cause, 'IDEMPOTENCY_IN_PROGRESS', 'IDEMPOTENCY_KEY_REUSED', 'SHUTTING_DOWN')
       )
         return;
-      // Delays a recovery that failed before its claim. After a claim, the attempt has set the due time, and this has
-      // no effect.
+      // Postpone the next recovery, in case this one failed before it claimed the record. If it did claim the record,
+      // its attempt has already set the next due time, and the store ignores this command.
       if (!hasCode(cause, 'STORE_UNAVAILABLE')) await this.#postpone(entry, AFTER_EARLY_FAILURE_MS);
       if (isLockError(cause) || (await this.dependencies.journals.get(entry.id))?.isOpen)
         listeners.emit(subject, { type: 'recovery-failed', cause });
@@ -255,7 +278,7 @@ export class Sweeps {
     }
   }
 
-  /** With a timeout, because `decrypt` may call another service. */
+  /** Decodes an entry with a timeout, because the user's `decrypt` may call another service. */
   #decode(entry: JournalEntry): Promise<SavedJournal> {
     const { journals, clock } = this.dependencies;
     return withinTime(clock, BACKGROUND_TIMEOUT_MS, () => journals.decode(entry));
@@ -268,7 +291,10 @@ export class Sweeps {
   }
 }
 
-/** True if this call may be what crashes the process. It is set aside, so that it uses up no other call's attempts. */
+/**
+ * True if this call has crashed so often that it may be what crashes the process. Such a call is recovered in a
+ * separate queue, so that its crashes do not use up the attempts of other calls.
+ */
 function isSuspect(crashes: number, maxAttempts: number): boolean {
   return crashes > 0 && crashes >= Math.min(CRASHES_OF_A_SUSPECT, maxAttempts - 1);
 }

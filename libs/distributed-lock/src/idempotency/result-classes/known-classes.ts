@@ -10,11 +10,14 @@ import { objectIdClassNamed, objectIdClassOf } from './object-ids.js';
 type ErrorClass = (abstract new (...args: never[]) => unknown) & { readonly prototype: unknown };
 
 export interface EntityProvider {
-  /** Called again whenever a class is not found, because a DataSource may be initialised late. */
+  /**
+   * Returns the DataSources whose entities a result may contain. Called again whenever a class is not found, because a
+   * DataSource may be initialised late.
+   */
   readonly dataSources: () => readonly NamedSource[];
   /** The framework's error classes. A stored transaction error of such a class keeps its class in a rerun. */
   readonly errors?: readonly ErrorClass[];
-  /** Gets each instance of a replayed result, also those of registered classes. */
+  /** Called with each class instance in a replayed result, including instances of registered classes. */
   readonly onReplay?: (instance: object) => void;
 }
 
@@ -26,7 +29,7 @@ export class KnownClasses {
   /** The DataSource names and entity lists from which {@link #entities} was built, to detect a change. */
   #inputs: readonly unknown[] = [];
 
-  /** Returns the function that removes the provider. */
+  /** Adds a source of entity and error classes. Returns a function that removes it again. */
   add(provider: EntityProvider): () => void {
     this.#providers.add(provider);
     this.#entities = undefined;
@@ -63,7 +66,10 @@ export class KnownClasses {
     for (const { onReplay } of this.#providers) onReplay?.(instance);
   }
 
-  /** Builds the index again only if a DataSource has changed. Each initialization gives it a new list of entities. */
+  /**
+   * Returns the index of entity classes, and rebuilds it only if a DataSource has changed. A change is detected by the
+   * identity of `entityMetadatas`, because each initialization of a DataSource creates a new array.
+   */
   #readEntities(): EntityClasses {
     const sources = [...this.#providers].flatMap(({ dataSources }) => dataSources());
     const inputs = sources.flatMap(({ name, dataSource: { entityMetadatas } }) => [
@@ -80,7 +86,8 @@ export class KnownClasses {
 }
 
 /**
- * Identifies an application by objects that its `LockService` and `IdempotencyService` may share. Either one suffices.
+ * The two objects that identify an application when its entity and error classes are looked up. Its `LockService` and
+ * `IdempotencyService` may share `lifecycle`, `fences` or both, so either object finds the same classes.
  */
 interface Application {
   readonly lifecycle: object;

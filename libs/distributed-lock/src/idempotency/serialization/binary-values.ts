@@ -27,7 +27,9 @@ const VIEWS: ReadonlyMap<string, View> = new Map<string, View>(
   ].map((view) => [view.name, view as View]),
 );
 
-/** Undefined if `value` is not binary data. */
+/**
+ * Returns the class name and the base64 bytes of a buffer, typed array or `DataView`. Undefined for any other value.
+ */
 export function encodeBinary(value: object): EncodedBinary | undefined {
   const encoded = (kind: string, bytes: Buffer): EncodedBinary => ({
     kind,
@@ -40,7 +42,9 @@ export function encodeBinary(value: object): EncodedBinary | undefined {
   return encoded(type.name, Buffer.from(buffer, byteOffset, byteLength));
 }
 
-/** Undefined if `kind` is unknown. */
+/**
+ * Rebuilds a buffer, typed array or `DataView` from its class name (`kind`) and bytes. Undefined if `kind` is unknown.
+ */
 export function decodeBinary(kind: string, base64: string): object | undefined {
   const bytes = Buffer.from(base64, 'base64');
   if (kind === 'Buffer') return bytes;

@@ -1,5 +1,5 @@
-// Depth-first traversal without recursion, which reads typed JSON. The call stack then does not limit the
-// depth of a value.
+// A depth-first tree traversal, used to deserialize typed JSON. It does not recurse, so the call stack does not limit
+// the depth of a value.
 
 /** A node that has children. `join` gets their results, in order. */
 export class Branch<Node, Result> {

@@ -1,14 +1,21 @@
 // Joins pieces of JSON text, for the writer in typed-json.ts.
 //
-// All of it concatenates. `join()` would copy the text of the inner levels again at each level of nesting.
+// All code here uses string concatenation instead of `Array.join()`, which would copy the text of the inner levels
+// again at each level of nesting.
 
 /** Any character that `JSON.stringify()` may escape: a control character, a quote, a backslash or a surrogate. */
 const NEEDS_ESCAPE = /[^ !#-[\]-\ud7ff\ue000-\uffff]/;
 const STARTS_WITH_DIGIT = /^\d/;
-/** A longer text is not flattened, so that nested lists are not copied again at each level. */
+/**
+ * The longest string that `flattened()` copies into one contiguous piece. Longer strings are left alone, so that nested
+ * arrays are not copied again at each level.
+ */
 const MAX_FLATTENED_LENGTH = 100_000;
 const ITEMS_PER_CHUNK = 64;
-/** The most characters that the labels of all cached layouts may have. */
+/**
+ * Bounds the cache of `ObjectLayout`s. It is cleared when the quoted keys of all cached layouts exceed this many
+ * characters.
+ */
 const MAX_CACHED_LENGTH = 50_000;
 const MAX_LAYOUTS_PER_KEY = 16;
 
@@ -26,7 +33,10 @@ export function flattened(text: string): string {
   return text;
 }
 
-/** Collects the items of an array. It flattens them in chunks, so that a long array costs no more per item than a short one. */
+/**
+ * Builds the JSON text of an array from the texts of its items. Each chunk of items is copied into one contiguous
+ * string (see {@link flattened}), so that a long array costs no more per item than a short one.
+ */
 export class ArrayText {
   #chunks = '[';
   #latest = '';
@@ -45,7 +55,10 @@ export class ArrayText {
   }
 }
 
-/** The keys of an object, quoted and ordered. Objects with the same keys share one layout, so that this work is done once. */
+/**
+ * The precomputed JSON text and order of an object's keys. Objects with the same keys share one instance, so that the
+ * keys are quoted and sorted only once.
+ */
 export class ObjectLayout {
   /** The cached layouts, by their first key. */
   static readonly #cache = new Map<string | undefined, ObjectLayout[]>();
@@ -68,9 +81,9 @@ export class ObjectLayout {
   readonly keysLength: number = 0;
   /** Each key in quotes, with its colon. */
   readonly #labels: string[] = [];
-  /** The same, after a comma. */
+  /** Each key in quotes, with a leading comma and its colon. Used for every property but the first. */
   readonly #laterLabels: string[] = [];
-  /** Indexes into `keys`, in the order of the text. */
+  /** The order in which the properties are written, as indexes into `keys`. Computed on first use. */
   #order: readonly number[] | undefined;
   #sortedOrder: readonly number[] | undefined;
 
@@ -112,8 +125,8 @@ function sortedOrder(keys: readonly string[]): number[] {
 }
 
 /**
- * The indexes of `keys` in the order of an ordinary object, integer keys first. A proxy may list its keys in another
- * order, and must get the same text.
+ * Returns the indexes of `keys` in the order in which an ordinary object lists them: integer keys first. A proxy may
+ * list its keys in another order, but must serialize to the same text as an ordinary object.
  */
 function propertyOrder(keys: readonly string[]): number[] {
   if (!keys.some((key) => STARTS_WITH_DIGIT.test(key))) return keys.map((_, i) => i);

@@ -11,7 +11,10 @@ import {
   type ResultClasses,
 } from './typed-json.js';
 
-/** Where SDKs and HTTP clients keep their credentials and the request. These properties are not stored. */
+/**
+ * Matches the names of the properties in which SDKs and HTTP clients keep their credentials and the request. These
+ * properties are not stored.
+ */
 const INTERNAL = /^[_$]|^(?:client|config|options|req|request)$/;
 const CLASS_NAME = 'partial-copy';
 
@@ -22,7 +25,10 @@ class Parts {
   readonly data: Readonly<Record<string, unknown>>;
   /** The enumerable properties that are not in `data`. */
   readonly omitted: readonly string[];
-  /** The names of the other members of an instance. Undefined for a plain object. */
+  /**
+   * The names of an instance's non-enumerable and inherited members, such as methods and getters. Undefined for a plain
+   * object.
+   */
   readonly members: readonly string[] | undefined;
 
   constructor(value: object, isData: (part: unknown) => boolean = () => true) {
@@ -34,9 +40,11 @@ class Parts {
 }
 
 /**
- * Returns typed JSON of those properties of `value` that consist of data. Instances among them are copied in the same way.
+ * Returns typed JSON of those properties of `value` that contain only data. Nested class instances are copied in the
+ * same way.
  *
- * @throws {TypeError | RangeError} it is no object, or a collection with an item that cannot be copied, or too long
+ * @throws {TypeError | RangeError} `value` is not an object, or is a collection with an item that cannot be copied, or
+ * its text is too long
  */
 export function toPartialCopy(
   value: unknown,
@@ -65,12 +73,17 @@ export function fromPartialCopy(
 ): unknown {
   const revived: Parts[] = [];
   const value = fromTypedJson(text, classes, withFallback(known, copies(revived)));
-  // The traps are installed after deserializing, because the deserializer's `instanceof` would trigger them.
+  // Install the getters that throw for members that were not copied. This must follow deserialization, whose own
+  // `instanceof` checks would otherwise throw.
   for (const parts of revived) guard(parts, onMissing);
   return value;
 }
 
-/** Treats every instance as one class, which is stored as its {@link Parts}. `revived` collects those that are read. */
+/**
+ * Returns a `ClassFinder` that lets the serializer accept an instance of any class. It stores the instance's data
+ * properties, and the names of the members left out ({@link Parts}). When deserializing, it appends each `Parts` object
+ * to `revived`.
+ */
 function copies(revived: Parts[] = []): ClassFinder {
   const copy: KnownClass = {
     name: CLASS_NAME,
@@ -102,7 +115,7 @@ function membersOf(instance: object): string[] {
   return [...new Set(members.map(String))];
 }
 
-/** Makes the missing parts of a revived copy throw. */
+/** Changes a deserialized copy so that reading a member that was not copied throws the error from `onMissing`. */
 function guard({ data, omitted, members }: Parts, onMissing: OnMissing): void {
   const fail = (what: string): never => {
     throw onMissing(what);

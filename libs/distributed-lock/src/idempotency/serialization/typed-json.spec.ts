@@ -40,7 +40,10 @@ function roundTrip(value: unknown): unknown {
   return fromTypedJson(toTypedJson(value, { classes }), classes);
 }
 
-/** With the types of all parts, with -0, and with dates that are none. */
+/**
+ * Formats a value for comparison. The text shows the type of every nested value, and distinguishes -0 and invalid
+ * dates.
+ */
 function shown(value: unknown): string {
   return inspect(value, { depth: Infinity, maxArrayLength: Infinity, maxStringLength: Infinity });
 }

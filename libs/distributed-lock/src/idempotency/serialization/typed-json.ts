@@ -45,7 +45,7 @@ export type Json = null | boolean | number | string | readonly Json[] | { readon
  * below calls such a value "marked". A plain object that has the key `$` itself is marked, too.
  */
 const MARK = '$';
-/** JSON text without this substring contains no marked value. */
+/** The quoted key `"$"`. JSON text without this substring contains no value with a type tag. */
 const MARKED = JSON.stringify(MARK);
 const UNDEFINED = `{${MARKED}:"undefined"}`;
 
@@ -56,13 +56,14 @@ export interface MarkingOptions {
   /** Called with the names of classes that are not registered. Their instances will come back as plain objects. */
   readonly onPlain?: (className: string) => void;
   /**
-   * The value will be replayed. So an instance is rejected unless its class is registered: a plain object in its place
-   * would have no methods, and a serializer would not know what to hide.
+   * True if the value will be deserialized and returned to a caller. An instance of an unregistered class is then
+   * rejected. It would come back as a plain object, which has no methods, and whose hidden fields a response serializer
+   * would not know to omit.
    */
   readonly toReturn?: boolean;
   /**
-   * Throws at the first instance of an unregistered class, instead of collecting all such classes for the error's
-   * advice.
+   * True to throw at the first instance of an unregistered class. By default, all such classes are collected first, so
+   * that the error can list every class to register.
    */
   readonly failFast?: boolean;
   /**
@@ -71,7 +72,10 @@ export interface MarkingOptions {
    * then look the same.
    */
   readonly toCompare?: boolean;
-  /** The most characters that the text may have. The rest of a longer value is not read. Default: as many as a string can hold. */
+  /**
+   * The most characters that the text may have. Serialization throws as soon as it passes this limit, without reading
+   * the rest of the value. Default: the maximum length of a string.
+   */
   readonly maxLength?: number;
   /** The name of the user's option that limits the length, such as `maxResultBytes`. The error message names it. */
   readonly limitedBy?: string;
@@ -88,7 +92,8 @@ export function toTypedJson(value: unknown, options: MarkingOptions = {}): strin
   const writer = new Writer(options, options.known !== undefined);
   let text = writer.write(value);
   if (writer.repeated) {
-    // References are written only for cycles and known classes. Otherwise shared parts are repeated, because earlier
+    // The first pass found objects that occur more than once, so write the value again. Use references only if the
+    // value has a cycle or an instance from `options.known`. Otherwise write each occurrence in full, because earlier
     // releases cannot read references.
     text = new Writer(options, false, writer.needsReferences ? writer.repeated : undefined).write(value);
   }
@@ -99,7 +104,8 @@ export function toTypedJson(value: unknown, options: MarkingOptions = {}): strin
 /** @throws {UnstorableError} the text contains a class that is not registered, or something that only a newer version knows */
 export function fromTypedJson(text: string, classes: ResultClasses = {}, known?: ClassFinder): unknown {
   const json = JSON.parse(text) as Json;
-  // The first search is much faster than the second, which stops at each quote.
+  // Text without a type tag needs no reviving. Search for a bare `$` first: that is much faster than searching for
+  // `"$"`, which stops at each quote.
   return text.includes(MARK) && text.includes(MARKED) ? new Reader(classes, known).read(json) : json;
 }
 
@@ -109,7 +115,10 @@ export class UnstorableError extends TypeError {
 }
 
 const WARNING_DEPTH = 1_000;
-/** The nesting limit. It stops an infinite value, such as a `toJSON()` that returns a new instance of its own class. */
+/**
+ * The nesting limit. It stops the serialization of an endless value, such as an object whose `toJSON()` returns a new
+ * instance of its own class.
+ */
 const MAX_DEPTH = 50_000;
 /** The maximum length of a string in V8. */
 const MAX_LENGTH = 2 ** 29;
@@ -118,7 +127,10 @@ const MAX_LENGTH = 2 ** 29;
  * double the work with each level of shared objects.
  */
 const LENGTH_TO_REUSE = 100_000;
-/** Down to this depth, a search of the enclosing objects finds a cycle. That is faster than a map of all objects. */
+/**
+ * Down to this nesting depth, cycles are detected by a linear search of an object's ancestors, which is faster than
+ * keeping all objects in a map. Deeper objects go into a map.
+ */
 const SEARCHED_DEPTH = 16;
 
 function requireLength(length: number, { maxLength = MAX_LENGTH, limitedBy }: MarkingOptions): void {
@@ -128,10 +140,16 @@ function requireLength(length: number, { maxLength = MAX_LENGTH, limitedBy }: Ma
   throw new RangeError(`It has more than ${limit} characters as JSON${option}.`);
 }
 
-/** The text of a value. Undefined if it is an object that was opened, and whose parts have to be written first. */
+/**
+ * The JSON text of a value. Undefined for an object or array whose text is not ready, because its children must be
+ * written first.
+ */
 type Written = string | undefined;
 
-/** How the texts of an object's parts are joined: as named properties, as an array, or not at all for a single part. */
+/**
+ * How the texts of an object's children are joined: as named properties, or as array items. `'single'` means that there
+ * is one child, whose text is used as it is.
+ */
 type Form = ObjectLayout | ArrayText | 'single';
 
 /** The writer's state for one object that it is serializing, or has serialized. */
@@ -143,15 +161,24 @@ interface Visit {
   readonly form: Form;
   /** The opening text of the type tag that wraps the joined parts, such as `{"$":"map"`. */
   readonly tag: string | undefined;
-  /** The values to write. An array's texts go to its `form`. In the other forms, each text replaces its value here. */
+  /**
+   * The object's child values. Once a child is serialized, its text replaces it in this array. The exception is an
+   * array, whose item texts are appended to `form` instead.
+   */
   readonly parts: unknown[];
-  /** The index of the current part. */
+  /** The index in `parts` of the child value that is being serialized. */
   index: number;
   /** The id by which later occurrences refer to the object. Undefined if it is written out at each occurrence. */
   readonly id: number | undefined;
-  /** True while its parts are being written. If the object occurs again during that time, it contains itself. */
+  /**
+   * True while the object's children are being serialized. If the object occurs again during that time, the value has a
+   * cycle.
+   */
   isOpen: boolean;
-  /** The object's finished text, cached for its next occurrence. Set only beyond {@link LENGTH_TO_REUSE}. */
+  /**
+   * The object's finished text, cached for its next occurrence. Set only once the whole output is longer than {@link
+   * LENGTH_TO_REUSE}.
+   */
   reusableText: string | undefined;
 }
 
@@ -159,20 +186,32 @@ interface Visit {
 class Writer {
   /** The objects that occur more than once. If there are any, the text is incomplete, and a second pass is needed. */
   repeated: Set<object> | undefined;
-  /** True if repeated objects must be written as references: the value has a cycle, or an instance of a known class. */
+  /**
+   * True if repeated objects must be written as references. That is so if the value has a cycle, or contains an
+   * instance of a class from `options.known`, such as an entity.
+   */
   needsReferences = false;
-  /** The text has at least this many characters so far. */
+  /** A lower bound on the length of the output so far, which is checked against `maxLength`. */
   #length = 0;
   #nextId = 0;
-  /** The innermost object whose parts are being written. */
+  /** The innermost object whose children are being serialized. */
   #current: Visit | undefined;
-  /** The innermost open object within {@link SEARCHED_DEPTH}. */
+  /**
+   * Cycles are detected by comparing an object with its ancestors, from this one up to the root. It is the innermost
+   * object being serialized whose depth is at most {@link SEARCHED_DEPTH}.
+   */
   #searchFrom: Visit | undefined;
-  /** The objects that must be recognized when they occur again, and that this search would not find. */
+  /**
+   * Objects already seen, for detecting cycles and repeated objects. It has those that the linear search of ancestors
+   * may miss, because they are nested too deeply or are already serialized.
+   */
   #remembered: Map<object, Visit> | undefined;
   /** The instances that are serialized through the `store` function of their class. */
   #stored: Set<object> | undefined;
-  /** One instance of each class that has to be registered, by prototype. */
+  /**
+   * One instance of each unregistered class found so far, by prototype. The final error tells the user to register
+   * these classes.
+   */
   #missing: Map<unknown, object> | undefined;
   #firstMissing: string | undefined;
   readonly #classes: readonly (readonly [name: string, rule: ResultClass])[];
@@ -272,13 +311,19 @@ class Writer {
     return text;
   }
 
-  /** True if the instance is revived from its finished parts, so that no part may refer back to it. */
+  /**
+   * True if the instance's class has a `store` or `revive` function. Such an instance is created only after its
+   * children are deserialized, so no child may refer back to it.
+   */
   #isMadeFromItsParts(value: object): boolean {
     const registered = this.#classOf(Object.getPrototypeOf(value));
     return this.#stored?.has(value) === true || registered?.[1].revive !== undefined;
   }
 
-  /** Enters `value`. The walk then writes its `parts`, and calls `#close`. */
+  /**
+   * Makes `value` the object being written. The loop in `write()` then serializes its children (`parts`), and calls
+   * `#close`.
+   */
   #open(value: object, parts: unknown[], form: Form, tag?: string): Written {
     const parent = this.#current;
     const depth = (parent?.depth ?? 0) + 1;
@@ -304,7 +349,7 @@ class Writer {
     return undefined;
   }
 
-  /** Leaves the innermost open object, and returns its text. */
+  /** Finishes the object being written, makes its parent the current object again, and returns the object's text. */
   #close(visit: Visit): string {
     const { form, tag, id } = visit;
     this.#current = visit.parent;
@@ -325,8 +370,8 @@ class Writer {
     const text = form.textOf(texts, this.#isCanonical, this.#isCanonical ? UNDEFINED : undefined);
     const mark = form.keys.indexOf(MARK);
     if (mark < 0) return text;
-    // For compatibility with stored fingerprints, omit the contents of an object that has the property `$:
-    // 'undefined'`.
+    // If an object has the property `$: 'undefined'`, leave its contents out of a fingerprint's text. Fingerprints that
+    // are already stored were computed that way, and must still match.
     return this.#isCanonical && texts[mark] === '"undefined"'
       ? `${tagOf('object')}}`
       : marked('object', text);
@@ -383,7 +428,10 @@ class Writer {
     return consistsOfProperties(value) ? this.#plain(value) : 'null';
   }
 
-  /** Rejects an instance whose properties may not be all of its data. */
+  /**
+   * Throws if the instance may have state that its enumerable properties do not show, such as private fields. Two
+   * different instances could then compare as equal.
+   */
   #requireWhole(value: object, name: string): void {
     const registered = this.#classOf(Object.getPrototypeOf(value));
     if (!registered && mayHideState(value))
@@ -428,7 +476,10 @@ export function isReturnable(value: unknown, classes: ResultClasses): boolean {
   return serializeIfReturnable(value, classes) !== undefined;
 }
 
-/** A 64-bit integer of the package `long`, as gRPC delivers it. Its properties are all of its data. */
+/**
+ * True for a 64-bit integer from the package `long`, as gRPC delivers it. Such an object has no hidden state, so its
+ * properties can be serialized as they are.
+ */
 export function isLong(value: object): boolean {
   return '__isLong__' in value;
 }
@@ -445,7 +496,7 @@ function isDeferredValue(value: object): boolean {
   );
 }
 
-/** The start of a marked value, before its other properties. */
+/** Returns the opening text of a type-tagged value, such as `{"$":"map"`. The caller appends the other properties. */
 function tagOf(kind: string): string {
   return `{${MARKED}:${stringText(kind)}`;
 }
@@ -471,7 +522,10 @@ function objectOf<Value>(keys: readonly string[], values: readonly Value[]): Rec
 
 type JsonObject = { readonly [key: string]: Json };
 
-/** Called with a shared object before its properties are revived, so that they can refer back to it. */
+/**
+ * Called with an object that is referenced more than once, as soon as it is created and before its properties are
+ * revived. Those properties can then refer back to the object.
+ */
 type OnCreate = ((created: unknown) => void) | undefined;
 
 /** Revives one value from its parsed text. */
@@ -490,7 +544,10 @@ class Reader {
     return value;
   }
 
-  /** Returns the value, or a {@link Branch} that makes it. */
+  /**
+   * Deserializes one JSON node. Returns the value of a leaf, or a {@link Branch} that builds the value from the node's
+   * children.
+   */
   #visit(json: Json, onCreate?: OnCreate): unknown {
     if (typeof json !== 'object' || json === null) return json;
     if (Array.isArray(json)) {
@@ -545,7 +602,8 @@ class Reader {
     if ('revive' in rule)
       return new Branch<Json, unknown>([stored], ([parts]) => created(rule.revive(parts as never)));
     const instance = created(rule.create()) as object;
-    // The constructor of an entity may set defaults that the first result did not have.
+    // Remove any defaults that an entity's constructor has set, because the original result may not have had those
+    // properties.
     for (const key of Object.keys(instance)) Reflect.deleteProperty(instance, key);
     return new Branch<Json, unknown>([stored], ([properties]) =>
       withProperties(instance, properties as object),
@@ -586,7 +644,7 @@ function filled<Collection>(
   });
 }
 
-/** Defines the properties, so that no setter runs. */
+/** Copies `properties` onto `target`. It defines them instead of assigning them, so that no setter runs. */
 function withProperties(target: object, properties: object): object {
   return Object.defineProperties(target, Object.getOwnPropertyDescriptors(properties));
 }

@@ -19,7 +19,8 @@ interface TransactionWork<T> {
    */
   checkPath(): Promise<void> | undefined;
   /**
-   * Called when that transaction is next in the queue. Changes that it makes to the journal are stored before BEGIN.
+   * Called when it is this transaction's turn to run (a call's transactions run one at a time), unless it is known to
+   * be committed. Changes that this hook makes to the journal are stored before BEGIN.
    */
   beforeBegin(): void;
   work(manager: unknown): PromiseLike<T> | T;
@@ -33,15 +34,15 @@ const RESTART = Symbol('restart');
 export class AttemptTransactions {
   /** The markers that are known to be committed, by their ids. */
   readonly #committed = new Map<string, MarkerDatabase>();
-  /** The markers whose COMMIT this attempt has sent, without a response. */
+  /** The marker ids of the transactions whose COMMIT this attempt has sent without getting a response. */
   readonly #unconfirmed = new Set<string>();
   /** The names of the transactions that have thrown, although they are committed or may be. */
   readonly #inDoubt = new Set<string>();
-  /** The id of the call whose markers were looked up. */
+  /** The id of the call whose markers `findCommitted()` has already looked up, so that the look-up is not repeated. */
   #foundCallId: string | undefined;
   /**
-   * The most recently queued transaction. Those of one call run one after the other, because their markers share a
-   * database lock.
+   * The most recently queued transaction. The transactions of one call run one after the other, because their markers
+   * share a database lock.
    */
   #latest: Promise<unknown> = Promise.resolve();
 
@@ -59,7 +60,10 @@ export class AttemptTransactions {
     await this.#latest.catch(() => undefined);
   }
 
-  /** The name of a transaction that has thrown without proof of its rollback, and is not one of `except`. */
+  /**
+   * Returns the name of a transaction that threw but may still have committed, if there is one. Names in `except` are
+   * ignored.
+   */
   inDoubt(except?: ReadonlySet<string>): string | undefined {
     for (const name of this.#inDoubt) if (!except?.has(name)) return name;
     return undefined;
@@ -104,8 +108,8 @@ export class AttemptTransactions {
   }
 
   /**
-   * Starts the expiry of the call's markers. Call it only after the store has confirmed that the journal entry is
-   * closed. Failures are ignored: a leftover marker only takes up space.
+   * Schedules the call's markers to expire after `retentionMs`. Call it only after the store has confirmed that the
+   * journal entry is marked as finished. Failures are ignored: a leftover marker only takes up space.
    */
   async expireMarkers(): Promise<void> {
     const { retentionMs } = this.progress.call.options;
@@ -128,7 +132,8 @@ export class AttemptTransactions {
     progress.requireOwner();
     const isContinued = journal.call !== undefined && journal.call.callId !== progress.ownCallId;
     if (isContinued || isReplay) this.#inDoubt.add(name);
-    // An earlier attempt's COMMIT may still be in flight. Only a granted claim on the marker proves that it is not.
+    // An earlier attempt's COMMIT of this transaction may still be in flight. So assume that it may be committed until
+    // this attempt has claimed the marker row, which proves that it was not.
     let mayBeCommitted = journal.call?.mayHaveCommitted === true;
     let value!: T;
     let id = '';
@@ -147,8 +152,9 @@ export class AttemptTransactions {
       response = await database.claimWithin(claim, isolation, async (_, manager) => {
         mayBeCommitted = false;
         this.#noteNotCommitted(name, id);
-        // A newer attempt may have finished the call so long ago that its marker has expired. Our lease has then
-        // expired too, so this check prevents a second commit.
+        // Check again that this attempt owns the record, to prevent a second commit. The marker may be missing only
+        // because a newer attempt finished the call so long ago that the marker has expired. In that case this
+        // attempt's lease has expired too, and the check throws.
         progress.requireOwner();
         value = await given.work(manager);
         const ending = await this.#endingWith(id, value);
@@ -177,8 +183,8 @@ export class AttemptTransactions {
   }
 
   /**
-   * Makes sure that the store has the id of the call, by which a rerun finds the marker, and returns that id. Returns
-   * undefined if the store held the entry of an earlier attempt instead.
+   * Makes sure that the call's id is stored in the journal, because a rerun needs it to find the transaction's marker.
+   * Returns that id, or undefined if the store turned out to hold an earlier attempt's entry.
    */
   async #storeCall(given: TransactionWork<unknown>): Promise<string | undefined> {
     const { progress } = this;
@@ -187,8 +193,9 @@ export class AttemptTransactions {
     const callId = progress.begin();
     given.beforeBegin();
     journal.update({ mayHaveCommitted: true });
-    // A caught refusal or error must be stored before BEGIN. The transaction may act on it, as by releasing stock, and
-    // a retry must then not charge.
+    // Skip the write only if the entry is stored and has no unsaved refusal or error that the method has caught. Those
+    // must be stored before BEGIN: the transaction may react to one, for example by releasing stock, and a retry must
+    // then not charge the customer.
     if (isStored && !journal.hasUnstoredDecision) return callId;
     await progress.save();
     return journal.call?.callId === callId ? callId : undefined;

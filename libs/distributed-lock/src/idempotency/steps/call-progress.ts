@@ -1,5 +1,5 @@
-// What one attempt knows of its call's progress: loads the journal entry, writes it, and decides at the end whether the
-// call is unfinished. `Steps` and its parts change the entry through it.
+// Tracks a call's progress during one attempt: loads the journal entry, writes it, and decides at the end whether the
+// call is unfinished. `Steps` and its helper classes change the entry through `CallProgress`.
 
 import {
   commandTimeoutMs,
@@ -32,7 +32,10 @@ const CALL_ID_LENGTH = 22;
 
 export class CallProgress {
   readonly journal: CallJournal;
-  /** Once set, no further step or transaction runs in this attempt, even if the method catches this error. */
+  /**
+   * The error that has stopped this attempt. Once it is set, no further step or transaction runs in this attempt, even
+   * if the method catches the error.
+   */
   blockedBy: Error | undefined;
   /** True if the attempt is over. The method may still be running, as when an outer decorator has timed out. */
   hasEnded = false;
@@ -43,13 +46,22 @@ export class CallProgress {
    * arguments.
    */
   source: Pick<SavedCall, 'method' | 'args' | 'parameters'> | undefined;
-  /** The `callId`, if this attempt has created it. Undefined if it continues the call of an earlier attempt. */
+  /**
+   * The random id of the call, if this attempt began the call. Undefined if it continues the call of an earlier
+   * attempt.
+   */
   ownCallId: string | undefined;
-  /** False if the entry belongs to a call with other arguments, or already waits for an operator. */
+  /**
+   * Whether this attempt may update the journal entry. It may not if, for example, the entry belongs to a call with
+   * other arguments, or already waits for an operator.
+   */
   #mayChangeEntry = true;
-  /** True while the entry is that of a refused call with other arguments, which this attempt may replace. */
+  /**
+   * True while the journal entry belongs to an earlier call with different arguments that stopped at a refused step.
+   * This attempt may replace those arguments with its own.
+   */
   #hasOtherArguments = false;
-  /** The call as an earlier attempt has left it. */
+  /** The call's state as loaded from an earlier attempt's journal entry, before this attempt changed it. */
   #adopted: SavedCall | undefined;
 
   constructor(
@@ -73,8 +85,8 @@ export class CallProgress {
   }
 
   /**
-   * Takes over the journal entry of an unfinished call, and returns whether there is one. A first attempt need not call
-   * it, because the response to its first write would reveal an existing entry.
+   * Takes over the journal entry of an unfinished call, and returns whether there is such an entry. A first attempt can
+   * skip this method, because the response to its first journal write would reveal an existing entry.
    */
   async load(): Promise<boolean> {
     const { call, record, journal } = this;
@@ -136,13 +148,19 @@ export class CallProgress {
     return callId;
   }
 
-  /** Stores the shape that this step's result has had in other calls of this process, as a hint for an operator. */
+  /**
+   * Adds a hint to the journal entry for an operator who has to enter the step's result by hand: the shape that this
+   * step's result has had in other calls in this process.
+   */
   noteExpectedResult(step = currentStepOf(this.journal.saved) ?? ''): void {
     const shape = this.call.journals.resultShapes.of(this.journal.call?.method ?? '', step);
     if (shape) this.journal.update({ expected: { step, shape } });
   }
 
-  /** Resets the counts of crashes and of missed steps, after a step has got a known outcome. */
+  /**
+   * Call it when a step has reached a known outcome. Resets the count of attempts towards `maxAttempts`, and the count
+   * of reruns without progress.
+   */
   noteProgress(): void {
     this.journal.update({
       earlierAttempts: this.record.attempt - 1,
@@ -159,8 +177,9 @@ export class CallProgress {
   }
 
   /**
-   * Reports a parameter that has changed its position since the call began, because a recovery passes the stored
-   * arguments by position.
+   * During a recovery, checks whether a parameter of the method has changed its position since the call began. That
+   * matters because the stored arguments are passed by position. Warns, or under `strict` leaves the call to an
+   * operator.
    */
   checkParameters(): void {
     if (!this.call.options.steps?.recovery) return;
@@ -192,7 +211,10 @@ export class CallProgress {
     throw this.#leaveAlone(this.record.lossError());
   }
 
-  /** Stops this attempt and all later ones, until an operator has decided. Returns the error to throw. */
+  /**
+   * Marks the call as waiting for an operator, which stops this attempt and all later ones until the operator has
+   * decided. Returns the error to throw.
+   */
   waitForOperator(reason: Obstacle, step = currentStepOf(this.journal.saved), cause?: Error): Error {
     if (this.#hasOtherArguments) return this.#rejectOtherArguments();
     this.journal.update({ waiting: { reason, step } });
@@ -204,7 +226,10 @@ export class CallProgress {
     return unfinished(this.call, 'another branch of the method has failed, so nothing new was begun');
   }
 
-  /** Stores how an attempt without a result has ended, and when the recovery is due. */
+  /**
+   * Called when an attempt ends without a result. If the call is unfinished, stores the attempt's error and the time of
+   * the next recovery.
+   */
   async leave(error: unknown): Promise<void> {
     const { journal, call, blockedBy } = this;
     if (!this.isUnfinished) return;
@@ -217,10 +242,11 @@ export class CallProgress {
     }
     const saved = journal.call;
     const reason = saved && reasonToWait(saved);
-    // If this write fails, the entry still becomes due after the lease, and the next attempt continues from the stored
-    // state.
+    // Ignore a failure of this journal write. The call still becomes due for recovery after `leaseMs`, and the next
+    // attempt continues from the state that was stored last.
     await this.save(reason ? REMINDER_MS : saved ? pauseMs(saved) : 0).catch((failure: unknown) => {
-      // A newer attempt owns the entry. That failure must not replace this attempt's own error, such as `FENCED_OUT`.
+      // If the write failed because a newer attempt owns the entry, `save()` has put that failure into `blockedBy`.
+      // Restore the previous value, so that the caller gets this attempt's own error, such as `FENCED_OUT`.
       if (failure === this.blockedBy) this.blockedBy = blockedBy;
     });
     if (!saved || !journal.isOpen || !this.#mayChangeEntry) return;
@@ -239,7 +265,11 @@ export class CallProgress {
       });
   }
 
-  /** The error for the caller of an attempt that has failed with `error`. */
+  /**
+   * Returns the error that the caller gets after the attempt has failed with `error`. An error that stopped the attempt
+   * (`blockedBy`) takes precedence. If the call is unfinished, `error` is usually wrapped in an
+   * `IdempotencyUnfinishedError`.
+   */
   errorFor(error: unknown): unknown {
     if (this.blockedBy) return this.blockedBy;
     if (!this.isUnfinished || (isLockError(error) && error.outcome === 'unknown' && !isMistake(error)))
@@ -261,8 +291,9 @@ export class CallProgress {
     const obstacle = obstacleOf(saved);
     if (obstacle) return void this.#leaveAlone(waitsForOperator(call, obstacle, saved.waiting?.step));
     if (matchesRequest(call, saved.fingerprint)) return;
-    // A refused call may be retried with other arguments, because its done steps still compare their input. A
-    // transaction has no such check, so the retry is rejected if one may have committed.
+    // A call that stopped at a refused step may be retried with other arguments, because each done step still checks
+    // that its input is unchanged. Transactions have no such check, so reject the retry if a transaction may have
+    // committed.
     if (saved.waiting?.reason === 'refused' && !saved.mayHaveCommitted) this.#hasOtherArguments = true;
     else this.#rejectOtherArguments();
   }
@@ -273,7 +304,10 @@ export class CallProgress {
     );
   }
 
-  /** Blocks this attempt, and keeps it from changing the entry. Returns the error to throw. */
+  /**
+   * Stops this attempt from running further steps or transactions, and from changing the journal entry. Returns the
+   * error to throw.
+   */
   #leaveAlone(error: Error): Error {
     this.#mayChangeEntry = false;
     return (this.blockedBy ??= error);
@@ -286,8 +320,8 @@ export class CallProgress {
 }
 
 /**
- * True for a configuration error. Its status is 500, so an unfinished call wraps it in an error that tells the client
- * to retry.
+ * True for a configuration error. Such an error has HTTP status 500, so if the call is unfinished, `errorFor()` wraps
+ * it in an error that tells the client to retry.
  */
 function isMistake(error: unknown): boolean {
   return hasCode(error, 'LOCK_CONFIG_INVALID');

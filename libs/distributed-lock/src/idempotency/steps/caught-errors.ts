@@ -1,10 +1,14 @@
-// Keeps a failed transaction from running again once the method may have compensated for it, as by a refund. `Steps` calls it.
+// Keeps a failed transaction from running again once the method may have compensated for it, as by a refund. `Steps`
+// calls it.
 //
-// 1. If the method begins anything after a transaction has failed, the error is stored first, with a list of what has followed.
-// 2. A rerun gets a copy of that error from the transaction, and so goes on with its compensation.
-// 3. The transaction runs again only in a run that has called all of that list without the error. Then it was no compensation.
-// 4. A run that got the copy cannot end the call before it has called all of that list.
-// 5. Without `strict`, an error that leaves the method after all counts as uncaught, and is dropped.
+// 1. If the method begins a step or transaction after a transaction has failed, the error is stored first. The journal
+// also lists the operations that follow the error.
+// 2. In a rerun, the failed transaction throws a copy of the stored error, so the method continues its compensation.
+// 3. The transaction runs again only if a run calls all listed operations without having got the error. That shows that
+// they were not a compensation.
+// 4. A run that got the copy cannot end the call until it has called all listed operations.
+// 5. Without `strict`, if the method rethrows the error in the end, the error counts as uncaught, and is removed from
+// the journal.
 
 import { isLockError, warnOnce } from '../../core/index.js';
 import type { CaughtError, Operation, SavedStep } from '../journal/saved-call.js';
@@ -24,14 +28,20 @@ const NESTED = ['cause', 'driverError'];
 const BUILT_IN: readonly ErrorClass[] = [Error, RangeError, TypeError];
 
 export class CaughtErrors {
-  /** True if a run got a stored error, and then failed again without `UndoneError`. */
+  /**
+   * True if a rerun got a transaction's stored error and then failed without throwing `UndoneError`, as an earlier run
+   * already did. The call is then making no progress.
+   */
   isStuck = false;
   /** True if a run tried to end the call without the compensation that an earlier run had begun. */
   hasSkippedCompensation = false;
-  /** The failures whose error is in the journal. */
+  /** The transaction failures of this attempt whose errors were put into the journal, each with its serialized form. */
   readonly #saved = new Map<Failure, Omit<CaughtError, 'caughtAt'>>();
   readonly #copies = new Set<unknown>();
-  /** The runs in which waiting for parallel branches has timed out. They do not wait again at further stored errors. */
+  /**
+   * The runs that have timed out while waiting for their parallel branches to call the steps and transactions that
+   * followed a stored transaction error. Such a run does not wait again at another transaction with a stored error.
+   */
   readonly #timedOut = new Set<Run>();
 
   constructor(
@@ -40,8 +50,8 @@ export class CaughtErrors {
   ) {}
 
   /**
-   * Records in the journal that `next` begins after these transactions have failed. Those without an error in this run
-   * are skipped.
+   * Stores the errors of the named `transactions` in the journal, and records that the operation `next` begins after
+   * them. Transactions that have not failed in this run are skipped.
    */
   note(run: Run, transactions: readonly string[], next: Operation): void {
     const { journal } = this.progress;
@@ -50,8 +60,8 @@ export class CaughtErrors {
   }
 
   /**
-   * As {@link note}, for transactions that were still open when the step `next` was sent. One that has failed with the
-   * error of a step has only awaited that step, so it may run again.
+   * Stores the errors of `transactions` that were still open when the step `next` was sent, and failed afterwards. It
+   * skips a transaction that failed with a step's error: that transaction merely awaited the step, so it may run again.
    */
   noteLate(run: Run, transactions: readonly string[], next: Operation): void {
     const hasOwnError = (name: string): boolean =>
@@ -59,7 +69,10 @@ export class CaughtErrors {
     this.note(run, transactions.filter(hasOwnError), next);
   }
 
-  /** Throws the stored error of a transaction, unless it has none or may run again. */
+  /**
+   * If the journal has an error for the transaction `name`, throws a copy of that error instead of running the
+   * transaction. Returns normally if no error is stored, or if the transaction may run again.
+   */
   async replay(run: Run, name: string): Promise<void> {
     const stored = this.#storedFor(name);
     if (!stored) return;
@@ -87,22 +100,26 @@ export class CaughtErrors {
   }
 
   /**
-   * After a run has failed without `UndoneError`, decides for each stored error whether to drop it, to mark it as
-   * `mayBeParallel`, or to set `isStuck`.
+   * Updates the journal's transaction errors after a run has failed without `UndoneError`. An error that the method
+   * merely rethrew is removed (except under `strict`), so that its transaction runs again. Any other error is marked
+   * `mayBeParallel`: the operations after it may not be a compensation. If an earlier run has already set that mark,
+   * the call makes no progress, and `isStuck` is set.
    */
   review(run: Run, thrown: unknown): void {
     const failures = [...run.failures.values()];
     const unstored = failures.filter(({ name }) => !this.#storedFor(name));
-    // The method threw an error that is not stored, maybe from a transaction of the compensation. Keep the stored
-    // errors, so that the rerun tries that transaction again.
+    // The method threw the error of a transaction that has no error in the journal, maybe one that is part of the
+    // compensation. Leave the other transactions' stored errors unchanged, so that the rerun gets to that transaction
+    // again.
     if (unstored.some(({ error }) => isOrWraps(thrown, error))) return;
     const hasNoOtherFault = unstored.length === 0 && run.refused.size === 0;
     const { journal } = this.progress;
     for (const { name, error } of failures) {
       const stored = this.#storedFor(name);
       if (!stored) continue;
-      // Under `strict` the error is never dropped: a rerun without it would skip the compensation, and be stopped as
-      // `code-changed`.
+      // Without `strict`, a transaction error that the method rethrew counts as uncaught, and is removed from the
+      // journal. Under `strict` it stays: a rerun without the error would skip the compensation, and `strict` stops a
+      // rerun that skips done steps.
       const isUncaught = !this.path.stopsCalls && hasNoOtherFault && isOrWraps(thrown, error);
       if (isUncaught && this.#hasReachedSuccessors(run, stored)) this.forget(name);
       else if (stored.mayBeParallel) this.isStuck = true;
@@ -115,9 +132,9 @@ export class CaughtErrors {
   }
 
   /**
-   * Whether the call may complete although this transaction has failed. Under `strict` it may if a step that began
-   * after the error is done, because no rerun could run the transaction. With parallel branches, a rerun must first
-   * show that the step depends on the error.
+   * True if the call may complete although the transaction `name` has failed. That is allowed only under `strict`, and
+   * only if a step that began after the error is done, because no rerun could then run the transaction. If the run has
+   * parallel branches, the step may be unrelated to the error, so a rerun must first show that the step depends on it.
    */
   isHandled(run: Run, name: string): boolean {
     const stored = this.#storedFor(name);
@@ -130,8 +147,8 @@ export class CaughtErrors {
   }
 
   /**
-   * Waits until slower parallel branches have called the steps and transactions that followed the same error in an
-   * earlier run.
+   * Waits until this run has called the compensation that an earlier run began after the same transaction error. A
+   * slower parallel branch may still be on its way there. Gives up after a timeout.
    */
   async untilNothingOwed(run: Run): Promise<void> {
     const { progress, path } = this;
@@ -144,15 +161,16 @@ export class CaughtErrors {
     const owed = this.#owedBy(run);
     if (!owed) return;
     this.hasSkippedCompensation = true;
-    // Clear the step's refusal, so that the call stays unfinished instead of ending as declined.
+    // Clear the run's latest refusal. A run that fails after a refusal can end the call, but this call must stay
+    // unfinished until the skipped compensation has run.
     run.refusal = undefined;
     const why = `it has left out its ${owed[0]} "${owed[1]}", which an earlier attempt began after the same error`;
     throw unfinished(this.progress.call, why);
   }
 
   /**
-   * Returns the error to report for a run that has made no progress. If a stored error may be the cause, the message
-   * names the fix.
+   * Returns the error to report for a run that has made no progress. If a replayed transaction error or refusal may be
+   * the cause, `error` is wrapped in an error whose message says how to fix the method.
    */
   explain(run: Run, error: unknown): unknown {
     const replayed = this.#replayedIn(run);
@@ -177,8 +195,8 @@ export class CaughtErrors {
   }
 
   /**
-   * The first step or transaction that an earlier run began after one of this run's errors, and that this run has not
-   * called.
+   * Returns the first compensation that this run has yet to call: a step or transaction that an earlier run began after
+   * an error that this run has also got. Undefined if there is none.
    */
   #owedBy(run: Run): Operation | undefined {
     if (run.replayedErrors.size === 0 && run.refused.size === 0) return undefined;
@@ -195,14 +213,16 @@ export class CaughtErrors {
   }
 
   /**
-   * True if a transaction with a stored error may run again: the method has called everything that followed the error,
-   * and either retries the transaction itself, or got there without any error.
+   * True if a transaction with a stored error may run again. This run must have called every step and transaction that
+   * followed the error. In addition, either the method is itself retrying the transaction, or it called those
+   * operations without having got any error.
    */
   #mayRunAgain(run: Run, stored: CaughtError): boolean {
     if (!this.#hasReachedSuccessors(run, stored)) return false;
     if (run.replayedErrors.has(stored.transaction) || this.#hasFailedHere(stored.transaction)) return true;
-    // If this run got another error or a refusal, that may have caused the same compensation, so reaching it proves
-    // nothing.
+    // An earlier run began some operations after this transaction failed. This run has called them without that
+    // failure, so they are no compensation for it, and the transaction may run again. That holds only if this run got
+    // no other stored error or refusal, which could have triggered the same compensation.
     return run.replayedErrors.size === 0 && (run.refused.size === 0 || stored.mayBeParallel === true);
   }
 
@@ -243,7 +263,10 @@ export class CaughtErrors {
     return saved;
   }
 
-  /** Lets this process restore a class that is not registered, and warns that other processes cannot. */
+  /**
+   * If the error's class is not registered, caches the class so that reruns in this process can restore the error with
+   * it. Warns that other processes cannot.
+   */
   #rememberClass(error: unknown): void {
     const { call } = this.progress;
     const type = error instanceof Error ? (error.constructor as ErrorClass) : Error;
@@ -260,7 +283,10 @@ export class CaughtErrors {
     return new SavedRefusals(call.options.classes ?? {}, listed);
   }
 
-  /** The classes that every replica knows without registration. */
+  /**
+   * The error classes that every replica can restore without registration: the built-in ones, the framework's and the
+   * ORMs'.
+   */
   get #frameworkClasses(): ErrorClass[] {
     const { call } = this.progress;
     const ofOrms = markerDatabasesOf(call.fences).all.flatMap(({ errors = [] }) => errors);

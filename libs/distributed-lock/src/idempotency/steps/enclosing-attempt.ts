@@ -5,7 +5,10 @@ import { contextChain } from '../../core/index.js';
 import { AttemptBody } from '../claims/attempt-body.js';
 import { Recovery } from '../journal/recovery.js';
 
-/** The recovery that has called the running code, unless an idempotent method lies between. */
+/**
+ * Returns the recovery in whose async context the current code runs, if any. Returns undefined once the code is inside
+ * the body of an idempotent method that was called within that recovery.
+ */
 export function currentRecovery(): Recovery | undefined {
   const part = contextChain.parts.find(
     (one) => !one.over && (one instanceof Recovery || one instanceof AttemptBody),
@@ -14,8 +17,8 @@ export function currentRecovery(): Recovery | undefined {
 }
 
 /**
- * The names of the steps whose request function has called the running code. If a queue or a callback has lost the
- * attempt's async context, all steps with a running request are returned.
+ * Returns the names of the steps in whose request function the current code runs. If a queue or a callback has lost the
+ * attempt's async context, that cannot be determined, and all steps with a running request are returned.
  */
 export function enclosingSteps(
   attempt: AttemptBody['steps'],

@@ -1,4 +1,5 @@
-// Decides what becomes of a call whose method has thrown. It is a pure function of the stored steps and of that run.
+// Decides what becomes of a call whose method has thrown: whether it ends, stays unfinished, or waits. The decision is
+// a pure function of the stored steps and of what the failed run did.
 
 import {
   hasEffect,
@@ -24,15 +25,24 @@ export interface FailedRun {
   readonly transactions: ReadonlySet<string>;
   /** True if a transaction of the call is committed, in this run or an earlier one. */
   readonly hasCommitted: boolean;
-  /** The latest step that has failed, if its `onUnknown` is `'reject'`. */
+  /**
+   * The name of the latest step that has failed, if it has `onUnknown: 'reject'`. If that step's outcome is unknown,
+   * the call waits for an operator.
+   */
   readonly rejectedStep: string | undefined;
   /**
-   * True if the run failed before it reached the work of earlier runs, and not because a step or a transaction failed.
+   * True if the run left out a step or transaction of an earlier run, and no failed step or transaction explains that.
    */
   readonly hasFallenShort: boolean;
-  /** True if the run has failed after the stored error of a transaction, as an earlier run has. */
+  /**
+   * True if a transaction rethrew the error stored for it in the journal, and the run then failed. An earlier run
+   * failed the same way, so the call is making no progress.
+   */
   readonly isStuckAtError: boolean;
-  /** True if the method returned normally, and the library then failed the run. */
+  /**
+   * True if the method returned normally, but the library rejected its result, for example because a step still has an
+   * unknown outcome.
+   */
   readonly hasReturned: boolean;
   /** The method has thrown `UndoneError`. */
   readonly isUndone: boolean;
@@ -48,12 +58,14 @@ interface RunRefusal {
 }
 
 /**
+ * What happens to a call after a failed run.
+ *
  * - `unfinished`: a retry or a recovery continues the call.
  * - `declined`, `undone`: the call is over, and the caller gets the method's error. The next call is a new one.
- * - `step-missed`: as `unfinished`, but the run has not reached an unknown step or other earlier work. That is no
- *   passing fault if the method has returned.
- * - `error-caught`: as `unfinished`, but the run has not got past the stored error of a transaction.
- * - The others leave it unfinished, with that reason.
+ * - `step-missed`: as `unfinished`, but the run did not reach an unknown step or other work of an earlier run. If the
+ * method returned normally, the cause cannot be a transient fault, and `isCertain` is true.
+ * - `error-caught`: as `unfinished`, but the run failed after a transaction threw its stored error.
+ * - `unknown-step`, `refused`, `refusal-final`: the call stays unfinished, and waits with that reason.
  */
 export type Ending =
   | { readonly kind: 'unfinished' | 'declined' | 'undone' }
@@ -66,8 +78,9 @@ export function endingOf(state: CallState, run: FailedRun): Ending {
   const unknown = [...state.steps.keys()].filter((name) => state.steps.get(name)?.state === 'unknown');
   const rejected = unknown.find((name) => name === run.rejectedStep);
   if (rejected !== undefined) return { kind: 'unknown-step', step: rejected };
-  // The run retried an unknown step, which failed again. That may have ended the method before a parallel branch
-  // reached the other unknown steps, so they do not count as missed.
+  // This run called a step with an unknown outcome, and the step failed again. That failure may have ended the method
+  // before a parallel branch reached the other unknown steps. So leave the call unfinished, without reporting those
+  // steps as skipped (`step-missed`).
   if (unknown.some((name) => run.reachedSteps.has(name))) return UNFINISHED;
   if (unknown.length > 0) return { kind: 'step-missed', step: unknown[0], isCertain: run.hasReturned };
   if (run.isUndone) return { kind: 'undone' };
@@ -90,31 +103,34 @@ interface RefusalFacts {
   readonly hasCommitted: boolean;
   readonly wasActedOn: boolean;
   /**
-   * True if a transaction is committed, and the method got a copy of the refusal without its exact class. Its `catch`
-   * may then have skipped releasing a reservation.
+   * True if the method may not have undone its committed transaction, such as a stock reservation, after the refusal.
+   * That is assumed if a rerun got the stored refusal without its exact error class, so that the method's `catch` block
+   * may not have recognized it.
    */
   readonly mayHaveMissedRelease: boolean;
   readonly isThrown: boolean;
 }
 
 /**
- * Decides the ending of a call after a refusal: the first row that applies wins. If none does, the call waits as
- * `refused`, and a retry sends the step again.
+ * The rules that decide what happens to a call whose run failed after a refusal. The first matching rule wins. If none
+ * matches, the call waits with the reason `refused`, and a retry sends the step again.
  */
 const AFTER_REFUSAL: readonly (readonly [
   applies: (facts: RefusalFacts) => boolean,
   Exclude<Ending['kind'], MissReason>,
 ])[] = [
-  // A fallback may have paid. Ending the call, or sending the refused step again, could pay a second time.
+  // A fallback, such as another payment method, may have succeeded. Ending the call, or sending the refused step again,
+  // could then charge a second time.
   [(facts) => facts.mayHavePaidInstead && facts.isThrown, 'refusal-final'],
   [(facts) => facts.mayHavePaidInstead, 'unfinished'],
-  // No step has had an effect, so the call ends. It does not matter which error was thrown, because methods convert a
-  // decline to their own errors.
+  // No step has had an effect, so the call ends as declined. The method need not have thrown the refusal itself,
+  // because methods often convert a provider's refusal to their own error.
   [(facts) => !facts.hasDoneStep && !facts.mayHaveMissedRelease, 'declined'],
-  // The method threw another error, which may have interrupted the release of a reservation. So it must run again.
+  // A transaction has committed, for example to reserve stock, and the method threw an error other than the refusal.
+  // That error may have interrupted the code that undoes the transaction, so the method must run again.
   [(facts) => facts.hasCommitted && !facts.isThrown, 'unfinished'],
-  // A transaction may have released the reservation, so sending the step again would pay for something that is not
-  // reserved.
+  // A transaction ran after the refusal, and may have undone earlier work, such as a stock reservation. Never send the
+  // refused step again: it would pay for something that is no longer reserved.
   [(facts) => facts.wasActedOn, 'refusal-final'],
 ];
 
@@ -137,8 +153,10 @@ function factsOf(state: CallState, run: FailedRun, { step, likeness, isThrown }:
 }
 
 /**
- * Whether a declined call may leave a reservation: it has a transaction before the refusal and none after it, and the method
- * has thrown another error. That may be its own error for a decline, or a failure on the way to the release.
+ * True if a call that ends after a refusal may leave earlier work in place, such as a stock reservation. That is so if
+ * a transaction committed before the refusal, none began after it, and the method threw an error other than the
+ * refusal. That error is ambiguous: it may be the method's own error for the refusal, or a failure that kept it from
+ * undoing the transaction.
  */
 export function mayKeepReservation(state: CallState, run: FailedRun): boolean {
   const facts = run.refusal && factsOf(state, run, run.refusal);
@@ -146,8 +164,8 @@ export function mayKeepReservation(state: CallState, run: FailedRun): boolean {
 }
 
 /**
- * The journal state to store for an ending. The entry closes if no step has an effect and `mayHaveCommitted` is
- * cleared.
+ * Returns the journal state to store after a failed run, given the decision of `endingOf()`. The call counts as ended
+ * if, in that state, no step has an effect and `mayHaveCommitted` is false.
  */
 export function stateAfter(state: CallState, ending: Ending): CallState {
   const change = (changes: Partial<SavedCall>, steps = state.steps): CallState => ({

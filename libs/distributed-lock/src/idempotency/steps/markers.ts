@@ -1,9 +1,9 @@
-// The databases in which `attempt.transaction()` can run, and the names of its markers. The TypeORM guard and
+// The databases in which `attempt.transaction()` can run, and the ids of its markers. The TypeORM guard and
 // `FencedDatabase` register themselves here.
 //
-// A marker is a done record in the application's database. It is committed with the transaction, so it proves the commit.
-// It expires `retentionMs` after its call has ended, because a store that loses its latest writes shows that call as
-// unfinished again.
+// A marker is a done record in the application's database. It is committed with the transaction, so it proves the
+// commit. It is kept for `retentionMs` after its call has ended. If the store loses its latest writes, the call appears
+// unfinished again, and the marker then keeps a rerun from repeating the transaction.
 
 import { globalSlot, hasCode, type Lease, LockConfigInvalidError, sha256, warn } from '../../core/index.js';
 import type { ErrorClass } from '../options/step-options.js';
@@ -47,7 +47,7 @@ export class MarkerDatabases {
     return [...this.#databases];
   }
 
-  /** Returns the function that removes the database. */
+  /** Registers a database for `attempt.transaction()`. Returns a function that unregisters it. */
   add(database: MarkerDatabase): () => void {
     this.#databases.add(database);
     return () => void this.#databases.delete(database);
@@ -84,7 +84,10 @@ export class MarkerDatabases {
     return (await Promise.all(found)).flatMap(([one, ids]) => (ids.length > 0 ? [[one, ids]] : []));
   }
 
-  /** Starts the retention of all markers of a call that has ended. It never rejects: a marker that stays only takes up space. */
+  /**
+   * Schedules all markers of an ended call to expire after `retentionMs`. Never rejects: a leftover marker only takes
+   * up space.
+   */
   async expireAll(call: CallOfMarkers): Promise<void> {
     const found = await this.findAndKeep(call).catch(() => []);
     await Promise.allSettled(found.map(([database, ids]) => database.expire(ids, call.retentionMs)));

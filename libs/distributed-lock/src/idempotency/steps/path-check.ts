@@ -1,10 +1,10 @@
-// Compares a rerun with the work of earlier runs. A rerun that skips a done step or a committed transaction takes
-// another path, as after a deploy, and its new steps could repeat a payment. `Steps` asks here before anything new
-// begins.
+// Compares a rerun with the work of earlier runs. A rerun that skips a done step or a committed transaction is taking a
+// different code path, as after a deploy, and its new steps could repeat a payment. `Steps` calls this check before it
+// begins any new step or transaction.
 //
-// A skipped step cannot be told from one in a slower parallel branch. So new work waits until the run has called all
-// earlier work. If it does not, only this attempt is stopped. The reasons are in
-// docs/adr/0039-a-method-names-its-steps.md.
+// A skipped step looks the same as a step that a slower parallel branch has yet to reach. So new steps and transactions
+// wait until the run has called all those of earlier runs. If the run never does, only this attempt is stopped, and
+// later attempts may still continue the call. The reasons are in docs/adr/0039-a-method-names-its-steps.md.
 
 import { raise, warningOf } from '../../core/index.js';
 import type { Operation } from '../journal/saved-call.js';
@@ -14,22 +14,33 @@ import type { CallProgress } from './call-progress.js';
 import { stateAfter } from './endings.js';
 import type { Names, Run } from './run.js';
 
-/** The shortest wait for a slower branch. A method's reads may take much longer than a short `leaseMs`. */
+/**
+ * The minimum time that a rerun waits for a slower parallel branch to reach the steps of earlier runs. The wait is
+ * normally half of `leaseMs`, but a method's reads may take much longer than a short lease.
+ */
 const MIN_PATIENCE_MS = 5_000;
 
-/** Holds back the new steps and transactions of one run until it has reached the work of earlier runs. */
+/** Holds back a rerun's new steps and transactions until the rerun has called those that earlier runs began. */
 interface Gate {
-  /** The names of the waiting steps and transactions, and of the steps that enclose them and so cannot end either. */
+  /**
+   * The names of the steps and transactions that are held back. It includes the steps in whose request they are nested,
+   * because those steps cannot end either.
+   */
   readonly blocked: Names;
   readonly opened: Promise<void>;
 }
 
 export class PathCheck {
-  /** The error with which this attempt was stopped for passing over done work. */
+  /**
+   * The error that stopped this attempt because it skipped a done step or a committed transaction of an earlier run.
+   */
   stoppedBy: Error | undefined;
   #hasReported = false;
   readonly #gates = new Map<Run, Gate>();
-  /** For each run whose wait has timed out: how many steps it had not reached then. */
+  /**
+   * For each run that timed out while waiting to reach the steps of earlier runs: how many steps were still unreached
+   * at the timeout. The run does not wait again until that number changes.
+   */
   readonly #timeouts = new Map<Run, number>();
 
   constructor(
@@ -37,7 +48,10 @@ export class PathCheck {
     private readonly transactions: AttemptTransactions,
   ) {}
 
-  /** How long to wait for a slower branch while no step or transaction of the run begins or ends. */
+  /**
+   * How long a rerun waits for a slower parallel branch of the method to reach the steps of earlier runs. The wait
+   * restarts whenever a step or transaction of the run begins or ends.
+   */
   get patienceMs(): number {
     return Math.max(this.progress.call.options.leaseMs / 2, MIN_PATIENCE_MS);
   }
@@ -60,7 +74,10 @@ export class PathCheck {
     return opened;
   }
 
-  /** Waits until the run has reached the earlier work, or has made no call for {@link patienceMs}. */
+  /**
+   * Waits until the run has called the steps and transactions of earlier runs. Gives up if no step or transaction
+   * begins or ends for {@link patienceMs}.
+   */
   async untilCaughtUp(
     run: Run,
     isCancelled = (): boolean => false,
@@ -69,15 +86,15 @@ export class PathCheck {
     while (!this.#isCaughtUp(run) && !isCancelled() && !this.progress.blockedBy) {
       if (this.#timeouts.get(run) === this.#countUnreachedSteps(run)) return;
       const outcome = await run.nextChange(this.progress.call.clock, this.patienceMs);
-      // Keep waiting while a request or transaction is running, because its branch may reach the earlier work
-      // afterwards.
+      // Give up only if every pending step or transaction is itself held back by this wait. If one is really running,
+      // its branch of the method may still go on to call the steps of earlier runs.
       if (outcome === 'timeout' && run.pending.size <= countBlocked())
         this.#timeouts.set(run, this.#countUnreachedSteps(run));
     }
   }
 
   /**
-   * Warns if the run has passed over a done step or a committed transaction.
+   * Warns if the run has skipped a done step or a committed transaction of an earlier run.
    *
    * @throws {IdempotencyUnfinishedError} under `strict`, in place of the warning
    */
@@ -98,7 +115,9 @@ export class PathCheck {
         progress.call,
         `a step or a transaction has failed before this attempt reached ${what}`,
       );
-    // A branch may have been slow, or have failed at a read. So the next rerun may still reach that work.
+    // Count this rerun as having skipped earlier work (`step-missed`), but with `isCertain: false`, so that one such
+    // rerun is not reported. A parallel branch may just have been slow, or have failed at a read, so the next rerun may
+    // still reach the skipped work.
     progress.journal.replace(
       stateAfter(progress.journal, { kind: 'step-missed', step: undefined, isCertain: false }),
     );
@@ -115,8 +134,9 @@ export class PathCheck {
   }
 
   /**
-   * The steps and transactions that the run has called, plus those nested in its steps, which a replayed step does not
-   * run again.
+   * Returns the steps and transactions that do not count as skipped in this run: those that the run has called, and
+   * those nested in a step that it has called. A replayed step does not run its request, so its nested operations are
+   * not called again.
    */
   coveredBy({ reached }: Run): Names {
     const { steps } = this.progress.journal;
@@ -140,8 +160,8 @@ export class PathCheck {
   }
 
   /**
-   * Whether the run has reached all unknown steps and, under `strict`, all done work. Without `strict`, done work is
-   * only checked when the call ends.
+   * True if the run has called every step with an unknown outcome and, under `strict`, every done step and committed
+   * transaction. Without `strict`, the done steps and committed transactions are checked only when the call ends.
    */
   #isCaughtUp(run: Run): boolean {
     for (const [name, { state }] of this.progress.journal.steps)
@@ -150,8 +170,8 @@ export class PathCheck {
   }
 
   /**
-   * True if a step or a transaction has failed with an unknown outcome, which may have ended a branch before it reached
-   * its earlier work.
+   * True if a step or a transaction has failed with an unknown outcome in this run. Such a failure may have ended a
+   * branch of the method before the branch reached the work of earlier runs.
    */
   #hasFault({ reached, used }: Run): boolean {
     const { steps } = this.progress.journal;
@@ -160,7 +180,10 @@ export class PathCheck {
     return this.transactions.inDoubt(used.transaction) !== undefined || [...reached.step].some(hasFailed);
   }
 
-  /** Whether `strict` stops a rerun that passes over earlier work. */
+  /**
+   * True if the `strict` rules stop a rerun that skips a done step or a committed transaction. Otherwise the rerun only
+   * gets a warning.
+   */
   get stopsCalls(): boolean {
     return this.progress.call.strict.has('STEP_SKIPPED');
   }
@@ -171,8 +194,8 @@ export class PathCheck {
   }
 
   /**
-   * The first done work that the run has skipped. For a transaction the result has no `step`, because a marker does not
-   * store its name.
+   * Returns the first done step that the run has skipped, as `{ step }`. Returns `{}` if it has only skipped a
+   * committed transaction, because a marker does not store the transaction's name. Undefined if nothing was skipped.
    */
   #passedOver(run: Run): { readonly step?: string } | undefined {
     const covered = this.coveredBy(run);

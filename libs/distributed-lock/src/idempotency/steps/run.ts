@@ -16,7 +16,7 @@ export interface Refusal {
   readonly lostClass: string | undefined;
 }
 
-/** The error of a transaction. */
+/** A transaction that has failed: its name and its error. */
 export interface Failure {
   readonly name: string;
   readonly error: unknown;
@@ -38,23 +38,32 @@ export class Run {
   /** The latest refusal, unless another error has followed it, or its step has succeeded since. */
   refusal: Refusal | undefined;
   /**
-   * The errors of steps that failed for a reason other than their request, such as an unavailable store. A rerun may
-   * get their result, so the method must not go on without it.
+   * By step name, the errors of steps that failed for a reason other than their request, such as an unavailable store.
+   * A rerun may still get such a step's result, so the method must not catch the error and continue without that
+   * result.
    */
   readonly interrupted = new Map<string, unknown>();
-  /** The latest step that has failed, if its `onUnknown` is `'reject'`. */
+  /**
+   * The name of the latest step that has failed, if it has `onUnknown: 'reject'`. If that step's outcome is unknown,
+   * the call waits for an operator.
+   */
   rejectedStep: string | undefined;
   /** The latest transaction that has failed, unless another has begun since. */
   failedTransaction: Failure | undefined;
   /** The transactions that have failed, and that the method has not called again. */
   readonly failures = new Map<string, Failure>();
-  /** The transactions that have thrown a copy of their stored error. */
+  /**
+   * The names of the transactions that did not run, but rethrew the error that an earlier run stored in the journal.
+   */
   readonly replayedErrors = new Set<string>();
   /** The errors that steps have thrown. */
   readonly stepErrors = new Set<unknown>();
   /** True once two steps or transactions have run side by side. */
   hasBranches = false;
-  /** The first table that was written outside all steps and transactions. */
+  /**
+   * The first table that the method wrote to outside all steps and transactions. A step that follows causes the warning
+   * `WRITE_BEFORE_STEP`, because a rerun would repeat the write.
+   */
   plainWrite: string | undefined;
   isUndone = false;
   isOver = false;
@@ -64,14 +73,15 @@ export class Run {
   #turn: Promise<void> | undefined;
 
   /**
-   * True once the method has thrown an error that does not end the call. A refusal or `UndoneError` may end it, so other branches
-   * must then still be able to release what they have reserved.
+   * True once the method has thrown an error that leaves the call unfinished, so that its parallel branches should
+   * begin nothing new. False after a refusal or `UndoneError`: those may end the call, so other branches must still be
+   * able to release what they have reserved.
    */
   get isFailing(): boolean {
     return this.#thrown === 'error' && this.refused.size === 0;
   }
 
-  /** True if a step or a transaction has thrown, and the method has not called it again. */
+  /** True if a step or a transaction has thrown, and the method has not called that operation again. */
   get hasFailedOperation(): boolean {
     return this.failures.size > 0 || this.used.step.size < this.reached.step.size;
   }
@@ -122,8 +132,8 @@ export class Run {
   }
 
   /**
-   * Waits for the microtasks that an uncaught error needs to leave the method. Parallel steps share the wait, so that they
-   * also share their write of the journal.
+   * Waits one event-loop turn, so that an uncaught error has time to propagate out of the method through its promises.
+   * Parallel steps share this wait, so that they resume together and share one write of the journal.
    */
   letErrorsLeave(): Promise<void> {
     return (this.#turn ??= new Promise((resolve) =>
@@ -154,12 +164,17 @@ export class Run {
     this.refusal = refusal;
   }
 
-  /** Throws the error of an interrupted step that the method has not called again. */
+  /**
+   * Rethrows the error of a step that failed for a reason other than its request, such as an unavailable store, so that
+   * the method cannot swallow it. Skips a step that the method has since called again.
+   */
   requireNoInterruptedStep(): void {
     for (const [name, error] of this.interrupted) if (!this.used.step.has(name)) throw error;
   }
 
-  /** Describes this run after it has thrown `error`. */
+  /**
+   * Collects what this run did before it failed with `error`. `endingOf()` uses it to decide whether the call is over.
+   */
   failedWith(
     error: unknown,
     facts: Pick<FailedRun, 'hasCommitted' | 'hasFallenShort' | 'isStuckAtError'>,

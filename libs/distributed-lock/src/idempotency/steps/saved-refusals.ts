@@ -5,19 +5,24 @@ import type { ErrorClass } from '../options/step-options.js';
 import { fromTypedJson, isReturnable, toTypedJson, type ResultClasses } from '../serialization/typed-json.js';
 
 /**
- * Longer properties are not stored. An SDK's error may contain the whole response, whereas its codes and messages are
- * short.
+ * The longest error property that is stored; longer properties are dropped. An SDK's error may contain the whole
+ * response, whereas its codes and messages are short.
  */
 const MAX_PROPERTY_LENGTH = 1_000;
-/** Generous, because a method may pass the message to a step, whose input must be the same in a rerun. */
+/**
+ * The length at which a stored error message is truncated. It is generous, because a method may pass the message to a
+ * step, whose input must be the same in a rerun.
+ */
 const MAX_MESSAGE_LENGTH = 10_000;
 
 /**
- * How close the error that a method gets is to the one that the provider's wrapper threw.
+ * How closely the error that the method gets matches the error that the step originally threw. A rerun gets a copy,
+ * which may have lost its class.
  *
- * - `same-class`: it is that error, or a copy with its class.
- * - `listed-class`: it has a class from `refusals`, but the original had a subclass, or an operator has refused the step.
- * - `plain-error`: it has lost its class.
+ * - `same-class`: the original error, or a copy with the same class.
+ * - `listed-class`: a copy with a class from `refusals`. Either the original had a subclass of that class, or an
+ * operator has marked the step as refused.
+ * - `plain-error`: a copy that is a plain `Error`.
  */
 export type Likeness = 'same-class' | 'listed-class' | 'plain-error';
 
@@ -36,7 +41,8 @@ export class SavedRefusals {
     const { classes } = this;
     const { constructor, message, name } = Object(error) as Partial<Error>;
     const text = typeof message === 'string' ? message.slice(0, MAX_MESSAGE_LENGTH) : undefined;
-    // Leave room for a property that repeats the message, as `response` of Nest's exceptions does.
+    // Raise the length limit of a stored error property by the length of the message, because a property may repeat the
+    // message, as `response` of Nest's exceptions does.
     const maxLength = MAX_PROPERTY_LENGTH + JSON.stringify(text ?? '').length;
     const properties = Object.entries({ ...(error as object), name, message: text ?? message })
       .filter(([, value]) => isReturnable(value, classes))
@@ -74,7 +80,10 @@ export class SavedRefusals {
     return isByOperator ? this.listed[0] : this.#listedAs(listedClass);
   }
 
-  /** The listed class with this name. Undefined if there is none, or if two have the name, as after minification. */
+  /**
+   * Returns the class with this name among the constructor's `listed` classes. Undefined if there is none, or if two
+   * have the name, as after minification.
+   */
   #listedAs(name: string | undefined): ErrorClass | undefined {
     const [only, another] = new Set(this.listed.filter((type) => name && type.name === name));
     return another ? undefined : only;

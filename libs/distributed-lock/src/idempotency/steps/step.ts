@@ -1,10 +1,10 @@
 // Runs one call of `attempt.step()`:
 //
 // 1. A done step is replayed, and a refusal that the method has caught is thrown again.
-// 2. An unknown step asks `onUnknown`.
-// 3. The journal says that the step is unknown, and the attempt checks that it is still the owner.
+// 2. For a step with an unknown outcome, the option `onUnknown` decides whether it is sent again.
+// 3. The step is stored in the journal as unknown, and the attempt checks that it still owns the record.
 // 4. The request is sent.
-// 5. The journal gets the result or the refusal. After any other error, the step stays unknown.
+// 5. The result or the refusal is stored in the journal. After any other error, the step stays unknown.
 
 import {
   contextChain,
@@ -25,7 +25,10 @@ import type { Run } from './run.js';
 import { SavedRefusals } from './saved-refusals.js';
 import type { SavedValues } from './saved-values.js';
 
-/** Payment providers accept 255 characters. The rest is left for the count of refusals. */
+/**
+ * The longest idempotency key that a step sends as it is; a longer key is hashed. Payment providers accept 255
+ * characters, which leaves room for the suffix, such as `#2`, that is added after a refusal.
+ */
 const MAX_KEY_LENGTH = 250;
 /** The limit for the results of all steps together, because they share one journal entry. */
 const MAX_RESULTS_BYTES = 1_024 * 1_024;
@@ -38,7 +41,8 @@ interface StepContext {
   readonly values: SavedValues;
   readonly run: Run;
   /**
-   * Called before a step gets a new key, followed by `beforeFirstRequest()`. Each throws if the step must not be sent.
+   * `checkPath()` and then `beforeFirstRequest()` are called before a step is sent with a new idempotency key. Either
+   * one throws if the step must not be sent.
    */
   checkPath(): Promise<void> | undefined;
   beforeFirstRequest(): void;
@@ -89,7 +93,10 @@ export class Step<T> {
     return begun ? this.#send(request, begun, saved, beganAtMs) : this.#run(request);
   }
 
-  /** Returns the result of a done step. If that could not be stored, it asks the provider again. */
+  /**
+   * Returns the stored result of a done step. If the result could not be stored, fetches it from the provider again, as
+   * `onUnknown` allows.
+   */
   async #replay(saved: SavedStep, request: Request<T>): Promise<T> {
     const { progress, values, run } = this.context;
     this.#source = 'journal';
@@ -103,7 +110,8 @@ export class Step<T> {
       this.#source = 'provider';
       return await request(saved.key as string);
     } catch (cause) {
-      // The method must not mistake this failure for a refusal, or continue without the step's result.
+      // Fetching the done step's result has failed. Wrap the error, so that the method cannot mistake it for a refusal.
+      // Also record it, so that the method cannot catch it and continue without the result.
       const why = `its step "${this.name}" is done, but its result could not be fetched again`;
       const error = progress.blockedBy ?? unfinished(progress.call, why, cause);
       run.interrupted.set(this.name, error);
@@ -112,8 +120,9 @@ export class Step<T> {
   }
 
   /**
-   * Handles a read of a member that the stored copy of the result lacks: drops the copy and ends the attempt, so that
-   * the next attempt asks the provider. Returns the error to throw.
+   * Called when the method reads a member (`what`) that is missing from the stored data-only copy of the step's result.
+   * Drops the copy and stops the attempt, so that the next attempt fetches the result from the provider. Returns the
+   * error to throw.
    */
   #dropCopy(what: string): Error {
     const { progress } = this.context;
@@ -125,8 +134,9 @@ export class Step<T> {
   }
 
   /**
-   * Applies `onUnknown` to a step with an unknown outcome. A look-up that finds no effect is trusted only after
-   * `inFlightMs`, by the store's clock, when the request can no longer be in flight.
+   * Applies `onUnknown` to a step with an unknown outcome. If a look-up function finds no effect at the provider, the
+   * request may still be in flight. So that answer is trusted only once `inFlightMs` has passed since the request, by
+   * the store's clock.
    */
   async #verdictOn(saved: SavedStep): Promise<StepVerdict<T>> {
     if (!this.#looksUp) return this.#ask(saved);
@@ -135,13 +145,16 @@ export class Step<T> {
     const askedAtMs = await progress.storeTimeMs();
     const verdict = await this.#ask(saved);
     const isProof = verdict === 'reject' || (verdict !== 'rerun' && 'completed' in verdict);
-    // The saved time of a failed request is rounded up, so the difference can be negative.
+    // Clamp the age to 0: `lastSentAtMs` of a failed request is rounded up, so it can be later than `askedAtMs`.
     const ageMs = Math.max(askedAtMs - (saved.lastSentAtMs ?? 0), 0);
     if (isProof || ageMs >= inFlightMs) return verdict;
     throw unfinished(progress.call, `the request of its step "${this.name}" may still reach the provider`);
   }
 
-  /** Applies `onUnknown` to a step that was sent. */
+  /**
+   * Returns the verdict of `onUnknown` for a step that was sent before: calls the look-up function, or returns the
+   * fixed value. `'rerun'` becomes `'reject'` once the step's key is older than `keyTtlMs`.
+   */
   async #ask({ key, firstSentAtMs }: SavedStep): Promise<StepVerdict<T>> {
     const { call, journal } = this.context.progress;
     const { onUnknown, keyTtlMs = KEY_TTL_MS } = this.options;
@@ -153,7 +166,10 @@ export class Step<T> {
     return keyAgeMs >= keyTtlMs ? 'reject' : onUnknown;
   }
 
-  /** Saves the step as unknown. Returns undefined if the store held an earlier attempt's steps; the caller restarts from those. */
+  /**
+   * Stores the step with an unknown outcome, before its request is sent. Returns undefined if the store turned out to
+   * hold an earlier attempt's steps. The caller must then start the step again from that stored state.
+   */
   async #begin(saved: SavedStep | undefined): Promise<SavedStep | undefined> {
     const { context } = this;
     const { progress } = context;
@@ -172,16 +188,17 @@ export class Step<T> {
       progress.noteExpectedResult(this.name);
       await progress.save();
       if (this.#saved !== begun) return undefined;
-      // The write may have been delayed until after a newer attempt had finished. Our lease has then expired, so check
-      // it again.
+      // Check again that this attempt owns the record. The journal write may have been delayed until after a newer
+      // attempt had finished the call. In that case this attempt's lease has expired, and the check throws.
       progress.requireOwner();
       return begun;
     } catch (error) {
       if (isNew) context.run.interrupted.set(this.name, error);
       if (!begun || this.#saved !== begun) throw error;
       this.#saved = unsent(saved);
-      // An attempt that is still running stores this change when it ends. If this write fails, the step stays unknown,
-      // which is safe.
+      // The request was not sent, so the step is back in its previous state. Write that to the journal here only if the
+      // attempt has already ended, because a running attempt writes it at its end. If this write fails, the step stays
+      // unknown, which is safe.
       if (progress.hasEnded) progress.save().catch(() => undefined);
       throw error;
     }
@@ -190,9 +207,9 @@ export class Step<T> {
   /**
    * Sends the request, and stores its result or refusal.
    *
-   * @param before the step's state before it was saved as `begun`
-   *
-   * @param beganAtMs the monotonic time before `begun` got its `lastSentAtMs`
+   * @param before the step's state before this attempt stored it as unknown (`begun`)
+   * @param beganAtMs the monotonic time just before `begun.lastSentAtMs` was read. Used to compute when a request
+   * failed
    */
   async #send(
     request: Request<T>,
@@ -228,12 +245,13 @@ export class Step<T> {
     const { refusals, isRefusal, isStoredRefusal, onUnknown, key } = this.options;
     if (isLockError(error) && error.outcome === 'unknown') return false;
     if (isStoredRefusal?.(error) === true) return true;
-    // If the method passes its own key, an earlier deployment of the method, without steps, may have sent that key
-    // already.
+    // If the step sets the option `key`, a previous attempt may have sent that key without any trace in the journal: it
+    // may have run an older deployment of the method, which had no steps.
     const { attempt, takenOver } = this.context.progress.record;
     const mayFollowOldCode = key !== undefined && !before?.refusals && (attempt > 1 || takenOver);
-    // With `'rerun'`, a refusal proves nothing about an earlier request with this key. With any other `onUnknown`, a
-    // request is only repeated once the earlier ones are proven to have had no effect.
+    // With `onUnknown: 'rerun'`, an earlier request with this key may have had an effect, and a refusal of the current
+    // request does not disprove that. With any other `onUnknown`, a request is repeated only after the earlier requests
+    // are proven to have had no effect.
     const wasSent = before?.state === 'unknown' || before?.isForgotten === true || mayFollowOldCode;
     const followsUnknown = onUnknown === 'rerun' && wasSent;
     if (followsUnknown) return false;
@@ -245,7 +263,8 @@ export class Step<T> {
     progress.call.journals.resultShapes.note(progress.journal.call?.method ?? '', this.name, value);
     this.#saved = done(this.#saved as SavedStep, this.input, this.#resultOf(value));
     progress.noteProgress();
-    // The method continues even if the result could not be stored, because its following database write matters more.
+    // Let the method continue even if the step's result could not be stored. The database write that follows the step
+    // in the method matters more than the journal write.
     await progress.save().catch((error: unknown) => {
       if (progress.blockedBy) throw error;
     });
@@ -260,7 +279,8 @@ export class Step<T> {
     try {
       return { result: values.ofStep(value, leftBytes) };
     } catch (cause) {
-      // A step that is already done gets here because its copy was not enough, so do not store a copy again.
+      // The result cannot be serialized, so try to store just its data properties. Skip that if the step was already
+      // done: its result was then fetched again because a rerun needed more than those properties.
       const mayCopy = cause instanceof UnstorableError && this.#saved?.state !== 'done';
       const copy = mayCopy ? values.copyOfStep(value, leftBytes) : undefined;
       if (copy !== undefined) return { copy };
@@ -284,7 +304,10 @@ export class Step<T> {
     throw this.#noteRefusal(refusal, { error });
   }
 
-  /** Tells the run of a refusal, and returns the error to throw: the original if there is one, or else a copy. */
+  /**
+   * Records a refusal in the current `Run`, and returns the error to throw: the original error if there is one, or else
+   * a copy restored from the journal.
+   */
   #noteRefusal(saved: SavedError, original?: { readonly error: unknown }): unknown {
     this.#source ??= 'journal';
     const refusals = this.#refusals;

@@ -26,15 +26,15 @@ import { Run } from './run.js';
 import { SavedValues } from './saved-values.js';
 import { Step } from './step.js';
 
-/** One call of `step()` or `transaction()`, with what was true when the method made it. */
+/** One call of `step()` or `transaction()`, with the state of the run at the time of that call. */
 interface Invocation {
   readonly run: Run;
   readonly operation: Operation;
-  /** The steps in whose request this one is nested. */
+  /** If this call was made inside the request function of other steps: the names of those steps. */
   readonly enclosing: readonly string[];
   /**
-   * The transactions that this one may compensate for: those that had failed, and those still running after a failure
-   * or refusal.
+   * The names of the transactions that this step or transaction may be compensating for: those that had failed when it
+   * was called, and those that were still running. Empty if no transaction had failed and no step had been refused.
    */
   readonly follows: readonly string[];
 }
@@ -49,7 +49,7 @@ export class Steps implements AttemptSteps {
   readonly #path: PathCheck;
   readonly #errors: CaughtErrors;
   #run: Run | undefined;
-  /** The steps that were sent while transactions in their `follows` were still open. */
+  /** The steps that were sent while a transaction that they may compensate for was still running. */
   readonly #overtaking: Invocation[] = [];
 
   constructor(
@@ -63,11 +63,12 @@ export class Steps implements AttemptSteps {
     this.#errors = new CaughtErrors(this.progress, this.#path);
   }
 
-  /** Runs the work, and waits for the steps and transactions that it has not awaited. */
+  /** Runs `work`, then waits for any steps and transactions that `work` started but did not await. */
   async around<T>(work: () => Promise<T> | T): Promise<T> {
     const { progress } = this;
     progress.leases = contextLeases();
-    // The locks are held by now, so no transaction of an earlier attempt can still commit.
+    // Look up which transactions earlier attempts have committed. The answer is final: this attempt holds the locks by
+    // now, so none of their transactions can still commit.
     const finding = this.#transactions.findCommitted();
     if (finding) await finding;
     progress.checkParameters();
@@ -84,15 +85,16 @@ export class Steps implements AttemptSteps {
       run.isOver = true;
     }
     const { refusal } = run;
-    // The method has returned. If the attempt still fails, for example by losing its lock, it must not count as
-    // declined.
+    // The method has returned, so it has handled the step's refusal. Clear the refusal, so that a later failure, such
+    // as a lost lock, does not end the call as declined.
     run.refusal = undefined;
     if (run.failedTransaction && this.#errors.isHandled(run, run.failedTransaction.name))
       run.failedTransaction = undefined;
     if (run.failedTransaction) this.#reviewErrors(run, run.failedTransaction.error);
     this.requireComplete();
     this.#errors.requireNothingOwed(run);
-    // A journal write may have revealed an earlier attempt's entry. If so, look up which transactions it committed.
+    // While writing the journal, this attempt may have discovered that an earlier attempt ran. If so, look up which
+    // transactions the earlier attempt committed.
     const findingAgain = this.#transactions.findCommitted();
     if (findingAgain) await findingAgain;
     this.#path.check(run);
@@ -104,7 +106,10 @@ export class Steps implements AttemptSteps {
     return value;
   }
 
-  /** Throws if a step has an unknown outcome, or if a step is done and the error of the last transaction is not handled. */
+  /**
+   * Throws if the call must not be completed: a step has an unknown outcome, or a step is done but the method's last
+   * transaction failed and its error was not handled.
+   */
   requireComplete(): void {
     this.#requireKnownSteps('returned');
     const failed = this.#run?.failedTransaction;
@@ -167,12 +172,15 @@ export class Steps implements AttemptSteps {
     if (run && run.pending.size === 0) run.plainWrite ??= table();
   }
 
-  /** Ends an attempt without a result, before its record is settled. Returns the error for the caller. */
+  /**
+   * Updates the journal after the attempt has failed, before its record is released. Returns the error to throw to the
+   * caller.
+   */
   async failed(error: unknown): Promise<unknown> {
     const { progress } = this;
     progress.hasEnded = true;
-    // The method may still be running if an outer decorator has timed out. Then, or if `#noteEnding` fails, the call
-    // stays unfinished.
+    // Record the result of the run in the journal only if the method has returned or thrown. The method may still be
+    // running if an outer decorator has timed out. In that case, or if `#noteEnding` fails, the call stays unfinished.
     const run = this.#run?.isOver && !progress.blockedBy ? this.#run : undefined;
     const ending = run && (await this.#noteEnding(run, error).catch(() => undefined));
     const isMiss = ending === 'step-missed' || ending === 'error-caught';
@@ -182,7 +190,10 @@ export class Steps implements AttemptSteps {
     return progress.errorFor(error);
   }
 
-  /** Closes the entry in the background, after the record is completed. If that fails, a sweep closes it. */
+  /**
+   * Closes the call's journal entry in the background, after its record is completed. If closing fails, a later sweep
+   * of the journal closes the entry.
+   */
   completed(): void {
     const { call, progress } = this;
     if (call.options.steps?.recovery) call.emit({ type: 'recovered' });
@@ -193,15 +204,16 @@ export class Steps implements AttemptSteps {
   }
 
   /**
-   * After the method has thrown: waits for its parallel branches, then accepts `UndoneError` or reviews the stored
-   * errors.
+   * Runs after the method has thrown, and waits for its parallel branches. For an `UndoneError`, it then checks that
+   * the call may end as undone. For any other error, it decides which stored transaction errors to keep for the rerun.
    */
   async #windUp(run: Run, error: unknown): Promise<void> {
     const isUndone = error instanceof UndoneError;
     run.noteThrown(isUndone ? 'undone' : 'error');
     while (run.pending.size > 0) await Promise.allSettled(run.pending);
-    // Every rerun would throw the same error at the same point, so wait: a slower branch would otherwise never reach
-    // its earlier work.
+    // After an `UndoneError`, a refusal or a replayed error, every rerun would throw at this same point. So wait until
+    // slower parallel branches have reached the steps and transactions that earlier attempts recorded. Without this
+    // wait, no rerun would ever reach them.
     if (isUndone || run.refusal || run.replayedErrors.size > 0) await this.#path.untilCaughtUp(run);
     if (isUndone) await this.#errors.untilNothingOwed(run);
     while (run.pending.size > 0) await Promise.allSettled(run.pending);
@@ -212,8 +224,9 @@ export class Steps implements AttemptSteps {
   }
 
   /**
-   * Reviews the stored transaction errors, unless an outcome is unknown: the method's compensation may then only have
-   * been interrupted.
+   * Decides which errors of failed transactions stay in the journal, so that the rerun gets them again. Changes nothing
+   * if a step or a commit has an unknown outcome, because the method may then have failed only because its compensation
+   * was interrupted.
    */
   #reviewErrors(run: Run, thrown: unknown): void {
     const isCutShort = this.progress.blockedBy ?? this.#stepIn('unknown') ?? this.#transactions.inDoubt();
@@ -238,7 +251,10 @@ export class Steps implements AttemptSteps {
     return ending.kind;
   }
 
-  /** Throws if a step or a commit has an unknown outcome, because the method cannot have undone that. */
+  /**
+   * Accepts the method's `UndoneError`, which says that it has undone its effects. Throws instead if a step or a commit
+   * has an unknown outcome, because the method cannot have undone an effect that it does not know.
+   */
   #acceptUndone(run: Run, { cause }: UndoneError): void {
     this.#requireKnownSteps('threw UndoneError', cause);
     if (this.#transactions.inDoubt() !== undefined)
@@ -284,12 +300,14 @@ export class Steps implements AttemptSteps {
   /**
    * Waits until a new step or transaction may begin. Returns undefined if it may begin at once.
    *
-   * @throws the method has failed in another branch, or the run has skipped earlier work
+   * @throws the method has failed in a parallel branch, or this run has skipped a step or a transaction that an earlier
+   * attempt completed
    */
   #awaitTurn(invocation: Invocation): Promise<void> | undefined {
     const { run, operation, enclosing, follows } = invocation;
-    // Begin nothing new once the method has thrown. A concurrency limiter would start the next branch, and in the rerun
-    // the failed branch would wait for that branch's work while holding the slot that it needs.
+    // Once the method has thrown, begin no new step or transaction. Otherwise a concurrency limiter such as `p-limit`
+    // would start the next branch. The rerun would then deadlock: the failed branch would hold the limiter's slot while
+    // it waits for that next branch to reach its recorded steps.
     const requireRunning = (): void => {
       if (run.isFailing && enclosing.length === 0) throw this.progress.branchFailed();
     };
@@ -302,9 +320,12 @@ export class Steps implements AttemptSteps {
   }
 
   /**
-   * Waits for errors that are on their way. An uncaught one must first leave the method: it must not be stored as
-   * caught, and a limiter may start the next branch sooner. A possible compensation also waits for the open transactions,
-   * so that their errors are stored with it. Otherwise a rerun would commit one of them after the refund.
+   * Delays a new step or transaction until pending errors have propagated. A concurrency limiter may start the next
+   * branch before an uncaught error has left the method, and that error would then wrongly be stored as caught.
+   *
+   * If the new step or transaction may be a compensation, such as a refund, it also waits for the running transactions,
+   * so that their errors are stored in the journal with it. Otherwise a rerun would commit one of them after the
+   * refund.
    */
   async #awaitErrors({ run, operation, enclosing, follows }: Invocation): Promise<void> {
     const isAnyOpen = (): boolean => follows.some((name) => run.runningTransactions.has(name));
@@ -314,7 +335,8 @@ export class Steps implements AttemptSteps {
     if (!hasOpenTransaction) return;
     if (operation[0] === 'transaction') await this.#transactions.untilIdle();
     else {
-      // The queue lacks those that still wait for their turn. One may be awaiting this very step, so the wait has an end.
+      // Wait for the running transactions. `untilIdle()` is not enough, because it misses transactions that have not
+      // been allowed to begin yet. A transaction may itself be awaiting this step, so the wait has a timeout.
       while (isAnyOpen())
         if ((await run.nextChange(this.call.clock, this.#path.patienceMs)) === 'timeout') break;
     }
@@ -334,8 +356,8 @@ export class Steps implements AttemptSteps {
   }
 
   /**
-   * Throws if the method has continued past a step or a commit with an unknown outcome. It may be about to pay by other
-   * means, or to refund a payment that is in fact booked.
+   * Throws if the method starts a new step or transaction although an earlier step or commit has an unknown outcome.
+   * The new one might pay a second time by other means, or refund a payment that is in fact booked.
    */
   #requireKnownOutcomes(run: Run, name: string): void {
     const skipped = this.#stepIn('unknown', run.used.step);

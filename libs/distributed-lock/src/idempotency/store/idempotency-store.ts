@@ -25,25 +25,29 @@ import type { JournalStore } from './journal-store.js';
 export interface IdempotencyStore {
   /** The kind of store, e.g. `redis`. Errors name it. */
   readonly kind: string;
-  /** A shorter lease is rejected before anything is sent. */
+  /** The shortest lease that the store supports. A shorter one is rejected before anything is sent to the store. */
   readonly minLeaseMs: number;
   /** True if the store expires records itself and needs no `purge`. */
   readonly purgesItself?: true;
   /** @internal True for the store of `LockTesting`, which the setup checks skip. */
   readonly isForTests?: true;
   /**
-   * The maximum of concurrent claims. The others wait, and their timeout starts when they are sent. Absent: no limit.
+   * The maximum number of claims sent to the store concurrently. Further claims queue, and their timeout starts only
+   * when they are sent. If absent, there is no limit.
    */
   readonly claimsAtOnce?: number | undefined;
-  /** Absent where records are not in the database that the work writes to. */
+  /**
+   * Commits a record in the same transaction as the work's writes. Absent if the records are not in the database that
+   * the work writes to.
+   */
   readonly transactions?: RecordTransactions;
-  /** Absent where the store does not support steps. */
+  /** Stores the steps of calls. Absent if the store does not support steps. */
   readonly journal?: JournalStore | undefined;
-  /** An optional server check at boot. Its error explains what to change. */
+  /** Checks the store's server at boot. If the check fails, the error explains what to change. */
   open?(): Promise<void>;
   /**
-   * Calls `listener` whenever the store finds that it has lost its records, with the time since it last found them intact.
-   * Absent if it cannot detect that.
+   * Calls `listener` whenever the store detects that it has lost its records. `intactAgoMs` is how long ago they were
+   * last known to be intact. Absent if the store cannot detect such a loss.
    */
   onRecordsLost?(listener: (intactAgoMs: number) => void): void;
   /** Claims the record. Only its owner may run the work. */
@@ -57,7 +61,10 @@ export interface IdempotencyStore {
     ending: RecordEnding | FinalAnswer,
     timeoutMs: number,
   ): Promise<'settled' | 'refused'>;
-  /** Sets the outcome of a lapsed or abandoned record, for operators. */
+  /**
+   * Lets an operator set the outcome of a record whose attempt ended with an unknown outcome (state `lapsed` or
+   * `abandoned`).
+   */
   resolve(
     id: string,
     result: StoredResult,
@@ -66,7 +73,10 @@ export interface IdempotencyStore {
   ): Promise<'resolved' | 'refused'>;
   /** Deletes the record, unless an attempt is in progress. */
   forget(id: string, timeoutMs: number): Promise<'forgotten' | 'running' | 'absent'>;
-  /** Null for a record that is absent and has no failed attempts. Changes nothing, and never blocks. */
+  /**
+   * Returns the record's state, or null if the record is absent and has no failed attempts. Changes nothing, and never
+   * blocks.
+   */
   read(id: string, timeoutMs: number): Promise<StoredRecord | null>;
   /**
    * Deletes up to `limit` expired records, oldest first, and returns their count. 0 where the store expires
@@ -90,14 +100,17 @@ export interface RecordClaim {
   readonly id: string;
   /** 128 random bits in hex, new for every claim. It is required to renew or settle the record. */
   readonly ownerId: string;
-  /** Digest of what the caller sent. See {@link sameRequest}. */
+  /** A hash of the data that the caller sent, to detect a reused key. {@link sameRequest} compares two fingerprints. */
   readonly fingerprint: string;
   readonly leaseMs: number;
   /** How long a record with an unknown outcome is retained after its lease expires. */
   readonly keepMs: number;
-  /** False: a lapsed record is not taken over. It becomes abandoned. */
+  /**
+   * Whether this claim may take over a record whose owner's lease has expired. If false, such a record becomes
+   * `abandoned`, and an operator must resolve it.
+   */
   readonly takeOver: boolean;
-  /** After this many attempts a lapsed record becomes abandoned as well. */
+  /** A record that has had this many attempts is not taken over when its lease expires. It becomes `abandoned`. */
   readonly maxAttempts: number;
   /** A label for operators. Never the key, which may contain personal data. */
   readonly label: string;
@@ -120,10 +133,11 @@ export interface Claimed {
   readonly fence: number;
   /** The number of this attempt; 1 for the first. */
   readonly attempt: number;
-  /** The previous owner's lease expired before it settled the record, so its outcome is unknown. */
+  /** True if the previous owner's lease expired before it settled the record, so the outcome of its work is unknown. */
   readonly takenOver: boolean;
   /**
-   * The crashed attempt had another fingerprint. The claim is still granted, because no other call would do that work.
+   * Set if this claim took over from a crashed attempt that had a different fingerprint. The claim is still granted,
+   * because otherwise no call would finish the crashed attempt's work.
    */
   readonly changedRequest?: true;
 }
@@ -158,7 +172,9 @@ export type RecordEnding =
   | { readonly kind: 'abandoned'; readonly keepMs: number };
 
 /**
- * How many attempts a store subtracts from the record's count when it applies this ending, or its step in the model.
+ * Returns the number to subtract from the record's attempt count: 0, unless `ending` has `countsAttempt: false`. Then
+ * it is 1, plus any `forgivenAttempts`. The stores use it, and so do the `free` and `lapse` transitions of {@link
+ * nextRecordState}.
  */
 export function uncountedAttempts(ending: RecordEnding | FinalAnswer | Step<'free' | 'lapse'>): number {
   if (!('countsAttempt' in ending) || ending.countsAttempt) return 0;
@@ -166,12 +182,16 @@ export function uncountedAttempts(ending: RecordEnding | FinalAnswer | Step<'fre
 }
 
 /**
- * The ending that deletes a record after a takeover, when no attempt had an effect. It abandons the record with no retention,
- * because the ending `freed` would leave it lapsed.
+ * The outcome that deletes a record taken over from a crashed attempt, when no attempt had an effect. It marks the
+ * record as `abandoned` with zero retention, so that the record expires at once. The outcome `freed` would not delete
+ * it, but set it back to `lapsed` (crashed, outcome unknown).
  */
 export const FREED_AFTER_TAKEOVER: RecordEnding = { kind: 'abandoned', keepMs: 0 };
 
-/** The `maxAttempts` in the claim of a method with steps. The journal applies the real limit. */
+/**
+ * The `maxAttempts` that a method with steps sends in its claim. It is effectively unlimited, because the journal
+ * enforces the real limit for such a method.
+ */
 export const UNLIMITED_ATTEMPTS = 1_000_000;
 
 /** Replaces the result of a record that its owner has completed. The record's expiry does not change. */
@@ -205,11 +225,11 @@ export interface StoredRecord {
   readonly fence: number;
   readonly fingerprint: string;
   readonly label: string;
-  /** Null unless running. */
+  /** The time until the owner's lease expires. Null unless the state is `running`. */
   readonly leaseRemainingMs: number | null;
   /** The time until the record expires. */
   readonly expiresInMs: number;
-  /** Null unless done. */
+  /** The stored result. Null unless the state is `done`. */
   readonly result: StoredResult | null;
 }
 
@@ -219,19 +239,21 @@ export interface StoredRecord {
  */
 export interface RecordTransactions {
   /**
-   * Called before anything is claimed.
+   * Checks that the database can commit records together with the work. Called before anything is claimed.
    *
    * @throws {LockConfigInvalidError} the database cannot be used for this; the message has the fix
    */
   requireReady(key?: string): void;
-  /** Whether the record can be renewed during a transaction at this isolation level, and still be completed by it. */
+  /**
+   * Whether a transaction at this isolation level can still complete the record if the record's lease is renewed while
+   * the transaction is open.
+   */
   renewable(isolation: IsolationLevel | undefined): boolean;
   /**
-   * Runs `work` in a transaction. Its last statement settles the record with the ending that `work` resolves
-   * to.
+   * Runs `work` in a transaction, and passes it the transaction's manager. The transaction's last statement settles the
+   * record with the outcome that `work` resolves to.
    *
-   * `work` receives the transaction's manager. `'refused'`: another owner has taken over, and the
-   * transaction was rolled back.
+   * Returns `'refused'` if another owner has taken over. The transaction has then been rolled back.
    */
   settleWithin(
     owned: OwnedClaim,
@@ -270,7 +292,7 @@ export interface OwnedClaim extends RecordOwner {
 
 /** A record that has been claimed. */
 interface ClaimedRecord {
-  /** Null after its owner has released it. */
+  /** The id of the claim that owns the record. Null after the owner has released the record. */
   readonly ownerId: string | null;
   readonly fence: number;
   readonly attempt: number;
@@ -289,7 +311,7 @@ export type RecordStep =
   | {
       readonly type: 'claim';
       readonly ownerId: string;
-      /** The store's clock in microseconds. */
+      /** The store's clock in microseconds. The new owner's fence is at least this value. */
       readonly clockFence: number;
       readonly fingerprint: string;
       readonly takeOver: boolean;
@@ -313,7 +335,10 @@ type Step<Type extends RecordStep['type']> = Extract<RecordStep, { readonly type
 
 export const ABSENT: RecordState = { kind: 'absent', attempts: 0, fence: 0 };
 
-/** Returns the state after `step`. For a rejected step, it returns the same object that it was given. */
+/**
+ * Returns the record's state after the transition `step`, such as a claim. If the transition is rejected, it returns
+ * the same `state` object.
+ */
 export function nextRecordState(state: RecordState, step: RecordStep): RecordState {
   switch (step.type) {
     case 'claim':
@@ -348,8 +373,9 @@ export function sameRequest(one: string, other: string): boolean {
 }
 
 /**
- * The state in which a claim found the record, as stores encode it. Only the claim's owner reads the value. Earlier
- * versions know only 0 and 1.
+ * These numbers tell what a claim found: a free record, a crashed attempt, or a crashed attempt with a different
+ * fingerprint. Stores use the same numbers. Earlier versions know only 0 and 1, but only the claim's owner reads the
+ * value.
  */
 const FRESH = 0;
 const TAKEN_OVER = 1;
@@ -373,8 +399,8 @@ function afterClaim(state: RecordState, step: Step<'claim'>): RecordState {
   if (state.kind !== 'lapsed') return state;
   if (!step.takeOver || state.attempt >= step.maxAttempts)
     return { ...state, kind: 'abandoned', ownerId: null };
-  // Another fingerprint does not prevent a takeover. A redelivered webhook may have changed, and its work would never
-  // be done.
+  // A different fingerprint does not prevent a takeover. A webhook's payload may change when it is redelivered, and
+  // rejecting it would leave the crashed attempt's work undone forever.
   const origin = sameRequest(state.fingerprint, step.fingerprint) ? TAKEN_OVER : TAKEN_OVER_CHANGED;
   return runningAfter(state.attempt, state.fence, origin, step);
 }
@@ -396,7 +422,8 @@ function afterStepOfOwner(
       return { ...state, kind: 'done', result: step.result };
     case 'free':
     case 'lapse':
-      // If the previous attempt crashed, its outcome is still unknown, so the record stays lapsed.
+      // Freeing makes the record absent, unless this owner took over from a crashed attempt. That attempt's outcome is
+      // still unknown, so the record then goes back to `lapsed`.
       if (step.type === 'free' && !state.takenOver)
         return { kind: 'absent', attempts: state.attempt - uncountedAttempts(step), fence: state.fence };
       return { ...state, kind: 'lapsed', ownerId: null, attempt: state.attempt - uncountedAttempts(step) };

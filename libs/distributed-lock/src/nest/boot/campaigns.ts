@@ -28,7 +28,10 @@ type Work = (lease: Lease) => Promise<unknown>;
 
 @Injectable()
 export class Campaigns implements OnApplicationBootstrap {
-  /** False with `forRoot({ campaign: false })`, which scripts use to stay out of elections and recoveries. */
+  /**
+   * Whether this process takes part in leader elections and recoveries. Scripts turn it off with `forRoot({ campaign:
+   * false })`.
+   */
   isEnabled = true;
 
   constructor(
@@ -41,7 +44,7 @@ export class Campaigns implements OnApplicationBootstrap {
 
   onApplicationBootstrap(): void {
     if (!this.isEnabled) return;
-    // One instance may be registered under several provider tokens.
+    // Keeps an election from starting twice, because one instance may be registered under several provider tokens.
     const begun = new Set<unknown>();
     for (const provider of providersOf(this.modules)) {
       const instance: unknown = provider.instance;

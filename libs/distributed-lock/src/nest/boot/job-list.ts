@@ -20,7 +20,7 @@ export interface JobStatus {
   readonly name: string;
   /** Such as `0 6 * * * Europe/Berlin` or `every 5000 ms`. */
   readonly schedule: string;
-  /** Null if the job runs once, and that date has passed. */
+  /** The planned time of the next tick. Null if the job runs only once, and that date has passed. */
   readonly nextTickAt: Date | null;
   /** The most recent tick. Null if there has been none, or if the job's key or tenant is known only inside a run. */
   readonly lastTick: TickStatus | null;
@@ -31,7 +31,7 @@ export interface JobStatus {
 interface ListedJob {
   readonly name: string;
   readonly job: Job;
-  /** Undefined for an interval. */
+  /** The schedule of a cron job. Undefined for an interval job. */
   readonly cronTime: CronTime | undefined;
 }
 
@@ -102,8 +102,8 @@ export class JobList {
   }
 
   /**
-   * All jobs, each under the first of its names that no other job has. Stopped jobs are included, because other
-   * replicas may run them.
+   * Lists all jobs. A job can have several names, and is listed under the first that no other job shares. Jobs stopped
+   * in this process are included, because other replicas may run them.
    */
   #jobs(): ListedJob[] {
     const found = [

@@ -46,14 +46,19 @@ export type JobIdentity = Pick<
 type PlannedTick = Tick & PlannedRun;
 type Args = readonly unknown[];
 
-/** What differs between a decorated method and a dynamic job. */
+/**
+ * The settings and functions that a `Job` needs. Decorated methods and jobs created at run time each supply their own.
+ */
 interface JobDefinition {
   /** The period of an interval. Undefined for a cron job. */
   readonly everyMs: number | undefined;
-  /** Whether a run waits for the previous run of this process. If not, it tries the job's lock, and `onBusy` applies. */
+  /**
+   * What happens if the job's previous run in this process has not ended. If true, the new run queues behind it. If
+   * false, the new run tries to acquire the job's lock, and `onBusy` applies.
+   */
   readonly queues: boolean;
   readonly catchUpMs: number | undefined;
-  /** The names that the application has given the job, from the most common one to the most specific one. */
+  /** The names by which the application can refer to the job, in order of preference. The last is the most specific. */
   names(): readonly string[];
   identify(planned: PlannedRun, args: Args): JobIdentity;
   runDirectly(args: Args): Promise<void>;
@@ -123,9 +128,9 @@ export class Job {
   }
 
   /**
-   * Runs a failed or missed tick through the same decorators as a timer does. Rejects unless it succeeds.
-   *
-   * @param onAccepted called once the tick has been checked under its lock
+   * Runs a failed or missed tick again, through the same decorators as a timer does. Rejects unless the run succeeds.
+   * @param onAccepted called before the job runs, once a check under the tick's lock has confirmed that the tick may be
+   * repeated
    */
   async repeat(planned: PlannedRun, cronTime: CronTime | undefined, onAccepted?: () => void): Promise<void> {
     const { locks } = this;
@@ -133,9 +138,12 @@ export class Job {
     const markers = new TickMarkers(locks, tick);
     if ((await markers.currentState()) === 'unknown')
       await recordMissedTicks(locks, this.#pastTicks(cronTime));
-    // The tick is checked again under its lock. This early check hides a rejection from retry and monitor decorators.
+    // Check that the tick failed or was missed. This is checked again later, under the tick's lock. Checking here too
+    // rejects an invalid repeat before the job's decorators run, so that a retry or monitoring decorator does not see
+    // the rejection.
     requireRepeatable(tick, await markers.currentState());
-    // The result is taken from the tick, because the scheduler and other decorators may swallow the error.
+    // Collect the tick's own promises to learn whether it succeeded. The outer call cannot tell, because the scheduler
+    // and other decorators may swallow the job's error.
     const runs: Promise<void>[] = [];
     await this.#compete(planned, TIMER_ARGS, { origin: 'repeat' }, (one, work) => {
       const run = repeatTick(locks, one, (held) => {
@@ -162,7 +170,7 @@ export class Job {
       else if (!cronTime.realDate) yield* pastRuns(cronTime, nowMs);
       else if (currentRun(cronTime, nowMs).plannedAt.getTime() <= nowMs) yield currentRun(cronTime, nowMs);
     };
-    // Several searches read the same ticks, and each is computed only once.
+    // Several lookups iterate over the same past ticks, so each planned run is computed once and cached in `known`.
     const runs = runsOf()[Symbol.iterator]();
     const known: PlannedRun[] = [];
     const past = function* (): Iterable<PlannedTick> {
@@ -178,7 +186,10 @@ export class Job {
     return Object.assign(past, { unexpectedUntilMs: this.#unexpectedUntilMs });
   }
 
-  /** Includes the next tick, which a replica with a faster clock may have started. */
+  /**
+   * Yields the ticks planned after `plannedAt`, newest first. This includes the next future tick, because a replica
+   * with a faster clock may already have started it.
+   */
   *#ticksAfter(plannedAt: Date, cronTime: CronTime): Iterable<Tick> {
     const next = this.#nextTick(cronTime, []);
     if (next) yield next;
@@ -205,9 +216,11 @@ export class Job {
   }
 
   /**
-   * Tells a timer's call from a direct `fireOnTick()`: only a timer changes `lastDate()`. If `cron` misses its next
-   * deadline while it handles a timer, it calls the job twice in a row with one date. So a date counts as seen only
-   * after the current call stack has ended.
+   * Distinguishes a timer's call from a direct `fireOnTick()`: only a timer changes `lastDate()`.
+   *
+   * If `cron` misses its next deadline while it handles a timer, it calls the job twice in a row with the same
+   * `lastDate()`. Both must count as timer calls, so the date is remembered only after the current call stack has
+   * ended.
    */
   #isFiredByTimer(job: CronJob): boolean {
     const lastDate = job.lastDate() ?? null;

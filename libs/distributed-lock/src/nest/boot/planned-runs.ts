@@ -43,7 +43,8 @@ export function currentRun(cronTime: CronTime, nowMs: number): PlannedRun {
   const next = cronTime.sendAt();
   const now = at(next, nowMs);
   const found = [lastDateMs(cronTime, now, MAX_GAP_MS)];
-  // When clocks go back, `cron` confuses the two occurrences of a local time. A fixed offset has only one.
+  // When clocks go back, a local time occurs twice, and `cron` confuses the two occurrences. So search again at a fixed
+  // UTC offset, where each time occurs only once.
   if (now.plus(-2 * HOUR_MS).offset > now.plus(2 * HOUR_MS).offset)
     found.push(lastDateMs(cronTime, now.toUTC(now.offset), HOUR_MS));
   const plannedMs = withoutRepeatedHour(cronTime, at(next, Math.max(...found)));
@@ -79,8 +80,11 @@ export function* pastRuns(cronTime: CronTime, nowMs: number): Iterable<PlannedRu
 }
 
 /**
- * Returns a function that computes the run before a given run from the fields of the expression, because each search of
- * `cron` takes milliseconds. The function returns undefined near a clock change, and if it would have to know the calendar.
+ * Returns a function that computes the preceding run of a given run directly from the fields of the cron expression.
+ * This avoids the search of the `cron` package, which takes milliseconds each time.
+ *
+ * The function returns undefined near a clock change, and if the preceding run is on an earlier day and the job does
+ * not run every day.
  *
  * @param zoned any date in the time zone of the job
  */
@@ -105,7 +109,10 @@ function runBeforeByFields(fields: CronFields, zoned: CronDate): (runMs: number)
     return undefined;
   };
   const offsets = new Map<number, number>();
-  /** The UTC offset, sampled between three and nine hours after or before `ms`. */
+  /**
+   * Returns the time zone's UTC offset three to nine hours after `ms` (direction 1) or before it (-1). Offsets are
+   * sampled every six hours and cached, and serve to detect a clock change between two runs.
+   */
   const offsetMsNear = (ms: number, direction: 1 | -1): number => {
     const sampleMs = (Math.round(ms / OFFSET_SAMPLE_MS) + direction) * OFFSET_SAMPLE_MS;
     if (!offsets.has(sampleMs)) offsets.set(sampleMs, at(zoned, sampleMs).offset * MINUTE_MS);
@@ -135,7 +142,9 @@ export function* pastSlots(everyMs: number, nowMs: number): Iterable<PlannedRun>
   for (let ms = nowMs; ms >= 0; ms -= everyMs) yield currentSlot(everyMs, ms);
 }
 
-/** How long the store retains the markers of a run, and how late its timers may be. */
+/**
+ * How long the store remembers a tick and its history, and how late after its planned time a replica's timer may fire.
+ */
 export function timesOf(
   { everyMs }: PlannedRun,
   isInterval: boolean,
@@ -145,7 +154,8 @@ export function timesOf(
   return {
     rememberMs: Math.min(DAY_MS, hundredPeriodsMs),
     historyMs: everyMs + Math.min(7 * DAY_MS, hundredPeriodsMs),
-    // The timer of an interval fires at any time within its slot.
+    // An interval's timer may fire at any time within the period that begins at the planned time, so allow one more
+    // period.
     startsWithinMs: skewMs + (isInterval ? everyMs : 0),
   };
 }
@@ -160,8 +170,9 @@ export function scheduleIdOf(cronTime: CronTime): string {
 }
 
 /**
- * When clocks go back, an hour occurs twice. A running timer fires a daily job only in the first, but `cron` also finds
- * the second if it searches from there. For such a date, this returns the time of the run that it would duplicate.
+ * Returns `date` in milliseconds, corrected for the hour that occurs twice when clocks go back. A running timer fires a
+ * daily job only in the first occurrence of that hour. But a `cron` search that starts in the second occurrence finds
+ * the job there too. For such a duplicate, this returns the time of the real run in the first occurrence.
  */
 function withoutRepeatedHour(cronTime: CronTime, date: CronDate): number {
   const dateMs = date.toMillis();
@@ -176,7 +187,10 @@ function withoutRepeatedHour(cronTime: CronTime, date: CronDate): number {
 
 const zonedDates = new WeakMap<CronTime, CronDate>();
 
-/** Any date in the time zone of a recurring schedule. It is kept, because `sendAt()` searches on each call. */
+/**
+ * Returns an arbitrary date in the time zone of a recurring schedule. The date is cached, because `sendAt()` searches
+ * for the next run on each call.
+ */
 function zonedDateOf(cronTime: CronTime): CronDate {
   const date = zonedDates.get(cronTime) ?? cronTime.sendAt();
   zonedDates.set(cronTime, date);
@@ -189,8 +203,9 @@ function at(date: CronDate, ms: number): CronDate {
 }
 
 /**
- * The last date of the schedule up to `until`, or -Infinity. `cron` only searches forward, so this doubles the distance and then bisects:
- * one lookup for a punctual timer, and never more than 60.
+ * The time of the schedule's last run up to `until`, or -Infinity if there is none within `withinMs`. `cron` can only
+ * search forward, so this starts the search further and further back, doubling the distance, and then bisects. That
+ * takes one search if the timer fired on time, and never more than 60.
  */
 function lastDateMs(cronTime: CronTime, until: CronDate, withinMs: number): number {
   let foundMs = -Infinity;

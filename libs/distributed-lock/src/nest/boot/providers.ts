@@ -104,7 +104,8 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     requireSamePermits(this.lockedMethods);
     requireCronForCatchUp(this.lockedMethods);
     this.strict.checkOptions();
-    // checkOwner() has already logged warnings for these placeholders.
+    // Under `strict`, reject keys with a mistyped placeholder. Log nothing, because checkOwner() has already warned of
+    // them.
     this.strict.checkSilently(...this.#missedPlaceholders());
     this.strict.check(...this.#idempotentMistakes());
     for (const { instance } of providersOf(this.modules)) this.#warnOfQueues(instance);
@@ -123,7 +124,10 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     await startRecovery(providersOf(this.modules), this.locks);
   }
 
-  /** The locks of all methods with `@Locked`. Those whose keys are made by a function are not known before a call. */
+  /**
+   * The locks of all methods with `@Locked`, except methods whose key is computed by a function: such a key is not
+   * known before a call.
+   */
   get knownLocks(): KnownLock[] {
     return this.lockedMethods.flatMap(({ templates, options, label }) =>
       templates.map(({ text }) => ({ template: text, store: options.store ?? DEFAULT_STORE, method: label })),
@@ -148,8 +152,8 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
   }
 
   /**
-   * The mistakes that `strict` rejects or tolerates, for the `audit` command. That runs no lifecycle hook, so the
-   * checks of `onModuleInit()` are repeated here.
+   * The application's mistakes, split into those that its `strict` option rejects and those that it tolerates. The
+   * `audit` command reads this. It runs no lifecycle hooks, so the checks of `onModuleInit()` are repeated here.
    */
   get strictAudit(): StrictAudit {
     const mistakes = [
@@ -190,7 +194,10 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     return auditOf(this.#checked, this.locks, unguardedEntitiesIn(this.modules));
   }
 
-  /** Warns of in-process queues in the instance's properties, which exist only after construction. */
+  /**
+   * Warns if a locked or idempotent method passes a function to an in-process queue, which may run it with another
+   * call's lock. It needs the instance, because the queues in its properties exist only after construction.
+   */
   #warnOfQueues(instance: unknown): void {
     if (typeof instance !== 'object' || instance === null) return;
     for (const warning of queuedFunctions(instance, { isContextKept, contextWasKept })) raise(warning);
@@ -205,8 +212,8 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
   }
 
   /**
-   * Wraps a provider's factory, to check each object that it returns. It may create more later, e.g. one for each
-   * request.
+   * Wraps a provider's factory, so that each object it returns gets the boot checks. The factory may also be called
+   * after the boot, e.g. once for each request.
    */
   #watchFactory(provider: NestProvider): void {
     if (!provider.inject || typeof provider.metatype !== 'function') return;

@@ -116,8 +116,8 @@ export class ScheduledJobs implements OnApplicationBootstrap {
   }
 
   /**
-   * As {@link repeat}, for the dashboard. `onAccepted` is called once the tick has been checked under its lock.
-   *
+   * As {@link repeat}, for the dashboard. `onAccepted` is called before the job runs, once a check under the tick's
+   * lock has confirmed that the tick may be repeated.
    * @internal
    */
   repeatObserved(name: string, plannedAt: Date, onAccepted: () => void): Promise<void> {
@@ -169,7 +169,8 @@ export class ScheduledJobs implements OnApplicationBootstrap {
           });
         });
     };
-    // Runs outside the async context, because a timer keeps that of the call that created it, which may hold locks.
+    // Runs the job in an empty async context, and logs its error. A timer inherits the async context of the call that
+    // created it, and that call may hold locks.
     const logged = (start: () => Promise<void>): Promise<void> =>
       runOutside(start).catch((error: unknown) =>
         isLockError(error) ? logger.error(withCode(error), error.stack) : logger.error(error),
@@ -194,12 +195,15 @@ export class ScheduledJobs implements OnApplicationBootstrap {
   }
 }
 
-/** Cron timers of one process fire for a tick within this time, unless the event loop is blocked. */
+/**
+ * All cron timers of one process that are due for the same tick fire within this time of each other, unless the event
+ * loop is blocked.
+ */
 const TIMER_SPREAD_MS = 60_000;
 
 /**
- * Warns if two jobs of this process compete for one tick, because only one of them will run. An equal name alone is not
- * reported: a new job may replace an old one.
+ * Warns if two jobs of this process compete for the same tick, because only one of them will run. Merely registering a
+ * name twice causes no warning, because the new job may be replacing the old one.
  */
 class SharedNames {
   readonly #jobsByTick = new Map<string, object>();

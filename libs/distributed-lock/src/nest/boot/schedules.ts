@@ -1,5 +1,6 @@
-// Makes a `@Locked` method that `@nestjs/schedule` calls run once per tick, and warns of jobs that only seem to.
-// providers.ts installs it at boot. For the names of ticks, see docs/adr/0027-stored-identities.md.
+// Makes a `@Locked` method that `@nestjs/schedule` calls run once per tick across all replicas. It also warns of
+// scheduled methods that look protected but are not. providers.ts installs it at boot. For the names of ticks, see
+// docs/adr/0027-stored-identities.md.
 
 import {
   isLockError,
@@ -52,7 +53,8 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
   const schedule = scheduleOf(place);
   const method = decoratedMethodsOf(place.owner, place.name).findLast(isLocked);
   if (schedule === undefined) {
-    // The scheduler has found a schedule that we cannot read. That is expected only for `@Timeout()`, which has no ticks.
+    // The scheduler has registered this locked method, but we cannot read its schedule. That is expected only for
+    // `@Timeout()`, which has no ticks.
     if (method && !isTimeoutJob(place))
       locksFor(method, instance).strict.check(warningOf('SCHEDULE_UNREADABLE', { method: method.label }));
     return toCallback(target);
@@ -70,8 +72,8 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
   markArmed(instance, name);
   const scheduled = toCallback(asOuterCall(target));
   /**
-   * True once a call has reached `@Locked` after the outer decorators had returned. That shows that they defer calls,
-   * and do not drop them.
+   * True once a decorator above `@Locked` has returned first and called the method later. This suppresses the warning
+   * `JOB_ARGUMENTS_DROPPED`, because a call that has not reached `@Locked` yet may then only be delayed.
    */
   let isDeferred = false;
   const job = new Job(locks, {
@@ -126,8 +128,9 @@ export function requireCronForCatchUp(methods: readonly LockedMethod[]): void {
 }
 
 /**
- * Wraps the method with all its decorators, so that a run sees the outermost call succeed or fail. The scheduler's own
- * callback would swallow the error. The wrapper keeps the name and the metadata, which tracing agents read.
+ * Wraps the fully decorated method, so that the tick learns whether the outermost decorator succeeded or threw. The
+ * scheduler's own callback would swallow the error. The wrapper keeps the method's name and metadata, which tracing
+ * agents read.
  */
 function asOuterCall(target: Method): Method {
   const wrapper = function (this: unknown, ...args: unknown[]): unknown {
@@ -140,8 +143,8 @@ function asOuterCall(target: Method): Method {
 }
 
 /**
- * Names a job's ticks by its lock keys and its schedule. The method and provider are used only if another job has the
- * same keys and schedule.
+ * Builds the name of a job's ticks from its lock keys and its schedule. If another job has the same keys and schedule,
+ * the name of the method and its provider replaces the schedule.
  */
 function identityOf(
   job: DeclaredJob,
@@ -188,8 +191,9 @@ function withDate(
 }
 
 /**
- * Finds the class that declares a scheduled method. A class decorator may have put a wrapper of an inherited method on
- * a subclass. Such a wrapper has the inherited schedule, whereas an override declares its own.
+ * Finds the class that declares a scheduled method. This is not always the nearest class that has the method: a class
+ * decorator may have put a wrapper of an inherited method on a subclass. Such a wrapper is recognized by sharing the
+ * parent's schedule metadata, whereas a real override declares its own.
  */
 function placeOf(instance: object, name: string): Place | undefined {
   const places = chainOf(Object.getPrototypeOf(instance))
@@ -223,8 +227,8 @@ function warnIfOnlyCallsLocked(place: Place, instance: object): void {
 }
 
 /**
- * Warns of a scheduled `@Idempotent` method whose key is the same in every run. A schedule passes no useful arguments,
- * so only a function can vary the key.
+ * Warns of a scheduled `@Idempotent` method whose key is the same in every run, so that later runs would only replay
+ * the first. The scheduler passes no useful arguments, so the key can vary only if a function computes it.
  */
 function warnIfKeyIsFixed({ owner, name }: Place): void {
   const method = decoratedMethodsOf(owner, name).find(isIdempotent);
@@ -236,8 +240,8 @@ function warnIfKeyIsFixed({ owner, name }: Place): void {
 const METHOD_CALLS = /(?<![lL]ogger|console)\.(?!(?:get|catch)\()([\w$]+)\(/g;
 
 /**
- * As {@link warnIfOnlyCallsLocked}, for the callback of a dynamic job. Its closure cannot be read, so methods are
- * matched by name.
+ * Warns if the callback of a job created at run time only calls locked methods: it looks protected, but every replica
+ * runs it. The callback's closure cannot be read, so the methods are matched by name.
  */
 export function warnOfDynamicJob(callback: object, locked: readonly LockedMethod[]): void {
   if (typeof callback !== 'function') return;

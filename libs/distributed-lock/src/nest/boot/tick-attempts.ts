@@ -5,7 +5,7 @@ import { AsyncResource } from 'node:async_hooks';
 
 import { didNotRun, errorOfStartedWork, pause, type Clock, type HeldTick } from '../../core/index.js';
 
-/** Calls the method. `beforeBody` is called once it has its locks, and throws if the method must not start. */
+/** Calls the method. `beforeBody` is called once the method has its locks, and throws if the method must not start. */
 type Proceed = (beforeBody?: () => void) => unknown;
 /** Runs `work` if this replica gets the tick, as `runOncePerTick()` does. */
 type RunTick = (work: (held: HeldTick) => Promise<void>) => Promise<void>;
@@ -26,12 +26,14 @@ interface Attempt {
 }
 
 /**
- * The shortest time for which a tick is held while waiting for a retry, whose delay may exceed the job's `maxHoldMs`.
+ * How long a tick is held while it waits for a retry decorator to call the method again, unless the job's `maxHoldMs`
+ * is longer. `maxHoldMs` alone is not enough, because the retry delay may exceed it.
  */
 const MIN_IDLE_LIMIT_MS = 3_600_000;
 
 /**
- * One timer call of a decorated method: the outer call, and the attempts that its decorators make.
+ * One firing of a decorated method's timer. It covers the call of the outermost decorator (the outer call), and each
+ * call that the decorators pass on to `@Locked` (an attempt).
  *
  * It usually has one tick. It has several if a decorator calls the method for several tenants or keys.
  */
@@ -45,7 +47,7 @@ export class WrappedRun {
     private readonly maxHoldMs = 0,
   ) {}
 
-  /** True once the outer call has returned or thrown. */
+  /** True once the method's outermost decorator has returned or thrown. */
   get hasSettled(): boolean {
     return this.#hasSettled;
   }
@@ -76,8 +78,8 @@ export class WrappedRun {
   attempt(tickId: string, runTick: RunTick, args: readonly unknown[], proceed: Proceed): Promise<unknown> {
     let tick = this.#ticks.get(tickId);
     if (!tick) {
-      // The decorators have gone on to another tick, so release the idle ones. Holding one while waiting for the next
-      // could deadlock two replicas.
+      // The decorators have moved on to another tick, such as that of another tenant. Release the earlier ticks that
+      // have no attempt running or waiting: holding one tick while waiting for the next could deadlock two replicas.
       for (const earlier of this.#ticks.values()) if (earlier.isIdle) earlier.close();
       const maxIdleMs = Math.max(this.maxHoldMs, MIN_IDLE_LIMIT_MS);
       tick = new TickAttempts(this.clock, runTick, maxIdleMs, () => this.#hasSeveralOpenTicks());
@@ -103,7 +105,10 @@ export class WrappedRun {
 
 /** The attempts of one tick on this replica. They run one after another, and only while it holds the tick. */
 class TickAttempts {
-  /** Resolves when the tick has ended. The value is the tick's failure, unless an attempt has already thrown that. */
+  /**
+   * Resolves when the tick has ended. The value is the tick's failure if it still has to be reported. It is undefined
+   * if the tick succeeded, or if an attempt has already thrown the error.
+   */
   readonly ended: Promise<Failure | undefined>;
   readonly #waiting: Attempt[] = [];
   readonly #interruptions = new Set<unknown>();
@@ -144,14 +149,15 @@ class TickAttempts {
 
   async add(args: readonly unknown[], proceed: Proceed): Promise<unknown> {
     if (this.#state === 'ended') {
-      // A retry that comes after the tick has ended gets its failure, so that it does not look like a success.
+      // A retry that arrives after the tick has ended rethrows the tick's error, so that the retry does not look like a
+      // success.
       if (this.#failure) throw this.#failure.error;
       return undefined;
     }
     // The attempt keeps the async context that its decorators have set, such as a transaction.
     const start = AsyncResource.bind<Start, undefined>((held, check) => held.enter(() => proceed(check)));
-    // A timeout decorator may retry several times while this replica waits for the tick. If the replica then gets the
-    // tick, only the newest attempt runs.
+    // A timeout decorator may retry several times while this replica waits for the tick. Replace a waiting attempt that
+    // has the same arguments, so that only the newest runs if the replica gets the tick.
     const earlier = this.#state === 'standby' && this.#waiting.find((one) => areSame(one.args, args));
     if (earlier) {
       earlier.start = start;
@@ -167,7 +173,8 @@ class TickAttempts {
   /**
    * Ends the tick as soon as no attempt is running or waiting.
    *
-   * @param outer the failure of the outer call. It fails the tick, unless an attempt ends later, as after a timeout
+   * @param outer the error of the outermost decorator, if it threw. It makes the tick fail, unless an attempt is still
+   * running or waiting, as after a timeout. That attempt then decides the result
    */
   close(outer?: Failure): void {
     if (this.isIdle && !this.#isClosed) this.#failure ??= outer;
@@ -175,19 +182,19 @@ class TickAttempts {
     this.#wake?.abort();
   }
 
-  /** The work of the tick. It rejects if the tick has failed. */
+  /** Runs the attempts one after another while the tick is held. Rejects if the tick has failed. */
   async #runAll(held: HeldTick): Promise<void> {
     for (let attempt = this.#waiting.shift(); attempt; attempt = await this.#next(held))
       await this.#run(attempt, held);
-    // The outcome must not be `not-started` once an attempt has begun, or the tick would be released for another
-    // replica.
+    // An attempt has begun, so the thrown error must not have the outcome `not-started`. With that outcome, the tick
+    // would be released and another replica would run it.
     if (this.#failure) throw errorOfStartedWork(this.#failure.error);
   }
 
   async #run(attempt: Attempt, held: HeldTick): Promise<void> {
     const isRetry = this.#state === 'idle';
-    // Another replica may take the tick while a retry waits for the job's lock. So the retry checks before and after
-    // that wait.
+    // This replica may lose the tick while a retry waits for the job's lock. So a retry checks that the tick is still
+    // held, both before and after that wait.
     const check = isRetry ? (): void => held.assertHeld() : undefined;
     this.#state = 'running';
     try {
@@ -196,26 +203,30 @@ class TickAttempts {
       this.#failure = undefined;
     } catch (error) {
       if (!isRetry && didNotRun(error)) {
-        // The tick is released, and this attempt waits until it is acquired again.
+        // The first attempt did not start. Rethrowing releases the tick, and the attempt is queued to run if this
+        // replica acquires the tick again.
         this.#state = 'standby';
         this.#waiting.unshift(attempt);
         throw error;
       }
       const isInterrupted = held.isInterruptedBy(error);
       if (isInterrupted) this.#interruptions.add(error);
-      // An interrupted retry does not turn an earlier success into a failure. A retry that did not start leaves the
-      // result as it is.
+      // Record this error as the tick's failure, with two exceptions: a retry that was interrupted after an earlier
+      // attempt had succeeded, and a retry that did not start.
       if (isInterrupted ? !isRetry || this.#failure : !didNotRun(error)) this.#failure = { error };
       attempt.reject(error);
     }
     if (this.#state === 'running') this.#state = 'idle';
   }
 
-  /** Waits for another attempt. Returns undefined if the tick is to end. */
+  /**
+   * Waits until a decorator, such as a retry, calls the method again, and returns that attempt. Returns undefined if
+   * none comes, which ends the tick.
+   */
   async #next(held: HeldTick): Promise<Attempt | undefined> {
     if (this.#waiting.length === 0 && !this.#isClosed) {
-      // With other open ticks, wait only briefly: the outer call may be waiting for a tick whose replica waits for this
-      // one.
+      // If the same timer call also has other ticks in progress, wait only briefly for a retry. Otherwise two replicas
+      // could deadlock, each holding one tick while it waits for the other's.
       const timeoutMs = !this.hasSiblings() ? this.maxIdleMs : this.#failure ? held.ttlMs : 0;
       this.#wake = new AbortController();
       if (timeoutMs > 0)

@@ -1,5 +1,5 @@
-// Finds the scheduled methods with `@Locked` that have no job, and so run on every replica or never.
-// `DecoratedProviders` calls it at bootstrap, after the scheduler has registered its jobs.
+// Finds the scheduled `@Locked` methods for which this library has created no once-per-tick `Job`. Such a method runs
+// on every replica, or never. `DecoratedProviders` calls it at bootstrap, after the scheduler has registered its jobs.
 
 import 'reflect-metadata';
 

@@ -29,18 +29,27 @@ export const AUDIT = Symbol.for('nestjs-distributed-lock/audit');
 
 export interface LockAudit {
   readonly audit: readonly AuditedMethod[];
-  /** Mistakes of the application as a whole. Absent in 0.3. */
+  /**
+   * Warnings that concern the whole application and no single method. Absent if the application uses version 0.3 of
+   * this package.
+   */
   readonly applicationWarnings?: readonly string[];
-  /** Absent before 0.5. */
+  /**
+   * What the option `strict` rejects and tolerates. Absent if the application uses a version of this package before
+   * 0.5.
+   */
   readonly strictAudit?: StrictAudit;
 }
 
 export interface StrictAudit {
   /** The application's option `strict`. */
   readonly version: string | undefined;
-  /** The mistakes that its set rejects. */
+  /** The mistakes found that the application's `strict` version rejects. */
   readonly rejected?: readonly string[];
-  /** The mistakes that only a newer set rejects. 0.5 has neither list. */
+  /**
+   * The mistakes found that only a newer `strict` version would reject. Version 0.5 of this package reports neither
+   * this list nor `rejected`.
+   */
   readonly tolerated?: readonly string[];
 }
 
@@ -112,18 +121,21 @@ interface Facts {
   readonly method: LockedMethod;
   readonly guards: readonly string[];
   readonly unguarded: readonly string[];
-  /** True if its entity is fenced, and the guard is in observing mode. */
+  /** True if an entity is fenced by one of the method's keys, but the guard is in observing mode. */
   readonly isObserved: boolean;
   readonly isIdempotent: boolean;
-  /** All syntax nodes of its body. Empty if the source cannot be read. */
+  /** All syntax nodes of the method's body. Empty if the source cannot be read. */
   readonly nodes: readonly AnyNode[];
-  /** Parameters that the library fills, such as `@CurrentLease()`. */
+  /** The parameters whose values this library injects, such as `@CurrentLease()`. `filling` is the decorator's name. */
   readonly filled: readonly { readonly index: number; readonly filling: string }[];
 }
 
 type Rule = (facts: Facts) => Warning | undefined;
 
-/** Each rule detects one mistake. It warns only of what is visible in the source, and not when it is unsure. */
+/**
+ * Each rule detects one mistake. A rule warns only of what is visible in the source, and stays silent when it is
+ * unsure.
+ */
 const RULES: readonly Rule[] = [oneLockForAll, fetchWithoutTimeout, noFence, permitsForRows, notIdempotent];
 
 function oneLockForAll({ method, filled }: Facts): Warning | undefined {
@@ -135,12 +147,12 @@ function oneLockForAll({ method, filled }: Facts): Warning | undefined {
     templates.length > 0 &&
     templates.every(({ placeholders }) => placeholders.length === 0);
   if (!isSame || own <= 0 || scheduleOf(method) !== undefined) return undefined;
-  // A missed placeholder has its own warning, with better advice.
+  // A key with a mistyped placeholder, such as `/:id` for `<id>`, gets a separate warning with better advice.
   if (templates.some((template) => missedPlaceholder(template, method))) return undefined;
   return warningOf('ONE_LOCK_FOR_ALL', { method: method.label, key: templates[0]?.text ?? '' });
 }
 
-/** Without a signal, `fetch()` waits for minutes on an unresponsive server. */
+/** Detects a `fetch()` without an abort signal. Such a call waits for minutes on an unresponsive server. */
 function fetchWithoutTimeout({ method, nodes }: Facts): Warning | undefined {
   const endless = nodes.some((node) => {
     if (node.type !== 'CallExpression' || pathOf(node.callee)?.join('.') !== 'fetch') return false;
@@ -165,7 +177,7 @@ const FENCED_CALLS = new Set(['fencingHeaders', 'fencedTransaction', 'tokenFor',
  * fence.
  */
 function noFence({ guards, unguarded, isObserved, filled, nodes, method }: Facts): Warning | undefined {
-  // The entity has a matching `@FencedBy`. Its missing guard is reported by a separate warning.
+  // An entity is `@FencedBy` this method's key, but its DataSource has no guard. A separate warning reports that.
   if (unguarded.length > 0) return undefined;
   const calls = nodes.flatMap((node) => {
     const name = memberCall(node)?.name ?? (node.type === 'CallExpression' && pathOf(node.callee)?.at(-1));
@@ -178,7 +190,7 @@ function noFence({ guards, unguarded, isObserved, filled, nodes, method }: Facts
   const isFenced =
     guards.length > 0 || isObserved || hasToken || calls.some((name) => FENCED_CALLS.has(name));
   const isLock = method.options.permits === undefined && method.templates.length > 0;
-  // Such a key names the job, and no row that could be fenced by it.
+  // A cron job's key without placeholders identifies the job and not a row, so no row could be fenced by that key.
   const locksJob =
     isCronJob(method) && method.templates.every(({ placeholders }) => placeholders.length === 0);
   if (!isWriting || isFenced || !isLock || locksJob) return undefined;

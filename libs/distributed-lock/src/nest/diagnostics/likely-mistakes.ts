@@ -47,7 +47,10 @@ export function missedPlaceholdersOf(method: DecoratedMethod): readonly Warning[
   });
 }
 
-/** The type that the compiler has emitted for a placeholder's value. A property has one only if it is decorated. */
+/**
+ * The type of a placeholder's value, from TypeScript's decorator metadata. The compiler emits the type of a property
+ * only if the property has a decorator.
+ */
 function declaredTypeOf(
   [head, ...properties]: readonly string[],
   method: DecoratedMethod,
@@ -66,7 +69,10 @@ function placeOf({ decorator, label }: DecoratedMethod): string {
   return `${decorator} on ${label}`;
 }
 
-/** `value` is unknown, because the options may not be validated yet. */
+/**
+ * Warns of a duration so short that it was probably meant as seconds. `value` has the type `unknown`, because the
+ * options may not be validated yet.
+ */
 function warnOfSeconds(place: string, option: string, value: unknown): void {
   if (typeof value === 'number' && value > 0 && value < SHORTEST_LIKELY_TTL_MS)
     warn('TTL_TOO_SHORT', { place, option, value, meant: value * 1_000 });

@@ -31,15 +31,18 @@ export function methodsInUse(start: object): (readonly DecoratedMethod[])[] {
   return [...new Set(names)].map((name) => methodInUse(start, name));
 }
 
-/** The method that `start[name]()` runs, with one entry for each of our decorators, from the bottom up. */
+/**
+ * Finds the method that `start[name]()` runs. Returns one entry for each of this library's decorators on it, innermost
+ * first.
+ */
 export function methodInUse(start: unknown, name: string | symbol): readonly DecoratedMethod[] {
   const owner = chainOf(start).find((link) => Object.hasOwn(link, name));
   return owner ? decoratedMethodsOf(owner, name) : [];
 }
 
 /**
- * Whether another library's decorator is above all of ours. It may defer or skip a call, so findings in the source are
- * no proof.
+ * Whether another library's decorator is above all of ours. Such a decorator may defer or skip a call, so a mistake
+ * found in the method's source may not occur at run time.
  */
 export function isWrapped({ owner, name }: DecoratedMethod): boolean {
   return decoratedMethodsOf(owner, name).at(-1)?.wrapper !== fieldOf(owner, name);

@@ -49,7 +49,8 @@ export function rejectNestedCalls(target: object): void {
       const callee = innermostLock(methodInUse(start, call.name));
       if (callee && !passesLease(call, callee) && isSameKey(call, callee) && isAwaited(call))
         reportSelfDeadlock(call, callee);
-      // The parent's method runs on the same object, so this loop must visit it too.
+      // The parent's method called through `super` runs on the same object, so add it to the methods that this loop
+      // checks.
       if (call.on === 'super') methods.add(callee);
     }
   }
@@ -58,12 +59,12 @@ export function rejectNestedCalls(target: object): void {
 
 const accepted = new WeakSet<object>();
 
-/** The `@Locked` to which the method's `@CurrentLease()` belongs. */
+/** Returns the method's innermost `@Locked`. That is the one whose lease `@CurrentLease()` injects. */
 function innermostLock(decorated: readonly DecoratedMethod[]): LockedMethod | undefined {
   return decorated.find(isLocked);
 }
 
-/** `this.book(id)` or `super.book(id)` in a locked method. */
+/** A call that a locked method makes on its own object, such as `this.book(id)` or `super.book(id)`. */
 interface OwnCall {
   readonly caller: LockedMethod;
   readonly source: MethodSource;
@@ -101,7 +102,10 @@ function isRelease(node: AnyNode, caller: LockedMethod, { parameters }: MethodSo
   );
 }
 
-/** These methods call their callback before their result is available. */
+/**
+ * Array and promise methods that call their callback before their own result is available. So code that awaits the
+ * result also waits for the callback to be called.
+ */
 const RUNS_WITHIN = new Set(['map', 'flatMap', 'filter', 'reduce', 'then', 'catch', 'finally']);
 const WAITS_FOR_ALL = new Set(['Promise.all', 'Promise.allSettled']);
 /** Expressions that evaluate to one of their operands, so that awaiting the expression awaits the operand. */
@@ -128,7 +132,8 @@ function callsDuring(node: AnyNode, variables: Variables): readonly CallExpressi
   const calls = partsOf(node).flatMap((part) => callsDuring(part, variables));
   if (node.type === 'ForOfStatement' && node.await) calls.push(...callsBehind(node.right, variables));
   const call = memberCall(node);
-  // The result of forEach() cannot be awaited, so an `await` in its callback was meant to block the method.
+  // Treat calls awaited in a forEach() callback as awaited by the method. forEach() does not wait for them, but its
+  // result cannot be awaited, so the author must have meant the method to wait.
   if (call?.name === 'forEach') calls.push(...call.args.flatMap((one) => callsInside(one, variables)));
   return calls;
 }
@@ -180,8 +185,8 @@ function isSameKey(call: OwnCall, callee: LockedMethod): boolean {
 }
 
 /**
- * The keys of a method, with `<0.id>` for a value that is known only at run time. Omits keys that cannot be read in
- * full from the source.
+ * Renders the keys of a method from its source. A value known only at run time is written as its parameter position and
+ * path, such as `<0.id>`. Omits keys that cannot be read in full from the source.
  */
 function visibleKeys(
   method: LockedMethod,
@@ -190,7 +195,7 @@ function visibleKeys(
   const names = readMethodSource(method)?.parameters.map(({ name }) => name) ?? [];
   const valueAt = ([head = '', ...path]: readonly string[]): unknown =>
     valueOf(/^\d+$/.test(head) ? Number(head) : names.indexOf(head), path);
-  // If a value is undefined, renderKey() throws.
+  // renderKey() throws if the value of a placeholder cannot be read from the source. That key is then omitted.
   return method.templates.flatMap(
     (template) => unlessItThrows(() => renderKey(template, ({ path }) => valueAt(path))) ?? [],
   );
@@ -200,7 +205,10 @@ function placeholder(index: number, path: readonly string[]): string {
   return `<${[index, ...path].join('.')}>`;
 }
 
-/** The value of an argument, if it is a literal, or one of the caller's own parameters that never changes. */
+/**
+ * Reads a call's argument from the source. Returns the value of a literal, or a placeholder such as `<0.id>` for a
+ * parameter of the calling method that is never reassigned. Undefined for anything else.
+ */
 function valueOfArgument({ node, source }: OwnCall, index: number, path: readonly string[]): unknown {
   const argument = node.arguments[index];
   if (argument?.type === 'Literal' && path.length === 0) return argument.value;

@@ -10,8 +10,8 @@ import { isServerFault, retryDelayMs } from './lock-problem.js';
 import { expectsReply, rmqContextOf } from '../framework/rabbitmq-context.js';
 
 /**
- * Logs an error that may not be the caller's fault, or the holder of a lock that seems to be stuck. Returns whether it
- * logged.
+ * Logs an error that may not be the caller's fault. If a lock seems to be stuck, it logs who holds it. Returns whether
+ * the error has been logged.
  *
  * An invalid key is logged although it is a 400, because its cause may be a typo in the key template.
  */
@@ -19,7 +19,7 @@ export function logFault(error: LockError): boolean {
   const { code, message, key = '', help } = error as LockError & { readonly help?: string | null };
   if (isLogged(error) || (code === 'STORE_UNAVAILABLE' && isOutageLogged(error))) return true;
   if (isServerFault(error)) escapingLogger.error(withCode(error), error.stack);
-  // The error has `help` only if its lock has been held for a long time.
+  // The error has a `help` text only if its lock has been held for a long time, so log the lock as possibly stuck.
   else if (help && stuckLocks.isNew(key)) escapingLogger.warn(`${withCode(error)} ${help}`);
   else if (code === 'LOCK_KEY_INVALID' && invalidKeys.isNew(message)) escapingLogger.warn(withCode(error));
   else return false;
@@ -34,7 +34,7 @@ function isOutageLogged(error: LockError): boolean {
   return explainByOutage(error) || !unavailable.isNew(error.message.replace(/"[^"]*"|\d+/g, ''));
 }
 
-/** Puts the error's code first, because the runbook is sorted by it. */
+/** Formats the error for the log as `[CODE] message`. The code comes first, because the runbook is sorted by code. */
 export function withCode({ code, message, key = '' }: LockError): string {
   return `[${code}] ${message.replace(`"${key}"`, () => `"${readableKey(key)}"`)}`;
 }

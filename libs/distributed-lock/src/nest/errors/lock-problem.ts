@@ -107,7 +107,10 @@ function asksForSameKey(error: LockError): boolean {
   return error.outcome === 'unknown' && RETRY_WITH_SAME_KEY in error;
 }
 
-/** Whether the error is logged as an error, and shown to error trackers. A busy lock that a retry resolves is not. */
+/**
+ * Whether the error is the server's fault, and so is logged as an error and shown to error trackers. This is any 5xx
+ * error, except a busy lock for which the client is told to retry with the same idempotency key.
+ */
 export function isServerFault(error: LockError): boolean {
   return statusOf(error) >= 500 && !asksForSameKey(error);
 }

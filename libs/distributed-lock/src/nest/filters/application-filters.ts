@@ -70,7 +70,10 @@ const discard: unknown = new Proxy(() => undefined, {
   apply: () => discard,
 });
 
-/** The same host, but what a filter sends to the response or the socket is discarded. */
+/**
+ * Returns a copy of `host` whose response or socket discards all output, so that a filter can run without reaching the
+ * client.
+ */
 function withoutClient(host: ArgumentsHost): ArgumentsHost {
   const type = host.getType();
   const isClient = (index: number): boolean => (type === 'http' ? index > 0 : type === 'ws' && index !== 1);
@@ -106,8 +109,8 @@ class RedactingFilter extends LockExceptionFilter {
   }
 
   /**
-   * Patches a filter that leaves the response to Nest, as Sentry's does, so that it sends our status, code and
-   * `Retry-After`.
+   * Patches an application's filter that extends Nest's `BaseExceptionFilter`, as Sentry's does. For a lock error it
+   * then sends our status, code and `Retry-After` instead of Nest's response to an unknown error.
    */
   #adapt(filter: BaseExceptionFilter): void {
     if (filter.handleUnknownError !== BaseExceptionFilter.prototype.handleUnknownError) return;
@@ -165,8 +168,8 @@ function isClass(type: unknown): type is { readonly prototype: object } {
 }
 
 /**
- * Adds the filter to each handler. On the class, it would also take precedence over the application's filters for HTTP
- * routes.
+ * Adds the filter to each message handler of a class, and not to the class itself. A filter on the class would also
+ * apply to its HTTP routes, and take precedence over the application's filters there.
  */
 function addToMessageHandlers(filter: LockExceptionFilter, prototype: object): void {
   for (const owner of chainOf(prototype)) {
@@ -179,10 +182,10 @@ function addToMessageHandlers(filter: LockExceptionFilter, prototype: object): v
 }
 
 /**
- * Puts our filter first in the list. Nest tries the last one first, so the target's own filters and those of its class
- * take precedence.
+ * Puts our filter first in the target's filter list. Nest tries the last one first, so the target's own filters and
+ * those of its class take precedence.
  *
- * An application that ran earlier in this process may have left its filter there. That is removed.
+ * Also removes any copy of our filter that an earlier application in this process has left in the list.
  */
 function addFilter(filter: LockExceptionFilter, target: object, ofClass: readonly unknown[] = []): void {
   const others = [...ofClass, ...filtersOf(target)].filter((one) => !(one instanceof LockExceptionFilter));

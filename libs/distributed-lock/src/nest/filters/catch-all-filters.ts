@@ -20,16 +20,22 @@ import { redacted, unredacted } from '../errors/redacted-error.js';
 import { wrapBaseFilter, wrapHttpFilters } from '../framework/nest-patches.js';
 import { transportOf } from '../transports/select-transport.js';
 
-/** Marks the HTTP adapter of an application that has turned the conversion off. Two copies of this package share it. */
+/**
+ * Marks the HTTP adapter of an application with `convertErrors: false`, whose catch-all filters get our errors without
+ * conversion to `HttpException`. Two copies of this package share the symbol.
+ */
 const KEEPS_ERRORS = Symbol.for('nestjs-distributed-lock/keeps-errors');
 
-/** Implements `convertErrors: false`. All applications of the process share the patches, so it marks this application's adapter. */
+/**
+ * Implements `convertErrors: false`. The patches that convert errors apply to all applications in the process, so this
+ * marks one application's HTTP adapter as exempt.
+ */
 export class UnconvertedErrors implements OnModuleInit {
   constructor(@Inject(HttpAdapterHost) private readonly adapterHost: HttpAdapterHost) {}
 
   /**
-   * Marks the adapter here, because a testing module has none yet in the constructor. An application without HTTP never
-   * has one.
+   * Marks the HTTP adapter in this hook, because a testing module has no adapter yet when the constructor runs. An
+   * application without HTTP never has one.
    */
   onModuleInit(): void {
     Reflect.defineProperty(Object(this.adapterHost.httpAdapter) as object, KEEPS_ERRORS, { value: true });
@@ -60,7 +66,9 @@ function adapterOf(filter: BaseExceptionFilter): HttpServer | undefined {
 }
 
 /**
- * What a filter with `@Catch(...caughtTypes)` receives. When it converts the error, it also sets `Retry-After`, which the filter would not.
+ * Returns the error to pass to a filter with `@Catch(...caughtTypes)`. For a catch-all filter, our errors other than
+ * server faults are converted to an `HttpException`. This function then also sets the `Retry-After` header, because the
+ * filter would not.
  */
 export function errorForFilter(
   error: unknown,

@@ -9,7 +9,7 @@ import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
 /* The metadata keys that Nest's decorators set on a class or a method. */
 
-/** `@Get()`, `@Post()` and so on. */
+/** The metadata key of a route's path, set by `@Get()`, `@Post()` and so on. */
 const HTTP_PATH = 'path';
 /** The HTTP method of a route, as a `RequestMethod`. */
 const HTTP_METHOD = 'method';
@@ -17,11 +17,11 @@ const HTTP_METHOD = 'method';
 const HTTP_CODE = '__httpCode__';
 /** `@Sse()` */
 const SERVER_SENT_EVENTS = '__sse__';
-/** `@Res({ passthrough: true })` */
+/** The metadata key that `@Res({ passthrough: true })` sets. */
 const PASSTHROUGH = '__responsePassthrough__';
 const GUARDS = '__guards__';
 const INTERCEPTORS = '__interceptors__';
-/** The arguments of `@Catch()`. */
+/** The metadata key of the exception types that a filter lists in `@Catch()`. */
 const CAUGHT_TYPES = '__filterCatchExceptions__';
 /** The description of the symbol that Nest puts on a request once it has created request-scoped providers for it. */
 const REQUEST_CONTEXT_ID = 'REQUEST_CONTEXT_ID';
@@ -43,16 +43,19 @@ const HEADERS = '6';
 /** The suffix of the parameter kind of a decorator from `createParamDecorator()`. */
 const CUSTOM = '__customRouteArgs__';
 
-/** `@MessagePattern()` and `@EventPattern()` of `@nestjs/microservices`. */
+/** The metadata key that `@MessagePattern()` and `@EventPattern()` of `@nestjs/microservices` set. */
 const MESSAGE_PATTERN = 'microservices:pattern';
-/** Whether a handler has `@MessagePattern()` or `@EventPattern()`. */
+/** The metadata key whose value tells a `@MessagePattern()` handler from an `@EventPattern()` handler. */
 const MESSAGE_HANDLER_TYPE = 'microservices:handler_type';
 const EVENT_HANDLER = 2;
-/** `@WebSocketGateway()` of `@nestjs/websockets`. */
+/** The metadata key that `@WebSocketGateway()` of `@nestjs/websockets` sets. */
 const GATEWAY = 'websockets:is_gateway';
-/** `@SubscribeMessage()` of `@nestjs/websockets`. */
+/** The metadata key that `@SubscribeMessage()` of `@nestjs/websockets` sets. */
 const SOCKET_MESSAGE = 'websockets:message_mapping';
-/** `@Query()`, `@Mutation()` and `@Subscription()`, then `@ResolveField()`, then `@ResolveReference()` of `@nestjs/graphql`. */
+/**
+ * The metadata keys of `@nestjs/graphql` for resolver methods. The first is set by `@Query()`, `@Mutation()` and
+ * `@Subscription()`, the second by `@ResolveField()`, and the third by `@ResolveReference()`.
+ */
 const GRAPHQL_METHODS = [
   'graphql:resolver_type',
   'graphql:resolve_property',
@@ -61,17 +64,17 @@ const GRAPHQL_METHODS = [
 const [GRAPHQL_OPERATION, GRAPHQL_FIELD] = GRAPHQL_METHODS;
 /** On a resolver method, the name of its GraphQL field. On a resolver class, the name of its GraphQL type. */
 const GRAPHQL_NAME = 'graphql:resolver_name';
-/** `@Cron()` of `@nestjs/schedule`. */
+/** The metadata key of the options of `@Cron()` in `@nestjs/schedule`. */
 const CRON_OPTIONS = 'SCHEDULE_CRON_OPTIONS';
-/** `@Interval()` of `@nestjs/schedule`. */
+/** The metadata key of the options of `@Interval()` in `@nestjs/schedule`. */
 const INTERVAL_OPTIONS = 'SCHEDULE_INTERVAL_OPTIONS';
-/** `@Timeout()` of `@nestjs/schedule`. */
+/** The metadata key of the options of `@Timeout()` in `@nestjs/schedule`. */
 const TIMEOUT_OPTIONS = 'SCHEDULE_TIMEOUT_OPTIONS';
-/** The name in `@Cron(time, { name })` or `@Interval(name, ms)`. */
+/** The metadata key of the name in `@Cron(time, { name })` or `@Interval(name, ms)`. */
 const SCHEDULER_NAME = 'SCHEDULER_NAME';
 /**
- * Private methods of the explorer of `@nestjs/schedule` 3 to 12. The first finds a method's schedule, and the second
- * creates the function that a timer calls.
+ * `FIND_SCHEDULED` and `MAKE_SCHEDULED` name private methods of the schedule explorer in `@nestjs/schedule` 3 to 12.
+ * The first finds a method's schedule, and the second creates the function that a timer calls.
  */
 const FIND_SCHEDULED = 'lookupSchedulers';
 const MAKE_SCHEDULED = 'wrapFunctionInTryCatchBlocks';
@@ -228,7 +231,8 @@ export function scheduleKindOf(method: unknown): ScheduleKind | undefined {
 /** The schedules that the application runs. Empty if it has no `ScheduleModule.forRoot()`. */
 export function enabledSchedules(modules: ModulesContainer): ScheduleKind[] {
   type Explorer = { readonly moduleOptions?: Partial<Record<ScheduleKind, boolean>> } | undefined;
-  // Early versions have no options, and an unknown version has no explorer that we recognize.
+  // Assume that both kinds of schedule are enabled if the explorer's options cannot be read. Early versions of
+  // `@nestjs/schedule` have no options, and in an unknown version we may not find the explorer.
   const explorers = explorersOf(modules).map(({ instance }) => instance as Explorer);
   if (explorers.length === 0 && activeCronJobs(modules) && hasScheduleModule(modules))
     explorers.push(undefined);
@@ -249,7 +253,7 @@ function explorersOf(modules: ModulesContainer): NestProvider[] {
 }
 
 interface RegisteredCronJob {
-  /** `running` became `isActive` in version 4 of `cron`. */
+  /** Whether the cron job is started. Before version 4 of `cron`, this property was named `running`. */
   readonly isActive?: boolean;
   readonly running?: boolean;
   readonly _callbacks?: object[];
@@ -259,7 +263,10 @@ interface SchedulerRegistry {
   getCronJobs(): Map<string, RegisteredCronJob>;
 }
 
-/** The callbacks of the started jobs in the `SchedulerRegistry`. Undefined if the application has none. */
+/**
+ * The started jobs in the `SchedulerRegistry`, each with its callback. Undefined if the application has no such
+ * registry.
+ */
 export function activeCronJobs(modules: ModulesContainer): [callback: object, job: object][] | undefined {
   return cronJobsOf(modules)?.filter(([, job]) => job.isActive ?? job.running);
 }
@@ -314,7 +321,8 @@ export function changeScheduled(
   for (const { metatype } of explorers) {
     const prototype = metatype?.prototype as ScheduleExplorer;
     const { [FIND_SCHEDULED]: find, [MAKE_SCHEDULED]: make } = prototype;
-    // The mark is also on the prototype, because a tracing agent may wrap our function.
+    // Patch only once. The `CHANGED` mark is set on the prototype as well as on our function, because a tracing agent
+    // may wrap our function and so hide its mark.
     if (CHANGED in prototype || CHANGED in make) continue;
     Object.defineProperty(prototype, CHANGED, { value: true });
     // Only `FIND_SCHEDULED` gets the method's name. It calls `MAKE_SCHEDULED` synchronously, so a variable can pass the
@@ -343,7 +351,10 @@ export function sendsOwnResponse({ owner, name }: Place): boolean {
   return parametersOf({ owner, name }).some(({ kind }) => RESPONSE_OR_NEXT.includes(kind));
 }
 
-/** The parameters of a method that Nest fills with something other than the caller's data. */
+/**
+ * Describes the parameters of a handler that Nest fills with something other than the request's payload, such as
+ * `@Req()` or `@Headers()`.
+ */
 export interface NestParameters {
   /** Positions of `@Headers()`, `@Req()`, `@Res()`, `@Ctx()`, `@Ip()`, `@Session()` and the like. */
   readonly besideData: readonly number[];
@@ -453,14 +464,15 @@ interface ConsumerWrappers {
   appliesTo(handler: object): boolean;
   /** Runs inside all interceptors, around the pipes and the handler. */
   handler(context: ExecutionContext, instance: object, next: () => unknown): unknown;
-  /** Gets the result of the guards, and that of the outermost interceptor. */
+  /** Wraps the promise that Nest gets from the guards, and the promise that it gets from the outermost interceptor. */
   result(result: Promise<unknown>): Promise<unknown>;
 }
 
 /**
- * Wraps the two methods through which every transport calls guards, interceptors and handlers. It changes their classes, once.
+ * Wraps the two Nest methods through which every transport calls guards, interceptors and handlers. It patches their
+ * prototypes, and only once per process.
  *
- * @returns false if this version of Nest does not have them
+ * @returns false if this version of Nest does not have these methods
  */
 export function wrapConsumers(creator: ExternalContextCreator, wrap: ConsumerWrappers): boolean {
   const prototypeOf = (name: string): unknown => Object.getPrototypeOf(Reflect.get(creator, name) ?? {});

@@ -7,7 +7,10 @@ import type { ModulesContainer } from '@nestjs/core';
 
 import { providersOf } from './nest-internals.js';
 
-/** `@Processor()` of `@nestjs/bullmq`, and the property of its `WorkerHost` that gets the worker. */
+/**
+ * The metadata key of `@Processor()` in `@nestjs/bullmq`. The next constant names the property in which a `WorkerHost`
+ * holds its worker.
+ */
 const BULLMQ_PROCESSOR = 'bullmq:processor_metadata';
 const BULLMQ_WORKER = '_worker';
 /** The injection token of a queue begins with this, in both `@nestjs/bull` and `@nestjs/bullmq`. */
@@ -87,7 +90,10 @@ export function bullQueuesOf(modules: ModulesContainer): BullQueue[] {
     .filter((queue): queue is BullQueue => !isMock(queue) && 'process' in (queue as object));
 }
 
-/** Real queues and workers are event emitters. A test that replaces one with a plain object needs no hooks in it. */
+/**
+ * Whether a test has replaced this queue or worker with a plain object, which needs no shutdown hooks. Real queues and
+ * workers are event emitters.
+ */
 export function isMock(queueOrWorker: unknown): boolean {
   return !(queueOrWorker instanceof EventEmitter);
 }

@@ -41,13 +41,17 @@ export interface RecordAddress {
   readonly call: IdempotentCall;
   readonly fingerprint?: string | undefined;
   readonly equivalentFingerprints?: () => Iterable<string | undefined>;
-  /** The sender is not identified, so only a request with the same credentials gets a replay. */
+  /**
+   * True if the sender could not be identified. The result is then replayed only to a request with the same
+   * credentials.
+   */
   readonly isBoundToCredentials?: boolean;
 }
 
 /**
  * The fingerprint of a call that is keyed by its arguments and has no request, such as a job. Its algorithm prefix
- * differs from that of request fingerprints, so stores let a job match the record of any request.
+ * differs from that of request fingerprints. Stores treat fingerprints with different prefixes as equal, so a job gets
+ * the stored result of a request with the same key.
  */
 const OF_JOB = fingerprintOf(null);
 
@@ -61,14 +65,17 @@ const isRouteOrResolver = oncePerMethod((method) => isHttpHandler(method) || isG
  * - Otherwise the arguments are the key. Each user has a separate record.
  */
 export class CallIdentity {
-  /** The request that the call runs for, also if the method belongs to a provider. */
+  /**
+   * The incoming request or message during which the method was called, even if the method is not its handler but
+   * belongs to a provider.
+   */
   readonly #incoming: IncomingCall | undefined;
   /** The incoming request, but only if the method is its handler. */
   readonly handled: IncomingCall | undefined;
   readonly #clientKey: string | undefined;
   /** True for a route or a resolver. Those never use their arguments as the key. */
   readonly #isHttpOrGraphQl: boolean;
-  /** A test has called the method outside any request, so it cannot have a client key. */
+  /** True if a test has called the method outside any request, so that no client can have sent an idempotency key. */
   readonly #isDirectTestCall: boolean;
   readonly #data: CallData;
 
@@ -118,7 +125,8 @@ export class CallIdentity {
 
   #readClientKey(): string | undefined {
     const { keyOf, options, label } = this.method;
-    // On a message handler, `fingerprint` alone defines the key.
+    // Ignore the client's idempotency key if the decorator declares its own key. Also ignore it for a message handler
+    // with the option `fingerprint`, because the result of that function is then the key.
     if (keyOf || (options.fingerprint && !this.#expectsClientKey)) return undefined;
     const isRequired = options.required ?? this.#expectsClientKey;
     if (this.handled) return clientKeyOf(this.method, this.handled, isRequired);
@@ -188,8 +196,9 @@ export class CallIdentity {
     const caller = isForAnybody ? undefined : this.#callerOfClientKey(request);
     const key = alias === undefined ? clientKey : fingerprintOf([clientKey, alias]);
     const fingerprint = this.#fingerprint(this.#data, hashes);
-    // Unidentified senders share one record, so that a changed cookie cannot repeat the work. Their credentials are
-    // compared instead. An anonymous request needs a fingerprint too, because a missing one matches every record.
+    // All unidentified senders share one record per key, so that a retry with a changed cookie cannot repeat the work.
+    // To keep one sender from getting another's result, their credentials go into the fingerprint. An anonymous request
+    // needs a fingerprint too, because a missing one matches every record.
     const ofUnidentified = (): string | undefined => {
       const credentials = credentialsOf(request);
       return fingerprint && !credentials ? fingerprint : boundTo(credentials, fingerprint);
@@ -251,7 +260,10 @@ export class CallIdentity {
     };
   }
 
-  /** Undefined under `findLegacyRecords: false`. */
+  /**
+   * Computes the keys that this call had in earlier releases, or before `caller` was set. Undefined with
+   * `findLegacyRecords: false`.
+   */
   get #legacy(): LegacyAddresses | undefined {
     return this.app.service.findsLegacyRecords ? new LegacyAddresses(this.#facts) : undefined;
   }
@@ -275,9 +287,10 @@ export class CallIdentity {
     withoutCaller?: () => string | undefined,
   ): Iterable<string | undefined> {
     if (withoutCaller) yield ifComparable(withoutCaller);
-    // The fingerprint without a sender, which is what an anonymous request stores.
+    // Also accept the fingerprint without a sender, which is what an anonymous request stores.
     yield ifComparable(() => this.#fingerprint(this.#data));
-    // The fingerprint that an anonymous call stores if it compares no request data.
+    // Also accept the fingerprint with neither a sender nor data. An anonymous call stores it if its request data is
+    // not compared.
     if (this.#clientKey !== undefined) yield boundTo(null, undefined);
     yield fingerprintIn01(this.method, this.#data);
     yield* equivalentFingerprints(this.method, this.#data, current);
@@ -299,7 +312,10 @@ export class CallIdentity {
       : undefined;
   }
 
-  /** Who sent the current request, unless the method has a `caller` option. */
+  /**
+   * Identifies who sent the current request. Undefined if there is no request, or if the method has its own `caller`
+   * option.
+   */
   #sender(): string | undefined {
     const request = this.#incoming?.request;
     return request && !this.method.options.caller
@@ -308,8 +324,8 @@ export class CallIdentity {
   }
 
   /**
-   * Replaces the user object among the arguments with its id, because a refreshed token changes the object. The sender
-   * is compared separately, so the id is enough.
+   * Replaces the user object among the arguments with the user's id, because a refreshed auth token changes the object
+   * and would change the fingerprint. The sender is compared separately, so the id is enough.
    */
   #withUserId(args: readonly unknown[]): readonly unknown[] {
     const request = this.#incoming?.request;
@@ -389,8 +405,8 @@ function isHandlerOf(context: ExecutionContext, { name }: IdempotentMethod, self
 }
 
 /**
- * Mixes the sender into a fingerprint. It keeps the version prefix, because stores treat fingerprints of different
- * versions as equal.
+ * Returns a fingerprint that also covers the sender. It keeps the two-character algorithm prefix of the original:
+ * stores treat fingerprints with different prefixes as equal, so a new prefix would turn the comparison off.
  */
 function boundTo(sender: unknown, fingerprint: string | undefined): string {
   const bound = fingerprintOf({ sender, fingerprint });

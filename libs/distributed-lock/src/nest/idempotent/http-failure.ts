@@ -23,15 +23,18 @@ export interface HttpFailure {
   readonly response: string | object;
   readonly message: string;
   readonly headers: Headers;
-  /** True if the exception had Nest's class for its status, which filters may select by. Missing in records of 0.2. */
+  /**
+   * True if the exception was of Nest's built-in class for its status, such as `NotFoundException` for 404. Filters may
+   * select exceptions by that class. Missing in records written by version 0.2.
+   */
   readonly isStandard?: boolean;
   /** The exception itself. Only 0.1 stored it, for registered classes. */
   readonly instance?: unknown;
-  /** What the client got, if an interceptor or a filter changed it. */
+  /** The response that the client received, if an interceptor or a filter changed it from the exception's own. */
   readonly sent?: CapturedResponse;
   /**
-   * As `sent`, but replayed only to the user who received it. A separate field, because 0.2 replays `sent` to every
-   * user.
+   * The response that the client got, as in `sent`, but replayed only to the user who received it (`reader`). It is a
+   * separate field, because version 0.2 replays `sent` to every user.
    */
   readonly sentTo?: { readonly reader: string; readonly sent: CapturedResponse };
 }
@@ -49,8 +52,8 @@ const FINAL_STATUSES = new Map<number, (new (response: object) => HttpException)
 ]);
 
 /**
- * The stored form of an exception. Undefined if it is not final. Lock errors never are: a busy lock may be free next
- * time.
+ * Converts an exception to its stored form. Undefined if the exception is not to be stored, so that a retry runs the
+ * handler again. Lock errors are never stored, because a busy lock may be free next time.
  */
 export function failureOf(error: unknown, headers: Headers): HttpFailure | undefined {
   if (!(error instanceof HttpException) || error instanceof LockHttpException) return undefined;
@@ -63,13 +66,13 @@ export function failureOf(error: unknown, headers: Headers): HttpFailure | undef
 }
 
 /**
- * The errors that a route stores.
+ * Decides which errors of a route are stored and replayed.
  *
- * After a stored error, a client can choose a new key. With a business key it cannot, so a 404 is not stored there: the
- * resource may exist by the next retry. With `onCrash: 'reject'` it is stored, because the handler may have had effects
- * that must not be repeated.
+ * After a stored error, a client can start over with a new key, but not if the route has a business key. So a 404 is
+ * not stored under a business key: the resource may exist by the next retry. With `onCrash: 'reject'` the 404 is stored
+ * anyway, because the handler may have had effects that must not be repeated.
  *
- * @param byStatus stores every final status, and replays what is stored
+ * @param byStatus the default policy, which stores and replays errors by their HTTP status alone
  */
 export function finalErrorsOfRoute(method: IdempotentMethod, byStatus: FinalErrors): FinalErrors {
   const { finalErrors, onCrash } = method.options;

@@ -38,7 +38,8 @@ import { ResponseRecorder } from './stored-response.js';
 type Options = RunOnceOptions<unknown>;
 
 /**
- * How long a request that does not wait for duplicates still retries its claim, to survive a dropped store connection.
+ * How long a request keeps retrying its claim after a store error, such as a dropped connection. It applies to requests
+ * that otherwise do not wait, because they reject a concurrent duplicate at once.
  */
 const REQUEST_RETRY_MS = 1_000;
 /** How long a retry waits if the work is done and its response has not been stored yet. */
@@ -53,11 +54,11 @@ export class IdempotentMethodCall implements Procedure<unknown> {
   readonly #args: readonly unknown[];
   readonly #exchange: HttpExchange | undefined;
   #pairedLock: PairedLock | undefined;
-  /** Set for an HTTP request. */
+  /** Stores or replays the HTTP response. Set only for an HTTP request. */
   #recorder: ResponseRecorder | undefined;
-  /** Set if the result needs a conversion before it is stored, as on gRPC. */
+  /** Converts the result before it is stored. Set only if the transport needs that, as gRPC does. */
   #toStorable: IncomingCall['toStorable'];
-  /** Set if the request has a body that is missing from its fingerprint. */
+  /** Set if the request has a body that has not been parsed, and so is missing from the request's fingerprint. */
   #unparsedBody: UnparsedBody | undefined;
 
   constructor(private readonly call: MethodCall<IdempotentMethod>) {
@@ -70,8 +71,8 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     const identity = new CallIdentity(method, app, self, this.#args, this.#exchange);
     const { isUnkeyed, failsFast } = identity;
     if (isUnkeyed && !needsAttempt(this.call)) return this.call.proceed(this.#args, WITHOUT_RECORD);
-    // With `recover`, this rejects arguments that cannot be stored. It runs first, because the fingerprint would read
-    // all arguments, however large.
+    // With the option `recover`, `stepsOf()` rejects arguments that cannot be stored. It runs before the fingerprint is
+    // computed, because that would read all arguments, however large.
     const steps =
       this.call.plan.attemptParameters.length > 0 ? stepsOf(method, self, this.#args, app) : undefined;
     const compared =
@@ -124,7 +125,10 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     return result instanceof Fallback ? result.value : recorder.respond(result);
   }
 
-  /** Runs the stages after the claim, such as a lock. The last stage hands the method's body to `runBody`. */
+  /**
+   * Runs what follows the claim of the record, such as acquiring a lock. The method's body is finally passed to
+   * `runBody`, which runs it as an attempt of that claim.
+   */
   proceed(granted: Claim<unknown>): unknown {
     const claim = guardsRetries(this.call) ? untilOutcomeIsUnknown(granted) : granted;
     const unparsed = this.#unparsedBody;
@@ -156,7 +160,10 @@ export class IdempotentMethodCall implements Procedure<unknown> {
   }
 }
 
-/** The result of a request whose handler did not run, such as that of `onBusy`. It is neither stored nor marked as a replay. */
+/**
+ * Wraps the result of a request whose handler did not run, such as the return value of `onBusy`. Such a result is
+ * neither stored nor marked as a replay.
+ */
 class Fallback {
   constructor(readonly value: unknown) {}
 }
@@ -168,8 +175,9 @@ function classesOf(method: IdempotentMethod, app: AppIdempotency): Options['clas
 }
 
 /**
- * Whether a retry decorator could rerun the method against `onCrash`. A decorator above `@Idempotent` that runs after
- * the claim repeats the method under that claim, where the store cannot apply `onCrash`.
+ * Whether this call must itself keep a retry decorator from rerunning the method after an unknown outcome. That is so
+ * if `onCrash` forbids a rerun, and another library's decorator is above `@Idempotent` but runs after the claim. Such a
+ * decorator repeats the method under the same claim, so the store cannot enforce `onCrash`.
  */
 function guardsRetries({ plan, method }: MethodCall<IdempotentMethod>): boolean {
   return plan.hasForeignAboveIdempotent && !rerunsAfterCrash(method);
@@ -211,7 +219,10 @@ const WITHOUT_RECORD: BodyRunner = { runBody: (body) => body() };
 
 const warnedOfBusyLock = new WarnOnce();
 
-/** Makes the response to a busy lock ask the client to retry. Warns once if the route has not set `onlyDelegates`. */
+/**
+ * Marks a `LOCK_TIMEOUT`, so that the response asks the client to retry with the same idempotency key. Warns once if
+ * the error's outcome is unknown and the route has not set the option `onlyDelegates`.
+ */
 function inviteRetry(method: IdempotentMethod, error: LockError): void {
   markRetryWithSameKey(error);
   if (

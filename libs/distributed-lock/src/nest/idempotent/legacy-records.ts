@@ -22,7 +22,10 @@ export interface CallFacts {
   readonly args: readonly unknown[];
   readonly request: CallerRequest | undefined;
   readonly isHttpOrGraphQl: boolean;
-  /** False for a message handler that uses its payload as the key if none is sent. */
+  /**
+   * True if the method expects an idempotency key from the client. False for a message handler that uses its payload as
+   * the key if none is sent.
+   */
   readonly expectsClientKey: boolean;
   readonly hasClientKey: boolean;
   /** The arguments without what Nest or this library has added. */
@@ -35,7 +38,10 @@ type LegacyAddress = Pick<
   'formerKey' | 'formerOperation' | 'formerlyShared' | 'withoutCaller'
 >;
 
-/** Where one call may have been stored before, for each kind of key. The results are added to its `IdempotentCall`. */
+/**
+ * Computes the keys under which a call's record may have been stored in earlier releases, or before `caller` was set.
+ * There is one method for each kind of key. The results are added to the call's `IdempotentCall`.
+ */
 export class LegacyAddresses {
   constructor(private readonly facts: CallFacts) {}
 
@@ -67,8 +73,9 @@ export class LegacyAddresses {
 }
 
 /**
- * The record that this request would have used before `caller` was set, if that is a different one. A record under the
- * user's id is not used once a `caller` function exists, because the function may return that id for somebody else.
+ * Finds the record that this request would have used before the option `caller` was set. Undefined if that is the same
+ * record. A record stored under the user's id is not used once a `caller` function exists, because the function may
+ * return that id for somebody else.
  */
 function clientKeyWithoutCaller(
   { method, request = {}, isHttpOrGraphQl }: CallFacts,
@@ -78,10 +85,11 @@ function clientKeyWithoutCaller(
 ): IdempotentCall['withoutCaller'] {
   const user = isHttpOrGraphQl ? userIdOf(request) : anyUserIdOf(request);
   if ((user === undefined) === (caller === undefined)) return undefined;
-  // Without `caller`, a request whose user has no id was rejected, so it has no earlier record.
+  // Before `caller` was set, a request whose user has no id was rejected, so such a request has no earlier record.
   if (isHttpOrGraphQl && request.user && user === undefined) return undefined;
-  // Routes and methods with their own `caller` function reject an unidentified sender. Other handlers still store its
-  // calls there.
+  // The record from before the option `caller` was set has no caller, so it may be somebody else's if unidentified
+  // senders still write to it. Routes, resolvers and methods with their own `caller` function reject unidentified
+  // senders, so this can happen only in other methods.
   const isStillInUse = caller !== undefined && !isHttpOrGraphQl && !method.options.caller;
   return { caller: user, key, fingerprint: ifComparable(() => fingerprintFor(user)), isStillInUse };
 }
@@ -99,7 +107,10 @@ function argumentsWithoutCaller(facts: CallFacts, caller: string): IdempotentCal
   return key && fingerprint ? { caller: undefined, key, fingerprint, isStillInUse: true } : undefined;
 }
 
-/** Where versions up to 0.2 stored a call without a business key: by its arguments, without its user, and ignoring a message's headers. */
+/**
+ * The key under which versions up to 0.2 stored a call without a business key. They computed it from the arguments
+ * alone, ignoring the user and a message's headers.
+ */
 function addressUpTo02(facts: CallFacts, caller: string | undefined, key: string): LegacyAddress | undefined {
   const { method, args } = facts;
   const isPerUser = caller !== undefined && !method.options.caller;
@@ -116,8 +127,8 @@ function addressUpTo02(facts: CallFacts, caller: string | undefined, key: string
 }
 
 /**
- * Whether the arguments identify the user. If they do, a record of 0.2 belongs to this user, although that version
- * stored no user.
+ * Whether the call's arguments identify the user. If they do, a record that version 0.2 stored for these arguments
+ * belongs to this user, although that version stored no user.
  */
 export function argumentsIdentifyUser(facts: CallFacts, sender: string | undefined): boolean {
   const { method } = facts;
@@ -125,7 +136,8 @@ export function argumentsIdentifyUser(facts: CallFacts, sender: string | undefin
   if (method.options.fingerprint !== undefined) return false;
   const fieldsOf = (one: unknown): [string, unknown][] =>
     typeof one === 'object' && one && !ArrayBuffer.isView(one) ? Object.entries(one) : [];
-  // A number could be another id or an amount, so it counts only in a field that is named as a user id.
+  // A numeric user id could equal another id or an amount by chance. So it counts as a match only in a field with a
+  // name such as `userId` or `user_id`.
   const isSender = ([name, value]: [string, unknown]): boolean =>
     sender !== undefined &&
     (value === sender || value === Number(sender)) &&
@@ -151,8 +163,9 @@ function keyIn01(method: IdempotentMethod, args: readonly unknown[], key: KeyInp
 export function fingerprintIn01(method: IdempotentMethod, data: CallData): string | undefined {
   const { fingerprint, classes = {} } = method.options;
   if (fingerprint === false) return undefined;
-  // 0.1 ignored the `store` function of a class. Without it, an instance with private fields gets no fingerprint,
-  // because two amounts would look the same.
+  // Version 0.1 ignored the `store` function of a registered class, so drop that function here too. An instance with
+  // private fields then gets no fingerprint, because instances with different values, such as two amounts, would look
+  // the same.
   const withoutStore: ResultClasses = Object.fromEntries(
     Object.entries(classes).map(([name, { type }]) => [name, { type }]),
   );

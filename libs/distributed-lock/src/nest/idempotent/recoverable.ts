@@ -33,15 +33,15 @@ export function stepsOf(
   if (!method.options.recover)
     return { isRecoverable: false, recovery: undefined, describe: () => ({ method: name }) };
   const locks = locksFor(method, self);
-  // A test has created this object with `new`, so no boot has registered its method.
+  // A test has created this object with `new`, so the boot has not registered its method for recovery. Register it now.
   if (locks === standaloneLocks()) register(method, self, locks, app);
   const current = currentRecovery();
   const recovery = current?.method === name ? current : undefined;
   if (recovery) recovery.hasArrived = true;
   const saved = savedArguments(method, args, locks);
   const describe: MethodWithSteps['describe'] = () => {
-    // A crash would roll back the caller's transaction, and the recovery would then commit only this method's part of
-    // it.
+    // Reject a call inside the caller's transaction. A crash would roll that transaction back, and the recovery would
+    // then commit only this method's writes, without the caller's.
     if (locks.fences.isInTransaction())
       throw new LockConfigInvalidError(
         `${method.label} did not run: with recover, call it outside a transaction.`,
@@ -61,7 +61,7 @@ export function stepsOf(
 }
 
 /**
- * Opens the journal if a method has steps, which also starts the sweeps.
+ * Opens the journal if any method has steps. That also starts the background sweeps that look for unfinished calls.
  *
  * @throws {LockConfigInvalidError} a method cannot have `recover`, or the journal has no table
  */
@@ -121,8 +121,8 @@ function register(method: IdempotentMethod, self: unknown, locks: LockService, a
     const revive = (): unknown[] => revivedArguments(method, recovery.call, locks);
     recovery.revivedArguments = revive;
     const revived = revive();
-    // Pads the arguments with undefined, so that the hidden `Recovery` argument never takes the place of a default
-    // value.
+    // Pad the arguments with undefined. Otherwise the hidden `Recovery` argument, which is appended, could land in an
+    // omitted parameter and replace its default value.
     revived.length = Math.max(revived.length, method.requestIndex - 1);
     const target = Reflect.get(method.owner, method.name) as Method;
     const run = (): unknown => Reflect.apply(target, self, [...revived, recovery]);
@@ -145,7 +145,10 @@ function obstacleOf(method: IdempotentMethod, cannotEnterTenant: boolean): strin
     : undefined;
 }
 
-/** The error for a method in several providers. They may use different accounts, and a recovery could not tell which to call. */
+/**
+ * The error for a method with `recover` that exists in several providers. The providers may use different accounts, and
+ * a recovery could not tell which provider to call.
+ */
 function inSeveralProviders(
   method: IdempotentMethod,
   providers: readonly NestProvider[],

@@ -73,8 +73,8 @@ export function holdUntilStored(
   node.write = (...piece) => {
     if (state !== 'open') return state === 'storing' || write.apply(node, piece);
     head ??= headOf(response, headerNames);
-    // Commits status and headers although the first chunk is held back. If the stream fails later, no error response
-    // may follow.
+    // Commit the status and headers now, although the first chunk is held back. This keeps an error response from being
+    // sent if the stream fails later.
     if (!node.headersSent) node.writeHead(node.statusCode);
     const before = held;
     held = withoutCallback(piece);
@@ -138,7 +138,7 @@ function capturedResponse(
   } catch {
     // The body is not compressed, although its header says so, e.g. in a response to HEAD. It is stored as it is.
   }
-  // A response to HEAD has a length and no body.
+  // A response to HEAD has a `Content-Length` but no body, so store that header for the replay.
   const length = sent.length === 0 ? response.getHeader('Content-Length') : 0;
   const all = Number(length) > 0 ? { ...headers, 'Content-Length': length } : headers;
   return { status, headers: all, body: textOf(sent) };
@@ -172,7 +172,8 @@ export function sendInstead(response: HttpResponse, replacement: CapturedRespons
     response.send = () => {
       response.send = send;
       prepare();
-      // For HEAD, Fastify sends the length of what it gets here, and nothing else.
+      // In response to HEAD, Fastify sends no body, and takes `Content-Length` from the buffer that it is given. So
+      // pass a dummy buffer of the stored length.
       const given = body.length > 0 ? body : Buffer.alloc(Number(headers['Content-Length'] ?? 0));
       return send(given.length > 0 ? given : undefined);
     };

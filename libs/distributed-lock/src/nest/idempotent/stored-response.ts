@@ -43,7 +43,10 @@ import {
 interface StoredResponse {
   readonly status: number;
   readonly headers: Headers;
-  /** What the handler returned, possibly as {@link Serialized}, or an instance of {@link OWN_CLASSES}. */
+  /**
+   * The handler's result, possibly already {@link Serialized}. Or an instance of one of {@link OWN_CLASSES} in its
+   * place, such as the body that was sent.
+   */
   readonly value: unknown;
 }
 
@@ -70,8 +73,9 @@ class FileContent {
 }
 
 /**
- * Stored in place of a class instance, such as an entity, until the response is sent. Only a serializer knows which of
- * the instance's fields may be shown.
+ * A placeholder that the record holds until the response is sent, if the handler has returned a class instance such as
+ * an entity. The instance itself is not stored, because only the response serializer knows which of its fields may be
+ * shown.
  */
 class PendingBody {}
 
@@ -98,11 +102,17 @@ const GUESSABLE_KEY =
   'can be guessed, and cannot protect them in the record. Set idempotency.encryption, or return a plain object.';
 
 interface RequestTraits {
-  /** Identifies the user to whom a serialized response may be replayed. Undefined if unknown. See `readerOf()`. */
+  /**
+   * Identifies the user who receives this response. The stored response body is replayed only to that user. Undefined
+   * if the user cannot be identified. See `readerOf()`.
+   */
   readonly reader: string | undefined;
   /** The handler has `@Res()`, so it may set a status and headers. */
   readonly takesResponse: boolean;
-  /** No other code runs between the handler and the serialization of its result, so none can change the result. */
+  /**
+   * True if the handler's result is stored right after it returns. No other code can then change the result in between,
+   * so it can be serialized at once.
+   */
   readonly isStoredAtOnce: boolean;
   readonly late: LateResultCodec;
 }
@@ -139,7 +149,7 @@ export class ResponseRecorder {
     return classes ? { ...classes, ...OWN_CLASSES } : OWN_CLASSES;
   }
 
-  /** Call it before the handler runs. */
+  /** Remembers the attempt whose response is to be stored. Call it before the handler runs. */
   begin(attempt: Attempt): void {
     this.#attempt = attempt;
   }
@@ -187,8 +197,8 @@ export class ResponseRecorder {
   }
 
   /**
-   * Step 2: stores the response as it is sent. If an error response such as a timeout is sent in its place, this stores
-   * the handler's result instead, so that a retry still gets it.
+   * Stores the response as it is sent (step 2 of {@link StoredResponse}). If an error response such as a timeout is
+   * sent in its place, this stores the handler's result instead, so that a retry still gets that result.
    */
   #storeResponse(result: StoredResponse): void {
     const putLate = async (): Promise<void> => {
@@ -202,8 +212,9 @@ export class ResponseRecorder {
   }
 
   /**
-   * Encodes a class instance that never reached a serializer, because an error response such as a timeout was sent
-   * first. Only a retry of the same user can read it.
+   * Builds the stored form of a class instance that the handler returned after an error response, such as a timeout,
+   * had been sent. No serializer has removed its hidden fields, so it is encrypted, and only a retry of the same user
+   * can read it.
    */
   #lateResponse(head: Omit<StoredResponse, 'value'>, returned: unknown): StoredResponse | UnstoredResult {
     if (this.reader === undefined) return new UnstoredResult(UNKNOWN_READER);
@@ -221,8 +232,9 @@ export class ResponseRecorder {
   }
 
   /**
-   * Replays a result that the handler returned after its request had failed, as by a timeout. The instance goes through
-   * the interceptors now, and the serialized response replaces it in the record.
+   * Replays a class instance that the handler returned after its request had already failed, for example with a
+   * timeout. The instance has never been serialized, so it goes through the interceptors now. The resulting response
+   * then replaces it in the record.
    */
   #replayLate(result: StoredResponse, late: LateResult): unknown {
     if (late.reader !== this.reader) throw resultOmitted(this.method);
@@ -278,8 +290,8 @@ export class ResponseRecorder {
         headers: storedHeadersOf(this.response, this.#headerNames),
         value,
       };
-    // A response has already been sent. If the handler has no response object, an interceptor sent it, as after a timeout.
-    // The result is then stored for the client's retry.
+    // A response has already been sent. If the handler has no access to the response object, it cannot have sent that
+    // response: an interceptor did, as after a timeout. The handler's result is then stored for the client's retry.
     const cannotSend = returned !== undefined && this.method.nestParameters.besideData.length === 0;
     if (!cannotSend && !this.#hasFailedOutside) return SENT_BY_HANDLER;
     if (this.traits.takesResponse) return HEAD_UNKNOWN;
@@ -289,14 +301,15 @@ export class ResponseRecorder {
 
   #storedValueOf(returned: unknown): unknown {
     const serialized = serializeIfReturnable(returned, this.classes);
-    // An instance is not stored: only its serializer knows what to hide.
+    // A class instance is not stored, because only the response serializer knows which of its fields to hide. A
+    // placeholder is stored until the response is sent.
     if (!serialized) return new PendingBody();
     return this.traits.isStoredAtOnce ? serialized : returned;
   }
 
   /**
-   * Calls `put` with the outgoing response, and ends the response when `put` has settled. `put` returns undefined if it
-   * has nothing to store.
+   * Delays the end of the outgoing response until `put` has stored it. `put` returns undefined if it has nothing to
+   * store.
    */
   #holdUntilStored(
     own: { readonly status: number },
@@ -327,8 +340,9 @@ export class ResponseRecorder {
 
   #putResponse(result: StoredResponse, sent?: CapturedResponse): Promise<void> | undefined {
     if (!this.#attempt || (sent && addsNothing(sent, result))) return undefined;
-    // Under a shared business key, interceptors may change the response for each user. So the handler's result stays in
-    // the record, and a replay runs through the interceptors again.
+    // All users share the record of this business key, but interceptors may change the response for each user. So keep
+    // the handler's result in the record instead of the sent response. A replay then runs through the interceptors
+    // again.
     if (isSharedByAllCallers(this.method) && !(result.value instanceof PendingBody)) return undefined;
     if (sent && this.reader !== undefined)
       return this.results.put(this.#attempt, 'value', asSent(sent, this.reader), OWN_CLASSES);
@@ -376,7 +390,10 @@ function isStoredResponse(result: unknown): result is StoredResponse {
   return typeof status === 'number' && typeof headers === 'object';
 }
 
-/** Headers that Nest and the adapter set themselves, on a replay too. */
+/**
+ * Headers that Nest and the HTTP adapter set themselves, also on a replay. They are ignored when deciding whether the
+ * sent response must be stored.
+ */
 const AUTOMATIC_HEADERS = ['Content-Type', 'Content-Disposition', 'ETag'];
 
 /**
@@ -394,7 +411,8 @@ function addsNothing(sent: CapturedResponse, { status, headers, value }: StoredR
   if (names.some((name) => String(sent.headers[name]) !== String(headers[name]))) return false;
   if (value instanceof FileContent) return value.bytes.equals(Buffer.from(sent.body as string));
   if (!(value instanceof Serialized)) return sent.body === bodyOf(value);
-  // For plain data, typed JSON equals ordinary JSON, so comparing with the stored text avoids serializing again.
+  // For plain data, the stored text is ordinary JSON. So compare the body with that text first, which avoids
+  // serializing the result again.
   return (typeof value.value === 'object' && sent.body === value.text) || sent.body === bodyOf(value.value);
 }
 
@@ -421,16 +439,18 @@ function resultOmitted({ label }: IdempotentMethod, cause?: unknown): Idempotenc
 interface ReadAhead {
   /** The value for Nest to send. */
   readonly value: unknown;
-  /** Undefined if there is no file or stream, or if it has more than `maxBytes`. Then the rest is read while it is sent. */
+  /**
+   * The whole content of the file or stream that the handler returned. Undefined if it returned neither, or if the
+   * content exceeds `maxBytes`. The rest of such large content is read only while it is sent.
+   */
   readonly content?: FileContent;
   /** The error that occurred while reading the file or stream. */
   readonly failure?: Error;
 }
 
 /**
- * If the handler has returned a file or a stream, reads it before the record says that the work is done.
- *
- * Reading is a part of the work. And if the client disconnects, the record must still get the whole content.
+ * If the handler has returned a file or a stream, reads it before the record is completed. Reading is part of the work,
+ * and the record must get the whole content even if the client disconnects.
  */
 async function readAhead(value: unknown, maxBytes: number): Promise<ReadAhead> {
   const file = value instanceof StreamableFile ? value : undefined;

@@ -70,7 +70,10 @@ export type OnBusy = 'throw' | 'skip' | ((busy: BusyLock, ...args: any[]) => unk
 /** Identifies the busy lock. It is an error, so `onBusy` may throw it. */
 export type BusyLock = LockTimeoutError & { readonly key: string; readonly store: string };
 
-/** Finds a lease among the arguments of the method. If there is none, the call acquires the lock. */
+/**
+ * A function that picks, from the method's arguments, a lease that the caller already holds. If it returns undefined,
+ * the call acquires the lock.
+ */
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the arguments of whatever method is decorated
 export type LeaseSource = (...args: any[]) => Lease | undefined;
 
@@ -83,7 +86,7 @@ export interface LockedMethod extends DecoratedMethod {
   readonly options: LockOptions;
   readonly onBusy: OnBusy;
   readonly catchUpMs: number | undefined;
-  /** Positions of `@CurrentLease()`. */
+  /** The positions of the parameters that have `@CurrentLease()`. */
   readonly leaseParameters: readonly number[];
   readonly leaseOf: LeaseSource | undefined;
 }
@@ -174,7 +177,8 @@ export async function underLock<T>(
       ) as Promise<T> | T;
     });
   } catch (error) {
-    // If this lock was acquired, the timeout comes from another lock that the method tried to acquire.
+    // `onBusy` applies only to a timeout of this method's own lock. If that lock was acquired, the timeout comes from
+    // another lock that the method tried to acquire, so rethrow it.
     if (hasLock || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
     if (isTick && method.onBusy !== 'throw') skipCurrentTick();
     return resultOf(busyResult(method, args, locks, keys, error as BusyLock));

@@ -91,7 +91,8 @@ const RUN = {
 } as const satisfies Record<LockedMethod['kind'], (call: LockedCall) => unknown>;
 
 /**
- * Adapts a `@Locked` to others below it on the same method: only the innermost one fills `@CurrentLease()`.
+ * Handles several `@Locked` decorators on one method. Only the innermost one fills `@CurrentLease()`, so this removes
+ * the lease parameters from an outer one.
  *
  * @throws {LockConfigInvalidError} two locks have the same key, so the inner one would wait for the outer one
  */

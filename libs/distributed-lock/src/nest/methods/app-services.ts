@@ -38,10 +38,10 @@ export const LOCKS = Symbol.for(
     'or LockTesting.module() to those of a test',
 );
 
-/** The property that holds the service of an object, or of a class with static methods. */
+/** The property that holds the `LockService` of an object, or of a class with static methods. */
 const LOCKS_PROPERTY = Symbol.for('nestjs-distributed-lock/locks');
 
-/** The services of an object that several applications share, such as a `useValue`. */
+/** Holds the `LockService` of each application that shares one object, such as a `useValue` provider. */
 class SharedBetween {
   constructor(readonly services: readonly LockService[]) {}
 }
@@ -51,12 +51,12 @@ interface WithLocks {
 }
 
 const standalone = globalSlot<LockService>('standaloneLocks');
-/** Services of applications that have stopped. */
+/** The `LockService` instances of applications that have stopped. */
 const retired = new WeakSet<LockService>();
 
 /**
- * Makes Nest inject the service into all instances of a class, like any other dependency. So the boot fails if there is
- * none.
+ * Makes Nest inject the `LockService` into all instances of a class, like any other dependency. The boot therefore
+ * fails if no module provides it.
  */
 export function injectLocks(prototype: object): void {
   // The setter makes the property non-enumerable, so that it does not show when an object is printed or compared.
@@ -87,12 +87,15 @@ export function bindLocks(target: object, locks: LockService, label: string): vo
   putLocks(target, others.length > 0 ? new SharedBetween([...others, locks]) : locks);
 }
 
-/** Called when an application has stopped: an object that it shared with others now belongs to the others alone. */
+/**
+ * Marks the `LockService` of an application that has stopped. An object that this application shared with others then
+ * uses only the `LockService` of those others.
+ */
 export function retireLocks(locks: LockService): void {
   retired.add(locks.self);
 }
 
-/** For `LockTesting`: sets the service of all objects that Nest did not create. Undefined removes it. */
+/** For `LockTesting`: sets the `LockService` that all objects not created by Nest use. Undefined removes it. */
 export function serveStandalone(locks: LockService | undefined): void {
   standalone.value = locks;
 }
@@ -108,9 +111,8 @@ export function allowDirectCalls(locks: LockService): void {
 }
 
 /**
- * The service of the application that `self` belongs to. `self` is what the method was called on.
- *
- * @throws {LockConfigInvalidError} there is none, or more than one
+ * Returns the `LockService` of the application that `self` belongs to. `self` is what the method was called on.
+ * @throws {LockConfigInvalidError} there is no such service, or more than one
  */
 export function locksFor(method: DecoratedMethod, self: unknown): LockService {
   const locks = isObject(self) ? (self as WithLocks)[LOCKS_PROPERTY] : undefined;
@@ -135,7 +137,7 @@ function putLocks(target: object, value: LockService | SharedBetween): void {
   Object.defineProperty(target, LOCKS_PROPERTY, { value, configurable: true, writable: true });
 }
 
-/** The services that are bound to `target` itself, without inherited ones. */
+/** The `LockService` instances that are set on `target` itself, without those of its prototypes. */
 function servicesOf(target: object): readonly LockService[] {
   const locks = Object.getOwnPropertyDescriptor(target, LOCKS_PROPERTY)
     ?.value as WithLocks[typeof LOCKS_PROPERTY];
@@ -209,8 +211,9 @@ export interface IdempotencyModuleOptions {
 
 /* eslint-disable @typescript-eslint/no-explicit-any -- only the application knows these types, and `unknown` would force a cast */
 /**
- * Signatures of the functions in options. Their parameters may be left untyped, or have any type. They are methods,
- * because TypeScript compares the parameters of methods bivariantly, and so also accepts a parameter of type `never`.
+ * The signatures of the functions that users pass in options. Users may leave the parameters untyped, or give them any
+ * type. The signatures are declared as methods, because TypeScript compares the parameters of methods bivariantly, and
+ * so also accepts a parameter of type `never`.
  */
 interface UserSignatures<Result> {
   ofRequest(request: any): Result;
@@ -239,7 +242,10 @@ export interface AppIdempotency {
   /** Stores the HTTP responses that were sent. Do not rename the field: other copies of the package read it. */
   readonly finalResults: SentResponseStore;
   caller: CallerOfRequest | undefined;
-  /** True if the module's `caller` is `'anybody'`. */
+  /**
+   * True if the module's `caller` is `'anybody'`, so that all callers who send the same idempotency key share one
+   * record.
+   */
   sharesClientKeys?: boolean;
   readonly enterTenant?: IdempotencyModuleOptions['enterTenant'];
   /** True if a test may call handlers without a request. Set by {@link allowDirectCalls}. */
@@ -253,7 +259,7 @@ export interface AppIdempotency {
 const idempotencies = (globalSlot<WeakMap<LockService, AppIdempotency>>('idempotency').value ??=
   new WeakMap());
 
-/** Undefined if the application has no option `idempotency`. */
+/** The idempotency services of the application that `locks` belongs to. Undefined if it has no option `idempotency`. */
 export function idempotencyOf(locks: LockService): AppIdempotency | undefined {
   return idempotencies.get(locks.self);
 }
@@ -280,7 +286,7 @@ export async function openIdempotency(
   service.purgeEvery(purgeEveryMs, locks);
 }
 
-/** Creates the service without opening its store. `LockTesting` uses it as well. */
+/** Creates the `IdempotencyService` without opening its store. `LockTesting` uses it as well. */
 export function provideIdempotency(
   locks: LockService,
   { namespace, tenant, scope, clock }: IdempotencySetting,
@@ -312,7 +318,7 @@ export function hasCaller({ caller, sharesClientKeys }: AppIdempotency): boolean
   return caller !== undefined || sharesClientKeys === true;
 }
 
-/** Splits the module's `caller` into the fields of {@link AppIdempotency}. */
+/** Converts the module option `caller`: `'anybody'` becomes `sharesClientKeys: true`, and a function is kept as is. */
 export function callerSettings(
   caller: IdempotencyModuleOptions['caller'],
 ): Pick<AppIdempotency, 'caller' | 'sharesClientKeys'> {

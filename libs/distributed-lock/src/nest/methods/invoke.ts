@@ -7,8 +7,8 @@ import type { DecoratedMethod } from './method-source.js';
 import { ScheduledCall } from './scheduled-call.js';
 
 /**
- * What the earlier stages of a call have established. It passes through other libraries' decorators as a hidden last
- * argument.
+ * The state that the earlier stages of a call, such as the claim, hand to the later ones. It passes through other
+ * libraries' decorators as a hidden last argument.
  *
  * The async context cannot carry it, because a queue may start the call in the context of another call.
  */
@@ -30,7 +30,10 @@ class Progress {
     return this.#runner;
   }
 
-  /** For the retry of a tick: throws if the tick was lost while the call waited for its locks. */
+  /**
+   * A check to run just before the method's body, when a scheduled run is retried. It throws if this replica lost the
+   * tick while the call waited for its locks.
+   */
   get beforeBody(): (() => void) | undefined {
     return this.#beforeBody;
   }
@@ -64,7 +67,10 @@ export function enter(
   return start(args, DIRECT_CALL);
 }
 
-/** Runs the stages from `position` on. Each surrounds the later ones: locks are released after the body, and then the record is completed. */
+/**
+ * Runs the stages of a call, such as the claim and the locks, from `position` on. Each stage wraps the later ones. So
+ * after the method's body, its locks are released first, and then its record is completed.
+ */
 function invoke(
   plan: MethodPlan,
   position: number,
@@ -82,7 +88,8 @@ function invoke(
       nextArgs,
       newRunner ? new Progress(isTick, newRunner, beforeBody) : progress,
     );
-  // The record is already claimed: a foreign decorator has called the method again, and passed the hidden argument on.
+  // Skip the claim if this call already owns the record. That happens when another library's decorator calls the method
+  // again, and passes our hidden argument on.
   if (stage.kind === 'claim' && runner) return proceed();
   switch (stage.kind) {
     case 'token':

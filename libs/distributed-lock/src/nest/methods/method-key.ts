@@ -35,15 +35,18 @@ export type KeysSource =
 /** Computes the key of a call from the arguments of the method. */
 export type KeyFunction = (...args: never[]) => string | LabelledKey;
 
-/** Computes the key of a call. `'verbatim'` does not normalize the values of a template. */
+/**
+ * Computes the key of a call from its arguments. With `'verbatim'`, the values are inserted into the template without
+ * being normalized.
+ */
 export interface KeyOf<Keys extends KeysInput = KeyInput> {
   (args: readonly unknown[], spelling?: 'verbatim'): Keys;
-  /** Absent if the key is given as a function or a list. */
+  /** The key's template. Absent if the key is given as a function or a list. */
   readonly parsedTemplate?: KeyTemplate;
 }
 
 export interface KeyedMethod extends Pick<DecoratedMethod, 'decorator' | 'label'> {
-  /** Undefined when the source of the method cannot be read. */
+  /** The method's parameters, parsed from its source. Undefined if the source cannot be read. */
   readonly parameters: readonly Parameter[] | undefined;
 }
 
@@ -71,8 +74,8 @@ export function keyOfMethod(source: KeySource, method: KeyedMethod): KeyOf {
 }
 
 /**
- * The placeholders whose parameter has a default that is no literal. The key is computed first, so it cannot use that
- * default.
+ * The placeholders whose parameter has a default value that is not a literal. The key is computed before the method
+ * runs, so it cannot use such a default.
  */
 export function withComputedDefaults(template: KeyTemplate, method: KeyedMethod): Placeholder[] {
   return template.placeholders.filter(({ path: [head, ...path] }) =>
@@ -171,8 +174,8 @@ function isLabelled(key: unknown): key is LabelledKey {
 
 function parseFor({ decorator, label }: KeyedMethod, text: string): KeyTemplate {
   try {
-    // lockKey() also registers the template, to warn of matching keys that are written by hand. That applies only to
-    // lock keys.
+    // lockKey() also registers the template, so that a hand-written key that matches it causes a warning. That warning
+    // applies only to lock keys, so the template of `@Idempotent` is only parsed.
     return decorator === '@Idempotent' ? parseKeyTemplate(text) : lockKey(text).template;
   } catch (cause) {
     throw new LockConfigInvalidError(`${decorator} on ${label}: ${(cause as Error).message}`, { cause });
@@ -199,8 +202,9 @@ function argumentIndex({ path, source }: Placeholder, template: KeyTemplate, met
 }
 
 /**
- * The placeholder for a value that a destructured parameter takes, such as `0.invoiceId` for `invoiceId`. `source` may begin
- * with the variable or with the property. Undefined if no parameter has it.
+ * Translates a name from a destructured parameter into the placeholder that refers to it by position: for a first
+ * parameter `{ invoiceId }`, `invoiceId` becomes `0.invoiceId`. `source` may begin with the name of the variable or of
+ * the property. Undefined if no parameter destructures that name.
  */
 export function destructuredPlaceholder(
   source: string,
@@ -216,7 +220,10 @@ export function destructuredPlaceholder(
   return byProperty && `${byProperty.index}.${source}`;
 }
 
-/** The placeholders that name a parameter: its name, each property that it destructures, or else its position. */
+/**
+ * Returns the key placeholders that can refer to a parameter: one for each destructured property, such as `0.id`, or
+ * else the parameter's name, or else its position.
+ */
 export function placeholdersOf({ name, pattern }: Parameter, index: number): string[] {
   const properties = destructuredProperties(pattern).map(({ path }) => [index, ...path].join('.'));
   return properties.length > 0 ? properties : [name ?? String(index)];

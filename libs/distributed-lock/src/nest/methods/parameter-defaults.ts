@@ -50,7 +50,10 @@ export function destructuredProperties(pattern: Pattern | undefined): Destructur
   });
 }
 
-/** The pattern that a destructured parameter has for one property. */
+/**
+ * Returns the part of a destructuring pattern that binds the property `name`: for `{ shop: { id } }` and `shop`, that
+ * is `{ id }`.
+ */
 function partOf(pattern: Pattern | undefined, name: string): Pattern | undefined {
   if (pattern?.type !== 'ObjectPattern') return undefined;
   return pattern.properties.find(

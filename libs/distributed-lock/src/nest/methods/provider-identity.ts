@@ -6,8 +6,8 @@ import type { DecoratedMethod } from './method-source.js';
 const IDENTITY = Symbol.for('nestjs-distributed-lock/identity');
 
 /**
- * A value that is the same for an instance and all its proxies. Under Nest's option `instrument`, each provider token has
- * its own proxy, and `this` may be the instance itself.
+ * Returns an id that is the same for an instance and all its proxies. Comparing the objects would not work: under
+ * Nest's option `instrument`, each provider token has its own proxy, while `this` may be the instance itself.
  */
 export function instanceIdOf(instance: object): unknown {
   if (!Object.hasOwn(instance, IDENTITY)) Reflect.defineProperty(instance, IDENTITY, { value: Symbol() });
@@ -15,8 +15,8 @@ export function instanceIdOf(instance: object): unknown {
 }
 
 /**
- * The key of a provider's stored method names. As a property, they are also found through a proxy, and by another copy
- * of the package.
+ * The property in which a provider holds the names that its methods have in records and ticks. A property is also
+ * readable through a proxy, and by another copy of the package.
  */
 const STORED_NAMES = Symbol.for('nestjs-distributed-lock/stored-names');
 

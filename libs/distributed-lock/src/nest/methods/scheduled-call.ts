@@ -10,7 +10,10 @@ export interface PlannedRun {
   readonly everyMs: number;
 }
 
-/** Continues the call. `beforeBody` is called once the method has its locks, and throws if it must not start. */
+/**
+ * Continues a scheduled call into `@Locked`. `beforeBody` is called once the method has its locks, and throws if the
+ * method must not start.
+ */
 export type ContinueCall = (args: readonly unknown[], beforeBody?: () => void) => unknown;
 
 type RunTick = (args: readonly unknown[], proceed: ContinueCall) => Promise<unknown>;
@@ -57,7 +60,7 @@ export class ScheduledCall {
     this.#outerCall = outerCall;
   }
 
-  /** False until the decorators above ours have passed the argument on. */
+  /** True once the decorators above `@Locked` have passed this argument on to it. */
   get hasArrived(): boolean {
     return this.#hasArrived;
   }
@@ -72,7 +75,10 @@ export class ScheduledCall {
     }
   }
 
-  /** Runs `call`, which is the call of the outermost decorator. */
+  /**
+   * Runs `call`, which invokes the method with all its decorators, so that the tick learns whether the outermost
+   * decorator returned or threw.
+   */
   outerCall(call: () => unknown): Promise<void> {
     return this.#outerCall(call);
   }

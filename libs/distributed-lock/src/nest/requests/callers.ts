@@ -17,15 +17,16 @@ export function senderOf({ caller }: AppIdempotency, request: CallerRequest): st
   if (!caller) return userIdOf(request);
   const name = tryCaller(caller, request);
   if (name === undefined || request.user) return name;
-  // A fallback value, as in `user?.id ?? 'guest'`, does not identify a sender. It is detected by calling the function
-  // again with an empty request and no async context: a fallback comes back unchanged.
+  // A fallback value, as in `user?.id ?? 'guest'`, does not identify a sender. To detect one, call the function again
+  // with an empty request and no async context. If it returns the same name, that name is a fallback.
   return name === outsideRequests.runInAsyncScope(() => tryCaller(caller, { headers: {} }))
     ? undefined
     : name;
 }
 
 /**
- * An empty async context. It stays usable after `emitDestroy()`, which keeps Jest from reporting it as an open handle.
+ * An empty async context. `emitDestroy()` keeps Jest from reporting it as an open handle, and it stays usable
+ * afterwards.
  */
 const outsideRequests = new AsyncResource('anonymous-caller').emitDestroy();
 
@@ -38,8 +39,8 @@ function tryCaller(caller: CallerOfRequest, request: CallerRequest): string | un
 }
 
 /**
- * The sender of an HTTP or GraphQL request with a client key. Undefined if there is no user and no `caller` function.
- *
+ * Identifies the sender of an HTTP or GraphQL request that has an idempotency key from the client. Undefined if there
+ * is no user and no `caller` function.
  * @throws {LockConfigInvalidError} the `caller` function returns no name, or the user has no id
  */
 export function requireSender(
@@ -55,11 +56,12 @@ export function requireSender(
 }
 
 /**
- * The user who receives this HTTP response. Users share the record of a business key, but interceptors and filters may
- * show one user more than another. So a stored response body is replayed only to the user who first received it.
+ * Identifies the user who receives this HTTP response. Users share the record of a business key, but interceptors and
+ * filters may show one user more than another. So a stored response body is replayed only to the user who first
+ * received it.
  *
- * `''` for anonymous requests, and where the record has one caller anyway. Undefined for credentials that identify no
- * user.
+ * Returns `''` for an anonymous request, and if the method has a `caller` option or no business key. Returns undefined
+ * if the request has credentials that identify no user.
  */
 export function readerOf(
   method: IdempotentMethod,
@@ -70,7 +72,10 @@ export function readerOf(
   return app.caller ? tryCaller(app.caller, request) : userIdOf(request);
 }
 
-/** Whether the method has a business key and no `caller` option. */
+/**
+ * Whether all callers share one record per key: the decorator declares the key (a business key), and has no `caller`
+ * option.
+ */
 export function isSharedByAllCallers({ keyOf, options }: IdempotentMethod): boolean {
   return keyOf !== undefined && options.caller === undefined;
 }
@@ -82,8 +87,8 @@ export function userIdOf({ user }: CallerRequest): string | undefined {
 }
 
 /**
- * As {@link userIdOf}, but also accepts `userId`, as in Nest's guide to Passport. `userIdOf` cannot, because stored
- * fingerprints depend on its result.
+ * As {@link userIdOf}, but also accepts `user.userId`, as in Nest's guide to Passport. `userIdOf` itself must not
+ * accept it, because that would change fingerprints that are already stored.
  */
 export function anyUserIdOf(request: CallerRequest): string | undefined {
   return userIdOf(request) ?? nameFrom((Object(request.user) as { readonly userId?: unknown }).userId);
@@ -147,7 +152,10 @@ function notIdentified({ label }: IdempotentMethod, advice: string): LockConfigI
   );
 }
 
-/** As {@link nameFrom}, for the result of a `caller` function. Nothing awaits a promise from it, so its rejection is handled here. */
+/**
+ * Converts the result of a `caller` function to a caller's name, with {@link nameFrom}. If the result is a promise,
+ * nothing awaits it, so its rejection is handled here.
+ */
 function nameFromResult(result: unknown): string | undefined {
   if (types.isPromise(result)) result.catch(() => undefined);
   return nameFrom(result);

@@ -54,8 +54,9 @@ function isReachable(
 }
 
 /**
- * Whether requests to this route may have files. With a client key, requests with and without files have fingerprints
- * of different versions, which a store would otherwise treat as equal.
+ * Whether requests to this route may contain uploaded files. If the client sends the idempotency key, fingerprints with
+ * and without files have different algorithm prefixes. A store treats such fingerprints as equal, so for this route
+ * they must be compared explicitly.
  */
 export function mayHaveUploads(
   method: IdempotentMethod,
@@ -107,8 +108,8 @@ export function fingerprintOfHttpRequest(
 }
 
 /**
- * The uploads that multer has put on the request. With `@fastify/multipart`, `file` is a method. That stays in the
- * list, because stored fingerprints have an empty entry for it.
+ * The uploads that multer has put on the request. With `@fastify/multipart`, `request.file` is a method and not an
+ * upload. It is still included, because fingerprints that are already stored have an empty entry for it.
  */
 function filesOf({ file, files }: HttpRequest): readonly UploadedFile[] {
   if (!file && !files) return [];

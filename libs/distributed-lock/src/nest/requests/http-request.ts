@@ -16,18 +16,18 @@ export interface HttpRequest {
   readonly file?: unknown;
   readonly files?: object;
   readonly user?: unknown;
-  /** Only in Express. */
+  /** The matched route. Only Express sets it. */
   readonly route?: { readonly path?: unknown };
-  /** Only in Fastify. */
+  /** Node's own request, which Fastify wraps. Absent in Express. */
   readonly raw?: unknown;
   readonly routeOptions?: { readonly url?: unknown };
 }
 
 /** The part of a response of Express or Fastify that is used here. */
 export interface HttpResponse {
-  /** Only in Express. */
+  /** True once sending the response has begun. Only Express has it. */
   readonly headersSent?: boolean;
-  /** Only in Fastify. */
+  /** True once the response has been sent. Only Fastify has it. */
   readonly sent?: boolean;
   readonly raw?: { readonly headersSent: boolean };
   readonly statusCode: number;
@@ -49,14 +49,18 @@ export interface HttpExchange {
 /**
  * Makes Nest pass the request and the response to the method, after its own arguments.
  *
- * It uses the decorators of Nest itself. On a parameter with any other decorator, Nest would run the pipes of the handler.
+ * It uses Nest's own `@Req()` and `@Res()`. With any other parameter decorator, Nest would run the handler's pipes on
+ * the request and the response.
  */
 export function addExchangeParameters({ owner, name, requestIndex }: IdempotentMethod): void {
   Req()(owner, name, requestIndex);
   Res({ passthrough: true })(owner, name, requestIndex + 1);
 }
 
-/** Separates the method's own arguments from the request and the response. These are missing when another method has called it. */
+/**
+ * Separates the method's own arguments from the request and the response. There is no request or response if
+ * application code has called the method directly.
+ */
 export function splitExchange(
   { requestIndex }: IdempotentMethod,
   args: readonly unknown[],

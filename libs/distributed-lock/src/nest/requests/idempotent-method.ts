@@ -75,19 +75,27 @@ export interface IdempotentOptions extends Omit<
 
 /** A method with `@Idempotent`. */
 export interface IdempotentMethod extends DecoratedMethod {
-  /** Undefined without a business key. Then the key comes in a header, or is computed from the arguments. */
+  /**
+   * Computes the business key, which is the key declared in the decorator. Undefined if there is none: the key then
+   * comes in a header, or is computed from the arguments.
+   */
   readonly keyOf: KeyOf | undefined;
   readonly options: IdempotentOptions;
-  /** Positions of the parameters that this library fills. They do not count when calls are compared. */
+  /** The positions of the parameters whose values this library injects. They are left out of the fingerprint. */
   readonly filledParameters: readonly number[];
   /** The parameter names, by which a recovery detects moved parameters. `''` for one without a stable name. Empty if the source cannot be read. */
   readonly parameterNames: readonly string[];
   readonly nestParameters: NestParameters;
   /**
-   * The position of the request argument: after the method's own parameters, and after the header of a fencing token.
+   * The position of the hidden request argument. It follows the method's own parameters and the hidden argument for the
+   * header of a fencing token.
    */
   readonly requestIndex: number;
-  /** Whether the method's own source, ignoring decorators, begins with one call and nothing else. */
+  /**
+   * Whether the method's source assigns nothing and makes at most one call, up to and including its first `await`
+   * statement. If so, and that call fails without starting, the method is taken to have had no effect. Decorators are
+   * ignored.
+   */
   readonly startsWithOneCall: boolean;
 }
 
@@ -119,7 +127,8 @@ export function idempotentMethod(
   const { owner, name, label } = decorated;
   const place = { ...decorated, owner: declaredIn ?? owner };
   const source = readMethodSource(place);
-  // A route sends the last value of an Observable, and that can be stored.
+  // A method that returns an Observable is rejected, unless it is a route of an `@Idempotent` class. A route sends the
+  // Observable's last value, and that value can be stored.
   const isRouteOfClass = declaredIn !== undefined && isHttpHandler({ owner: declaredIn, name });
   if (resultKindOf(decorated, source) !== 'promise' && !isRouteOfClass) {
     throw new LockConfigInvalidError(

@@ -80,7 +80,10 @@ function mysqlQueryOn(connection: MysqlConnection): AdapterQuery {
   };
 }
 
-/** The methods that send a statement, each with its SQL. Undefined means that the SQL is the first argument. */
+/**
+ * Maps each driver method that sends a statement to the SQL that it sends. Undefined means that the SQL is the method's
+ * first argument.
+ */
 const SENDS: ReadonlyMap<PropertyKey, string | undefined> = new Map([
   ['query', undefined],
   ['execute', undefined],
@@ -91,10 +94,10 @@ const SENDS: ReadonlyMap<PropertyKey, string | undefined> = new Map([
 ]);
 
 /**
- * A view of `connection` whose statements go through `guardSql`. Its `release()` does nothing, because the next user of the connection
- * would commit this transaction.
+ * A proxy of `connection` whose statements go through `guardSql`. The proxy's `release()` does nothing: if the
+ * connection went back to the pool early, its next user would commit this transaction.
  *
- * @param isExempt selects statements that bypass the guard. Pass it for an ORM that sends COMMIT through this view; its
+ * @param isExempt selects statements that bypass the guard. Pass it for an ORM that sends COMMIT through this proxy;
  * `release()` then works as usual
  */
 export function guarded<Connection extends object>(

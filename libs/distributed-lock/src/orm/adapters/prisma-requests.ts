@@ -17,7 +17,9 @@ interface InteractiveTransaction {
 
 interface BatchTransaction {
   readonly kind: 'batch';
-  /** The batch is sent when each of its operations has called `then()`. */
+  /**
+   * Prisma's barrier for a batch transaction: the batch is sent once each of its operations has called `lock.then()`.
+   */
   readonly lock: PromiseLike<void>;
 }
 
@@ -60,7 +62,10 @@ const READS = /^(?:find|count|aggregate|groupBy)/;
 const NEEDS = 'a PrismaClient of Prisma 7';
 
 const byClient = new WeakMap<object, PrismaRequests>();
-/** The operation of a fenced transaction whose query extensions are running. */
+/**
+ * While Prisma runs the application's query extensions for an operation of a fenced transaction, this holds that
+ * operation.
+ */
 const extended = new AsyncLocalStorage<Request | undefined>();
 
 export class PrismaRequests {
@@ -71,7 +76,10 @@ export class PrismaRequests {
    */
   readonly #guards = new WeakMap<object, Guard>();
 
-  /** Callbacks for writes that bypass an open transaction, keyed by that transaction's entry in the async context. */
+  /**
+   * Callbacks that are told of a write that is made during an open fenced transaction, but not through its `tx`. The
+   * key is the transaction's entry in `contextChain`.
+   */
   readonly #bypassListeners = new WeakMap<object, (operation: string) => void>();
   #savepoints = 0;
 
@@ -119,7 +127,8 @@ export class PrismaRequests {
     this.#open.set(transaction.id, guard);
     const send = async <T>(operation: LazyOperation<T>): Promise<T> => {
       const result = await operation.requestTransaction(own);
-      // If a later Prisma bypasses the wrapper, the boot must fail.
+      // If the statement has bypassed our wrapper of Prisma's internal methods, as may happen with a future Prisma
+      // version, no operation would be guarded. So throw, which fails the boot.
       if (!isWrapped) throw wrongClient('prismaAdapter', NEEDS);
       return result;
     };
@@ -138,8 +147,9 @@ export class PrismaRequests {
   }
 
   /**
-   * Reports a nested Prisma transaction to the guard. Prisma sends the SAVEPOINT statements itself, and the guard needs
-   * them to free the idempotency records that a rollback undoes.
+   * Runs a nested Prisma transaction, and reports its SAVEPOINT and ROLLBACK TO to the guard. The guard would not see
+   * these statements, because Prisma sends them itself. It needs them to free the idempotency records that a rollback
+   * undoes.
    */
   #nested(client: ClientInternals, run: () => Promise<unknown>): Promise<unknown> {
     const guard = this.#open.size > 0 ? this.#guardOf(transactionOf(client)) : undefined;
@@ -169,7 +179,9 @@ export class PrismaRequests {
   ): Promise<unknown> {
     const transaction = given.transaction?.kind === 'batch' ? transactionOf(client) : given.transaction;
     if (!this.#guardOf(transaction)) return send(given);
-    // Prisma would send tx.$transaction([…]) on another connection, where nothing fences it.
+    // Prisma would send tx.$transaction([…]) as a batch on another connection, where nothing fences it. So each
+    // operation is sent in the fenced transaction instead. Prisma waits until every operation of a batch has called
+    // `lock.then()`, so that call is still made.
     if (given.transaction?.kind === 'batch') void given.transaction.lock.then();
     const request = { ...given, transaction };
     return client._extensions.isEmpty() ? send(request) : extended.run(request, send, request);

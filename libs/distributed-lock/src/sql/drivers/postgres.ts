@@ -38,8 +38,8 @@ export type PgPoolClass = new (settings: PgSettings) => PgPool;
 type Parser = (text: string) => unknown;
 
 /**
- * Parsers by type OID. Other types stay text. The application may have replaced the global parsers of `pg`, so none of
- * those is used.
+ * Parsers for column values, by type OID. Values of other types stay text. The global parsers of `pg` are not used,
+ * because the application may have replaced them.
  */
 const PARSERS: Readonly<Record<number, Parser>> = {
   16: (text) => text === 't', // boolean
@@ -100,12 +100,16 @@ const MOST_PREPARED = 100;
 const UNUSABLE_STATEMENT = /^(?:26000|42P05|0A000)$/;
 
 /**
- * Returns no row behind a pooler, which reports a process id of its own and shares its backends with other clients.
+ * Applies our session settings, but only on a direct connection. Behind a pooler, which shares its backends with other
+ * clients, it sets nothing and returns no row: the process id that a pooler reports (`$1`) is not the backend's.
  *
- * - A plan that was cached while a table was small must not scan it later. The cost penalty for scans would trigger JIT.
- * - A stricter isolation level only adds serialization failures to single statements.
- * - A statement cannot limit its own wait for a table lock. `OwnConnections` retries while there is time.
- * - A large result is sent before the commit, so a client that stops reading would keep the rows locked.
+ * - `enable_seqscan`: a plan that was cached while a table was small must not scan the table after it has grown.
+ * - `jit`: the cost penalty of `enable_seqscan = off` would trigger JIT compilation.
+ * - Isolation: for single statements, a stricter level only adds serialization failures.
+ * - `lock_timeout`: a statement cannot limit its own wait for a table lock. `OwnConnections` retries while there is
+ * time.
+ * - `tcp_user_timeout`: a large result is sent before the commit, so a client that stops reading would keep rows
+ * locked.
  */
 const SET_UP_IF_DIRECT = `
   SELECT set_config(name, value, false)
@@ -127,7 +131,7 @@ class PostgresSession implements OwnSession {
 
   async query(sql: string, parameters?: unknown[]): Promise<unknown> {
     const response: PgResult | PgResult[] = await this.connection.query(sql, parameters);
-    // A text of several statements has a result for each.
+    // For SQL with several statements, `pg` returns an array of results. Use the last result.
     return (Array.isArray(response) ? (response.at(-1) as PgResult) : response).rows;
   }
 

@@ -50,10 +50,11 @@ export const FENCE_POOL_SIZE_RULE = new NumberRule('poolSize', {
 });
 
 /**
- * The timeout for reading the newest owner, which only events need. It also limits the lock wait of a health probe.
+ * The timeout for reading a key's newest owner from the fence table, which is only done to fill in events. It also
+ * limits how long a health probe waits for a table lock.
  */
 const LOOKUP_TIMEOUT_MS = 1_000;
-/** A forced release reports the fence as blocked after this long. */
+/** How long a forced release tries to raise the fence against the current holder, before it reports `blocked`. */
 const EVICT_MS = 1_000;
 
 type CheckedKey = Pick<TokenCheck, 'key' | 'store'>;
@@ -64,7 +65,10 @@ export interface ProtectedData {
   readonly template: KeyTemplate;
 }
 
-/** A lease, or a received token, which has no owner id. */
+/**
+ * The key and fencing token that a transaction checks against the fence row. They come from a held lease, or from
+ * another owner that has passed its token to this call. A passed token has no owner id.
+ */
 export type PinOwner = Pick<Lease, 'key' | 'qualifiedKey' | 'token'> &
   Partial<Pick<Lease, 'store' | 'ownerId'>>;
 
@@ -79,7 +83,7 @@ interface DatabaseFenceOptions<Entity> {
   readonly poolLoad: ReadPoolLoad;
   /** The background purge of old fence rows stops once this returns false. */
   readonly isOpen: () => boolean;
-  /** How a migration creates the table, for error messages. */
+  /** Text for error messages that tells the user how to create the fence table in a migration. */
   readonly creator: string;
   /**
    * True: the fence is raised at acquisition, before the locked work runs. False: it is raised by `upFor()`, before the
@@ -101,7 +105,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   readonly own: OwnConnections;
   protected readonly rows: FenceRows;
   protected readonly raisedAt = new WeakMap<Lease, number>();
-  /** The raises that `upFor()` has in flight. */
+  /** For each lease, the write of its token to the fence that `upFor()` has started and that has not finished yet. */
   readonly #pendingRaises = new WeakMap<Lease, Promise<void>>();
   readonly #raises: FenceRaises;
   readonly #acceptance: TokenAcceptance;
@@ -118,10 +122,10 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     this.#acceptance = new TokenAcceptance(this.database.dialect, this.rows);
   }
 
-  /** Rejects if this database cannot fence. It is called often, so it must remember a success. */
+  /** Rejects if this database is not set up to reject stale writes. It is called often, so it must cache a success. */
   protected abstract verify(): Promise<void>;
 
-  /** Reports a stale token that came with a call. */
+  /** Reports that a fencing token, which a call has received from its caller, is stale. */
   protected abstract reportStale(entity: Entity, token: TokenCheck): Promise<unknown>;
 
   prepare(lease: Lease): Promise<void> | undefined {
@@ -150,8 +154,9 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 
   /**
-   * A health check by writes that match no row, which still need the table, the privileges and a primary server. A
-   * tenant's database is skipped, because its outage is not an outage of the application.
+   * Checks the database's health with writes that match no row. They change nothing, but fail without the table, the
+   * privileges or a primary server. A tenant's database is skipped, because its outage is not an outage of the
+   * application.
    */
   async probe(timeoutMs: number): Promise<void> {
     const { entities, tenantKeys, onAcquire } = this.#options;
@@ -233,8 +238,8 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 
   /**
-   * The sequence number at which this lease's fence was raised. Until then the previous owner could still write, so
-   * earlier reads may be stale.
+   * When this lease's fence was raised, as a value of the process-wide counter `nextSequenceNumber()`. Until then the
+   * previous owner could still write, so earlier reads may be stale.
    */
   upSince(lease: Lease): number {
     return this.raisedAt.get(lease) ?? lease.hold.takenAt;
@@ -277,7 +282,9 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     this.emitRaised(lease);
   }
 
-  /** Called before each token is written to the fence. */
+  /**
+   * Rejects if this database is not set up to reject stale writes. Called before each token is written to the fence.
+   */
   protected requireVerified(about: CheckedKey): Promise<void> {
     return this.verify().catch((error: unknown) => {
       throw this.#translateError(about, error);

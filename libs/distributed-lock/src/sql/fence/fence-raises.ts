@@ -20,8 +20,8 @@ import { type BatchedRaise, fenceTable, mysqlRaises, postgresRaises } from './fe
 import { RaiseGathering, type ReadPoolLoad } from './raise-gathering.js';
 
 /**
- * What is known of a lock store that may be able to raise this fence in its own grant statement. `token` is any token
- * that it has issued.
+ * What is known of a lock store that may share the fence's database. If it does, the statement that grants a lease can
+ * also raise the fence. `token` is any fencing token that the store has issued.
  */
 interface ChainingStore extends Pick<Lease, 'storeId' | 'token'> {
   reachesFence: boolean;
@@ -35,14 +35,14 @@ interface ChainingStore extends Pick<Lease, 'storeId' | 'token'> {
 const CHECK_EVERY_MS = 5_000;
 const CHECK_TIMEOUT_MS = 2_000;
 /**
- * Bounds `#raisedWithGrant`, where grants that are never used leave entries behind. Dropping an entry only costs one
- * more statement.
+ * The most entries in `#raisedWithGrant`. A lease that is granted but never used leaves its entry behind. Dropping an
+ * entry is safe: that fence is just raised again, with one more statement.
  */
 const MOST_REMEMBERED = 10_000;
 
 /**
- * A query whose result is equal for two sessions that write the same table on the same running server, with the same
- * role and durability.
+ * A query that tells whether the lock store and the fence share a database. Its result is equal for two sessions that
+ * write the same table on the same running server, with the same role and `synchronous_commit`.
  */
 const IDENTITY = `
   SELECT json_build_array(extract(epoch FROM pg_postmaster_start_time()), current_database(), to_regclass($1)::oid,
@@ -60,9 +60,9 @@ export class FenceRaises {
    * raises share one read, or else each would open a connection.
    */
   readonly #floorReads = new Map<string, Promise<Floor>>();
-  /** The lock stores that were checked for sharing this database, by their configured name. */
+  /** The lock stores that were checked for whether they share this database, keyed by their configured name. */
   readonly #stores = new Map<string, ChainingStore>();
-  /** The owner ids of grants that have raised the fence, with their keys. */
+  /** Maps owner id to lock key, for the leases whose fence was already raised by the statement that granted them. */
   readonly #raisedWithGrant = new Map<string, string>();
 
   constructor(
@@ -84,8 +84,8 @@ export class FenceRaises {
   /** True if the named lock store is in this database, so that its grant statement can also raise the fence. */
   isReachedBy(store: string): boolean {
     const known = this.#stores.get(store);
-    // After an idle period the last check is too old to trust. The next raise is then sent separately, and starts a new
-    // check.
+    // After an idle period, the last check that the store shares this database is too old to trust. The next fence is
+    // then raised by a separate statement, which also starts a new check.
     return known?.reachesFence === true && known.nextCheckInMs() > -CHECK_EVERY_MS;
   }
 
@@ -108,17 +108,18 @@ export class FenceRaises {
     });
   }
 
-  /** See {@link RaiseGathering.join}. A fence that was raised with the grant needs no statement, and so does not wait. */
+  /**
+   * Delays a raise while the application's pool is saturated, so that several raises share one statement: see {@link
+   * RaiseGathering.join}. There is no delay if the statement that granted the lease has already raised the fence.
+   */
   gather({ ownerId }: Lease, limitOf: () => WaitLimit): Promise<void> | undefined {
     return this.#raisedWithGrant.has(ownerId) ? undefined : this.#gathering.join(limitOf);
   }
 
   /**
-   * Like `FenceRows.raise()`, but in a batch with other raises. The batch handles only the case that the raise
-   * succeeds.
-   *
-   * @param alone raises this fence by itself in all other cases: a locked row, a newer owner, or a token that is not
-   * above the purge floor
+   * Like `FenceRows.raise()`, but in one statement with other raises. That statement only detects success.
+   * @param alone the fallback that raises this fence by itself if the batch did not: the row is locked, there is a
+   * newer owner, or the token is so old that its fence row may have been purged
    */
   async raise(lease: Lease, timeoutMs: number, alone: BatchCall<boolean>['alone']): Promise<boolean> {
     const { purge } = this.rows;
@@ -147,7 +148,8 @@ export class FenceRaises {
 
   #readFloor(lease: Lease, timeoutMs: number): Promise<Floor | undefined> {
     const shared = this.#floorReads.get(lease.storeId);
-    // Ignore a failure of another caller's read, because its timeout may have been shorter than ours.
+    // Reuse the read that another caller has started. Ignore its failure, because that caller's timeout may have been
+    // shorter than ours.
     if (shared) return shared.catch(() => undefined);
     const read = this.own
       .run(timeoutMs, (session, limitMs) => this.rows.readFloorWithin(session, lease, limitMs))

@@ -9,14 +9,14 @@ import { type Clock, type Timer, Wait, type WaitLimit } from '../../core/index.j
 export interface PoolLoad {
   /** The most connections that the pool opens. */
   readonly size: number;
-  /** The requests that wait for another one to return its connection. */
+  /** How many requests are waiting for a free connection. */
   readonly queued: number;
 }
 
 /** Returns undefined if the load is unknown. The pool then counts as not saturated. */
 export type ReadPoolLoad = () => PoolLoad | undefined;
 
-/** The longest delay of a raise. */
+/** The longest that a fence raise is delayed to share a statement with other raises. */
 const MAX_DELAY_MS = 40;
 /** The most raises that wait to share one statement. A larger group would save little more. */
 const GROUP_SIZE = 16;
@@ -33,10 +33,9 @@ const REAL_TIMERS: Pick<Clock, 'schedule'> = {
 
 /**
  * Groups fence raises while the application's pool is saturated, which means at least as many queued requests as
- * connections. A new lock owner would only join that queue, so its raise can wait for others at no cost in throughput.
- *
- * The whole group continues when it is full, when the pool's queue is empty, or when one of its calls reaches its time
- * limit.
+ * connections. The work of a new lock owner would only wait in that queue, so delaying its raise costs no throughput.
+ * All raises of a group are sent when the group is full, when the pool's queue is empty, or when one of the waiting
+ * calls reaches its time limit.
  */
 export class RaiseGathering {
   #group: Wait[] = [];

@@ -20,7 +20,8 @@ export interface MarkedSession {
 const NAME_BYTES = 63;
 const KEYS_IN_NAME = 2;
 /**
- * The most keys that one transaction is marked with. Advisory locks use shared memory, of which the server reserves 64
+ * The most lock keys that one transaction records in its session, so that a later owner can identify it as stale. Keys
+ * that do not fit into `application_name` take advisory locks. These use shared memory, of which the server reserves 64
  * entries for each connection by default.
  */
 export const MOST_MARKED_KEYS = 32;
@@ -31,8 +32,10 @@ const NEEDS_ESCAPING = /[^\w .,:+-]/;
 const MARK = /(?:^| )lock:[\w-]{8}\.\w+(?:,[\w-]{8}\.\w+)?\+?$|(?:^| )lock:$/;
 
 /**
- * The SQL that sets the mark. It uses SET, which takes no snapshot and so can be sent with BEGIN. SET accepts no
- * expression, so the caller passes the name that it expects the session to have. {@link replacedName} reads the real one.
+ * The SQL that appends the mark (the keys and tokens of `owners`) to the session's `application_name`. It uses SET,
+ * which takes no snapshot and so can be sent with BEGIN. SET cannot compute the new name from the current one, so the
+ * caller passes the name that it expects the session to have. {@link replacedName} reads the actual previous name from
+ * the response.
  */
 export function nameMark(applicationName: string, owners: readonly Owner[]): string {
   const mark = markOf(owners);
@@ -46,7 +49,10 @@ export function hasNameMark(sql: string): boolean {
   return sql.includes(SET_NAME);
 }
 
-/** Reads the response to a {@link nameMark}: the session's previous name without its mark, and whether it had one. */
+/**
+ * Parses the response to the SQL of {@link nameMark}. Returns the session's previous `application_name` without the
+ * suffix that names lock keys and tokens, and whether it had such a suffix.
+ */
 export function replacedName(response: unknown): { name: string; hadMark: boolean } | undefined {
   if (!Array.isArray(response)) return undefined;
   const results = response as readonly { readonly rows: readonly { readonly application_name?: string }[] }[];
@@ -58,14 +64,18 @@ export function replacedName(response: unknown): { name: string; hadMark: boolea
 }
 
 /**
- * A SQL expression for the session's `application_name` with the mark of these locks, which replaces an earlier mark.
- * Use it only in a statement that may take a snapshot.
+ * A SQL expression for the session's `application_name` with a suffix that names these locks' keys and tokens. It
+ * replaces an earlier suffix. Evaluating it takes a snapshot, so use it only where the transaction is allowed to take
+ * one.
  */
 export function markedNameSql(owners: readonly Owner[]): string {
   return nameWith(`'${markOf(owners)}'`);
 }
 
-/** A statement that sets the name of {@link markedNameSql}. Its text is the same under every lock, so it can be prepared. */
+/**
+ * A statement that appends these locks' keys and tokens to `application_name`, like {@link markedNameSql}. The suffix
+ * is a parameter, so the SQL text is the same for every lock and can be prepared.
+ */
 export function markStatement(owners: readonly Owner[]): { sql: string; parameters: unknown[] } {
   return { sql: SET_MARK, parameters: [markOf(owners)] };
 }
@@ -98,7 +108,10 @@ export function advisoryMarks(owners: readonly Owner[]): string | undefined {
   return `SELECT ${calls.map((call) => `pg_try_advisory_xact_lock_shared(${call})`).join(', ')}`;
 }
 
-/** The token with which `session` has used the key of `owner`. */
+/**
+ * The fencing token under which `session` uses the key of `owner`, read from the session's name or advisory locks.
+ * Undefined if the session is not marked with that key.
+ */
 export function markedToken({ name, advisory }: MarkedSession, owner: Owner): number | undefined {
   const [, token] = new RegExp(`[:,]${nameOf(owner)}\\.(\\w+)`).exec(name) ?? [];
   if (token) return parseInt(token, 36);
@@ -115,7 +128,7 @@ function classesOf(owner: Owner): readonly [number, number] {
   return [hash.readUInt32BE(0), hash.readUInt32BE(4)];
 }
 
-/** The hash includes the store, because tokens of two stores cannot be compared. */
+/** Hashes the lock key together with the store's name, because tokens of two stores cannot be compared. */
 function hashOf({ store, qualifiedKey }: Owner): string {
   return sha256(`${store}\n${qualifiedKey}`);
 }

@@ -4,7 +4,7 @@ import { AsyncResource } from 'node:async_hooks';
 
 import { TransientSet } from '../../core/index.js';
 
-/** `isRunning` turns false when the statement has ended. */
+/** The check that is repeated for a slow statement. `isRunning` returns false once the statement has ended. */
 type Check = (isRunning: () => boolean) => Promise<void>;
 
 interface Watched {
@@ -18,7 +18,10 @@ const TICKS = 4;
 /** Repeats a check for each statement that takes about `intervalMs` or longer. Few do, so all share one timer. */
 export class SlowStatements {
   readonly #running = new TransientSet<Watched>();
-  /** The timer outlives the call that starts it, and must not keep its async context. */
+  /**
+   * Used to start the shared timer outside any call's async context, which the timer would otherwise keep alive after
+   * the call has ended.
+   */
   readonly #outsideCalls = new AsyncResource('SlowStatements').emitDestroy();
   #timer: NodeJS.Timeout | undefined;
 

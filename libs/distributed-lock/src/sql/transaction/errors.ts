@@ -20,9 +20,14 @@ export class SessionEndedError extends Error {
   override readonly name = 'SessionEndedError';
   /** The driver's code, such as `57P01` or `ECONNRESET`. */
   readonly code: string | undefined;
-  /** Set if the idle limit has ended the session. */
+  /**
+   * The longest time that the transaction was allowed to send no statement. Set only if exceeding it ended the session.
+   */
   readonly idleLimitMs: number | undefined;
-  /** Set if the work was still running. It may have effects outside the transaction, so `onCrash` decides. */
+  /**
+   * Set if the transaction's work was still running when the session ended. That work may have effects outside the
+   * transaction, so an idempotent call counts as crashed, and its `onCrash` option applies.
+   */
   declare readonly outcome?: 'unknown';
 
   constructor({ cause, idleLimitMs }: { readonly cause?: unknown; readonly idleLimitMs?: number }) {
@@ -105,7 +110,7 @@ export function isSessionError(error: unknown): boolean {
   );
 }
 
-/** Why a write is unsafe, and what to change. */
+/** The parts of a message about an unsafe write: why it is unsafe, and what the developer should change. */
 export interface Hazard {
   readonly problem: string;
   readonly fix: string;

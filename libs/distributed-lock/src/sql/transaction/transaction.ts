@@ -18,13 +18,16 @@ import { TransactionEnd } from './transaction-end.js';
 
 export type TransactionState = 'beginning' | 'open' | 'committing' | 'rolling-back' | TransactionOutcome;
 
-/** When a transaction sent statements. It is recorded only while an idle limit applies. */
+/**
+ * The timing of a transaction's statements, which shows whether the idle limit has ended its session. It is recorded
+ * only while an idle limit applies.
+ */
 export interface Activity {
   limitMs: number;
   sentAtMs: number;
   /**
-   * The idle time before the last statement. It is kept because a process that wakes up from a pause sends a statement
-   * before it notices that the server has closed the connection.
+   * The idle time before the last statement. A process that wakes up from a pause sends a statement before it notices
+   * that the server has closed the connection. Only this value then still shows that the idle limit was exceeded.
    */
   pauseMs: number;
 }
@@ -34,8 +37,8 @@ const UNWIND_MS = 250;
 
 export class Transaction {
   /**
-   * When the transaction began, as a `nextSequenceNumber()` like all points in time here. It is compared with a lock's
-   * `takenAt`, to tell which came first.
+   * When the transaction began. Like all points in time in this class, it is a value of the counter
+   * `nextSequenceNumber()`. It is compared with a lock's `takenAt`, to tell which came first.
    */
   begunAt = nextSequenceNumber();
   /** When the server responded to BEGIN. */
@@ -46,8 +49,8 @@ export class Transaction {
   /** Set if the database session ended before COMMIT was sent. */
   sessionError: SessionEndedError | undefined;
   /**
-   * When a transactional idempotent call began to use this transaction, or 0. That call's record then shows whether the
-   * transaction has committed.
+   * When a transactional idempotent call began to use this transaction, or 0 if none has. If set, a lost response to
+   * COMMIT does not count as a crash, because the call's record shows whether the transaction has committed.
    */
   recordSince = 0;
   activity: Activity | undefined;
@@ -58,7 +61,10 @@ export class Transaction {
   readonly owners = new Set<Lease>();
   /** The locks that were acquired after BEGIN, and stay held until the transaction ends. */
   readonly retained = new Set<Lease>();
-  /** For each retained lock, the sequence number until which another connection may have written under it. */
+  /**
+   * For each retained lock, the point in time (a sequence number) from which reads are up to date. Before it, another
+   * connection may still have written under that lock.
+   */
   readonly freshSince = new Map<Hold, number>();
   /**
    * True if all reads of the transaction see one snapshot, as under REPEATABLE READ. Undefined while that is not known.
@@ -71,8 +77,9 @@ export class Transaction {
   #onAbandon: (() => void)[] | undefined;
   #isAbandoned = false;
   /**
-   * True if a locked call was still running when the transaction's work was abandoned. That counts as a crash, even if
-   * the work has returned since.
+   * True if we stopped waiting for the transaction's work after its database session ended, and a locked call inside it
+   * was still running. `unlessSessionEnds()` then throws with the outcome `unknown`, even if the work has returned
+   * since.
    */
   #hasTerminatedCall = false;
 
@@ -98,7 +105,7 @@ export class Transaction {
     return this.#state === 'rolled-back';
   }
 
-  // Transitions
+  // State transitions
 
   confirmBegin(): void {
     if (!this.hasBegun) this.confirmedAt = nextSequenceNumber();
@@ -111,8 +118,8 @@ export class Transaction {
   }
 
   /**
-   * Notes that COMMIT or ROLLBACK is about to be sent. Only the first counts, because a ROLLBACK after an unconfirmed
-   * COMMIT proves nothing.
+   * Notes that COMMIT or ROLLBACK is about to be sent. Only the first call changes the state: if a COMMIT got no
+   * response, a later ROLLBACK does not prove that nothing was committed.
    */
   requestEnd(control: 'commit' | 'rollback'): void {
     if (this.isActive) this.#state = control === 'commit' ? 'committing' : 'rolling-back';
@@ -143,7 +150,10 @@ export class Transaction {
     setTimeout(() => this.#abandonWork(), UNWIND_MS);
   }
 
-  /** Stops waiting for the work. Locked calls that have used this transaction and still run lose their locks. */
+  /**
+   * Stops waiting for the transaction's work, because its database session has ended. Each retained lock whose call is
+   * still running is marked as lost.
+   */
   #abandonWork(): void {
     this.#isAbandoned = true;
     for (const listener of this.#onAbandon?.splice(0) ?? []) listener();
@@ -156,8 +166,8 @@ export class Transaction {
   }
 
   /**
-   * Ends the transaction: settles the idempotency records and releases the locks that wait for its end. Without
-   * `outcome`, it counts as rolled back, or as unknown if a COMMIT is unconfirmed.
+   * Ends the transaction: settles the idempotency records and releases the locks that wait for its end. If `outcome` is
+   * omitted, the transaction counts as rolled back, or as unknown if COMMIT was sent and not confirmed.
    */
   finish(outcome?: TransactionOutcome): void {
     if (this.over) return;
@@ -168,8 +178,9 @@ export class Transaction {
   }
 
   /**
-   * A rollback after a lost lock is reported as `unknown`, so that `onCrash` applies to the idempotent calls in the
-   * transaction, as when they lose the lock themselves.
+   * The outcome to report after a rollback. It is `unknown` if one of the transaction's locks was lost. The `onCrash`
+   * option then applies to the idempotent calls in the transaction, as it does when such a call loses a lock of its
+   * own.
    */
   #outcomeOfRollback(): TransactionOutcome {
     return [...this.owners].some(({ state }) => state.kind === 'lease-lost') ? 'unknown' : 'rolled-back';
@@ -187,8 +198,8 @@ export class Transaction {
   }
 
   /**
-   * Settles as `work` does, but does not wait for it once the session has ended. Work that still runs may have effects elsewhere, so that
-   * counts as a crash.
+   * Settles as `work` does, but stops waiting once the database session has ended. Work that is still running then may
+   * have effects outside the transaction, so the error has the outcome `unknown`, which counts as a crash.
    *
    * @throws {SessionEndedError}
    */
@@ -204,14 +215,14 @@ export class Transaction {
 
   // Locks that are acquired inside the transaction
 
-  /** Called before each statement that takes a snapshot. */
+  /** Records when the transaction takes its snapshot. Called before each statement that takes one. */
   noteRead(): void {
     this.snapshotAt ??= nextSequenceNumber();
   }
 
   /**
-   * True if this transaction began before the lock was acquired or resumed, so that the lock would be released before
-   * COMMIT.
+   * True if this transaction began before the lock was acquired or resumed. Unless the transaction retains such a lock,
+   * the lock is released before COMMIT.
    */
   isOuterOf({ hold, over }: Lease): boolean {
     return (
@@ -258,7 +269,7 @@ export class Transaction {
   }
 }
 
-/** Sends a statement of our own in the transaction, and resolves with its rows. */
+/** Access to the database inside the transaction. `query` sends a statement of our own, and resolves with its rows. */
 export interface Server {
   readonly dialect: Dialect;
   readonly query: (sql: string) => Promise<unknown>;

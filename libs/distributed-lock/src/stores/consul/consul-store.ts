@@ -92,11 +92,14 @@ interface ConsulSettings {
 }
 
 /**
- * The pause after a lock-delay has blocked a key. Consul does not report the remaining delay, and each attempt costs
- * three Raft log entries.
+ * How long to wait before retrying a key that Consul's lock-delay blocks (the period after its holder's session has
+ * ended). Consul does not report the remaining delay, and each attempt costs three Raft log entries.
  */
 const DELAYED_PAUSE_MS = 800;
-/** The TTL limits until `open()` has read the real ones. The servers reject an invalid TTL anyway. */
+/**
+ * Placeholder TTL limits, used until `open()` has read the real ones. They can be this loose, because the servers
+ * reject an invalid TTL anyway.
+ */
 const UNKNOWN_LIMITS: TtlLimits = { minMs: 1, maxMs: 2 ** 31 - 1 };
 const BUSY: Busy = { kind: 'busy', retryAfterMs: null };
 
@@ -230,7 +233,8 @@ class ConsulStore implements LockStore {
     }
     const record = await this.#commands.read(this.#nameOf(claim), signal);
     if (record && !record.leftover) return this.#onExisting(claim, record, signal);
-    // Another owner held the lock and has released it since, so retry at once.
+    // The attempt failed because the key existed, but the key has no holder now. Its owner has released it in between,
+    // so retry at once.
     if (/exists|stale/.test(why)) return { kind: 'busy', retryAfterMs: 0 };
     throw new Error(`Consul did not make the lock: ${why}`);
   }
@@ -259,8 +263,8 @@ class ConsulStore implements LockStore {
   }
 
   /**
-   * Renews the sessions, then reads the keys. A partitioned server may still renew sessions that the others have ended.
-   * But it cannot serve the read, which needs a majority.
+   * Renews the sessions, then reads the keys to confirm the renewals. A server that is cut off by a partition may still
+   * renew sessions that the other servers have ended. But it cannot serve the read, which needs a majority.
    */
   async #renew(claims: readonly LockClaim[], signal: AbortSignal): Promise<readonly RenewalAnswer[]> {
     const renewed = await Promise.all(claims.map((claim) => this.#keepAlive(claim, signal)));
@@ -288,7 +292,8 @@ class ConsulStore implements LockStore {
   }
 
   /**
-   * Reads the key again. If it was moved to a new session and that response was lost, the cached session id is outdated.
+   * Reads the key again before the lock is reported as lost. The cached session id may just be outdated: the key may
+   * have moved to a new session, and the response to that move was lost.
    */
   async #recheck(claim: LockClaim, { sessionId }: HeldKey, signal: AbortSignal): Promise<RenewalAnswer> {
     const key = await this.#readKeyOf(claim, signal);
@@ -305,8 +310,8 @@ class ConsulStore implements LockStore {
   }
 
   /**
-   * A session's TTL cannot change, so the key moves to a new session. The key is not recreated, so its token stays the
-   * same.
+   * Changes a lock's TTL. A session's TTL cannot change, so the key moves to a new session. The key is not recreated,
+   * so its token stays the same.
    */
   async #moveToTtl(claim: LockClaim, key: HeldKey, signal: AbortSignal): Promise<RenewalAnswer> {
     const sessionId = await this.#sessions.begin(key.name, ttlOf(claim), signal);
@@ -320,7 +325,8 @@ class ConsulStore implements LockStore {
   async #remove(key: HeldKey, owner: LockClaimer, signal: AbortSignal): Promise<boolean> {
     const removed = await this.#commands.remove(key, signal);
     const ended = this.#commands.destroySession(key.sessionId, signal);
-    // If there was no key, an acquire may still be in flight. Only destroying its session guarantees that it fails.
+    // If no key was deleted, this owner's acquire request may still be in flight, and only destroying its session stops
+    // it from taking the lock. So a failure to destroy the session is ignored only if the key was deleted.
     await (removed ? ended.catch(() => undefined) : ended);
     if (removed) return true;
     const moved = await this.#readKeyOf(owner, signal);
@@ -343,7 +349,10 @@ class ConsulStore implements LockStore {
   }
 }
 
-/** In whole milliseconds. Rounded up: the store must not end a lease before its holder does. */
+/**
+ * The claim's TTL in whole milliseconds. It is rounded up, because a lease must not expire in the store before it does
+ * for its holder.
+ */
 const ttlOf = ({ ttlMs }: LockClaim): number => Math.ceil(ttlMs);
 
 /**
@@ -363,7 +372,10 @@ const needsNoEscape = (byte: number): boolean => /[\w-]/.test(String.fromCharCod
 const hexOf = (byte: number): string => `.${byte.toString(16).toUpperCase().padStart(2, '0')}`;
 
 const BOOT_TIMEOUT_MS = 5_000;
-/** The minimum TTL of the probe's session. A shorter one, which servers may allow, could expire during a slow probe. */
+/**
+ * The minimum TTL of the session with which `checkAgent()` takes a test lock. A shorter session, which servers may
+ * allow, could expire during a slow check.
+ */
 const MIN_PROBE_SESSION_MS = 2 * BOOT_TIMEOUT_MS;
 
 /**

@@ -200,7 +200,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
     return { kind: 'running', retryAfterMs: this.#current(claim.id).leaseEndsAtMs - this.#nowMs() };
   }
 
-  /** Purges expired records only when the store is full. */
+  /** True if another record fits. Expired records are purged here only when the store is full. */
   #hasRoom(): boolean {
     if (this.#fits()) return true;
     void this.purge(Infinity);

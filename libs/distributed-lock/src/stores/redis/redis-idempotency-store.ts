@@ -64,7 +64,9 @@ const RULES = {
   allowEviction: ALLOW_EVICTION_RULE,
 } satisfies OptionRules<RedisIdempotencyStoreOptions>;
 
-/** A shorter lease could expire before the response arrives on a busy network. */
+/**
+ * The shortest lease allowed. On a busy network, a shorter one could expire before the response to the claim arrives.
+ */
 const MIN_LEASE_MS = 20;
 
 /**
@@ -116,9 +118,9 @@ const PRELUDE = `
 `;
 
 /**
- * KEYS: one record for each claim. ARGV: one string for each claim, since every argument costs time. Separated by
- * spaces, it has the fingerprint (without spaces), owner, lease in ms, retention in ms, whether to take over (1 or 0),
- * maximum attempts and label.
+ * Claims several records. KEYS: one record for each claim. ARGV: one string for each claim, since every argument costs
+ * time. The string has these fields, separated by spaces: fingerprint (without spaces), owner, lease in ms, retention
+ * in ms, whether to take over (1 or 0), maximum attempts and label.
  *
  * Returns one entry for each claim. For a done record with the default encoding it is the stored body, so a replay
  * costs the server a single read. Otherwise it is a list. A key that holds foreign data does not fail the other claims.
@@ -190,7 +192,7 @@ const CLAIM = script(`
   return replies
 `);
 
-/** ARGV: owner, lease in ms, retention in ms. Returns `renewed` or `lost`. */
+/** Extends the lease of a running record. ARGV: owner, lease in ms, retention in ms. Returns `renewed` or `lost`. */
 const RENEW = script(`${PRELUDE}
   local found = redis.call('HMGET', KEYS[1], 'state', 'owner')
   if found[1] ~= 'running' or found[2] ~= ARGV[1] then return 'lost' end
@@ -200,7 +202,8 @@ const RENEW = script(`${PRELUDE}
 `);
 
 /**
- * ARGV: owner, ending, how many attempts not to count, retention in ms, result body, and `how` unless it is the
+ * Records how an attempt has ended. ARGV: owner, the kind of `RecordEnding` (such as `done` or `abandoned`), how many
+ * attempts to subtract from the count, retention in ms, result body, and the result's encoding (`how`) unless it is the
  * default. Returns `settled` or `refused`.
  */
 const SETTLE = script(`
@@ -241,8 +244,10 @@ const SETTLE = script(`
 `);
 
 /**
- * Runs {@link SETTLE} for each record in KEYS. ARGV has three entries for each: its ending, uncounted attempts, retention
- * and owner, separated by spaces; the result body; and `how`, which is empty for the default.
+ * Runs {@link SETTLE} for each record in KEYS. ARGV has three entries for each record:
+ * 1. The kind of `RecordEnding`, the attempts to subtract, the retention and the owner, separated by spaces.
+ * 2. The result body.
+ * 3. The result's encoding (`how`), which is empty for the default.
  *
  * Returns `settled`, `refused` or `failed` for each. An error of one record does not stop the others.
  */
@@ -262,7 +267,10 @@ const SETTLE_ALL = script(`
   return replies
 `);
 
-/** ARGV: retention in ms, result body, and `how` unless it is the default. Returns `resolved` or `refused`. */
+/**
+ * Stores a result for a record that was abandoned, or whose lease has expired. ARGV: retention in ms, result body, and
+ * the result's encoding (`how`) unless it is the default. Returns `resolved` or `refused`.
+ */
 const RESOLVE = script(`${PRELUDE}
   local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs')
   local lapsed = found[1] == 'running' and tonumber(found[2]) <= nowMs
@@ -274,7 +282,7 @@ const RESOLVE = script(`${PRELUDE}
   return 'resolved'
 `);
 
-/** Returns `forgotten`, `running` or `absent`. */
+/** Clears a record, unless its call is still running. Returns `forgotten`, `running` or `absent`. */
 const FORGET = script(`${PRELUDE}
   local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs')
   if not found[1] then return 'absent' end
@@ -284,8 +292,8 @@ const FORGET = script(`${PRELUDE}
 `);
 
 /**
- * Returns state, attempt, fence, fingerprint, label, remaining lease in ms, remaining TTL in ms, result body and `how`.
- * The list is empty if there is no record.
+ * Reads a record. Returns state, attempt, fence, fingerprint, label, remaining lease in ms, remaining TTL in ms, result
+ * body and the result's encoding (`how`). The list is empty if there is no record.
  */
 const READ = script(`${PRELUDE}
   local fields = { 'state', 'attempt', 'fence', 'fingerprint', 'label', 'leaseEndsMs', 'answer', 'how' }
@@ -328,8 +336,8 @@ class RedisIdempotencyStore implements PairableStore {
 
   async open(): Promise<void> {
     await checkServer(this.link, { keyPrefix: this.keyPrefix, allowEviction: this.allowEviction });
-    // A failure is only a warning, because a store URL opens this store even for an application without idempotent
-    // calls.
+    // Check that records can be written. A failure is only a warning, because configuring a store by URL opens this
+    // store even in an application that makes no idempotent calls.
     await requireAccepted(this.link.address, this.keyPrefix, (timeoutMs) =>
       touchKey(this.link, this.#key('probe'), timeoutMs),
     ).catch((error: unknown) => warn('RECORDS_NOT_WRITABLE', { reason: messageOf(error) }));
@@ -382,8 +390,8 @@ class RedisIdempotencyStore implements PairableStore {
     const args = [`${ending.kind} ${uncounted} ${keepMs} ${ownerId}`, result[0] ?? '', result[1] ?? ''];
     return this.#settlements.submit(this.#key(id), args, timeoutMs, (reply) => {
       if (reply !== 'failed') return readSettlement(reply);
-      // The batch script hides the error, so resend this request alone to get the server's own. The client may need it,
-      // for example to reconnect after READONLY.
+      // The batch script replies only `failed`, so resend this request alone to get the server's actual error. The
+      // Redis client may need to see that error, for example to reconnect after READONLY.
       const alone = [ownerId, ending.kind, uncounted, keepMs, ...result];
       return this.#run(SETTLE, id, alone, timeoutMs).then(readSettlement);
     });
@@ -484,7 +492,10 @@ function recordOf(reply: readonly string[]): StoredRecord {
 /** The encoding of nearly every result. It is not stored, so a replay need not parse it from the reply. */
 const DEFAULT_ENCODING = { outcome: 'value', codec: 'typed-json/1' } as const;
 
-/** The fields `answer` and `how`. Outcome and codec are defined by this library, and contain no spaces. */
+/**
+ * The values of the hash fields `answer` (the body) and `how` (outcome and codec, omitted for the default ones). A
+ * space can separate outcome and codec, because this library defines both without spaces.
+ */
 function textsOf({ outcome, codec, body }: StoredResult): string[] {
   return outcome === DEFAULT_ENCODING.outcome && codec === DEFAULT_ENCODING.codec
     ? [body]

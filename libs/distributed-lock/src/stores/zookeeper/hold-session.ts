@@ -5,7 +5,9 @@ import { backoffMs } from '../../core/index.js';
 import { ConnectionLost, type ZkConnection } from './zk-connection.js';
 import { hasZkCode, NO_TICKET, ZkCode, type SessionTicket } from './zk-protocol.js';
 
-/** The timeout for another process's session, which we resume only in order to close it. */
+/**
+ * The session timeout that we request when we resume another process's session, which we do only in order to close it.
+ */
 const FOREIGN_SESSION_TIMEOUT_MS = 1_000;
 
 export type OpenConnection = (
@@ -110,8 +112,8 @@ export class HoldSession implements Slotted {
 }
 
 /**
- * How often a step is tried. Two clients of one session close each other's connection whenever they reconnect, so one
- * retry may not be enough.
+ * The most attempts of one operation. Two clients of one session close each other's connection whenever they reconnect,
+ * so one retry may not be enough.
  */
 const TRIES = 6;
 const LONGEST_PAUSE_MS = 30;
@@ -119,12 +121,11 @@ const LONGEST_PAUSE_MS = 30;
 const FIRST_TIMEOUT_MS = 500;
 
 /**
- * Retries `step` if its connection breaks. The connection may have broken long ago, or another client may have resumed
- * the session, which closes it. The step must be idempotent.
- *
- * A timeout also counts as a broken connection. If two connections resume a session at once, the server may forget one
- * without closing it. Once the session has ended, the server drops requests on it without a response
- * (`ZooKeeperServer.submitRequestNow`).
+ * Retries `step`, which must be idempotent, if its connection breaks. The connection may have broken long ago, or the
+ * server may have closed it because another client has resumed the session.
+ * A timeout also counts as a broken connection. If two connections resume a session at once, the server may lose track
+ * of one without closing it. After the session has ended, requests on that connection get no response (see
+ * `ZooKeeperServer.submitRequestNow`).
  */
 export async function withReconnect<T>(
   signal: AbortSignal,
@@ -155,7 +156,10 @@ export class TimeoutTooLong extends Error {
   }
 }
 
-/** The owner of a connection that may be closed while it is idle. */
+/**
+ * An object that owns a ZooKeeper connection. `ConnectionSlots` may close that connection while it is idle, to make
+ * room for another.
+ */
 export interface Slotted {
   readonly inUse: boolean;
   vacate(): void;
@@ -169,7 +173,8 @@ export class ConnectionSlots {
   constructor(private readonly limit: number) {}
 
   /**
-   * Resolves once a slot is free. The slot stays occupied until {@link changed} reports that the connection has closed.
+   * Waits until `one` may open a connection without exceeding the limit. That connection counts against the limit until
+   * {@link changed} reports that it has closed.
    */
   async enter(one: Slotted, signal: AbortSignal): Promise<void> {
     while (!this.#open.has(one) && !this.#makeRoom()) {

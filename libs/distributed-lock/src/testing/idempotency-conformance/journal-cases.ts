@@ -26,15 +26,15 @@ import {
   withStores,
 } from './actions.js';
 
-/** As large as real fences, which are times in microseconds. */
+/** A fencing token as large as real ones, which are times in microseconds. */
 const FENCE = 1_800_000_000_000_001;
-/** Longer than a tick of any store's clock. */
+/** A wait that is longer than the resolution of any store's clock. */
 const TICK_MS = 20;
 const DAY_MS = 86_400_000;
 const SEED = 45;
 const RANDOM_WRITES = 300;
 
-/** The journal commands of one store connection, bound to one space (the hashed namespace). */
+/** The journal commands of one store connection, with their `space` argument (the hashed namespace) filled in. */
 class Journal {
   constructor(
     readonly store: IdempotencyStore,
@@ -305,7 +305,8 @@ export const journalCases: readonly IdempotencyConformanceCase[] = [
       assert.deepEqual(await (below(2) ? one : other).put(entry, forMs), expected, trace);
       assert.deepEqual(await one.get(id), model.get(id) ?? null, trace);
     };
-    // Concurrent writes of different entries, because a store may send them together.
+    // Write different entries concurrently, because a store may batch concurrent writes, and that path must be tested
+    // too.
     for (let step = 0; step < RANDOM_WRITES;)
       await Promise.all(ids.filter(() => below(3) === 0).map((id) => write(id, (step += 1))));
     const open = [...model.values()].filter(({ isOpen }) => isOpen);

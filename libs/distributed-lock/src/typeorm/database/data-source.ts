@@ -6,7 +6,7 @@ import type { DataSource, EntityManager, QueryRunner } from 'typeorm';
 import { LockConfigInvalidError, warn } from '../../core/index.js';
 import type { Dialect, TablePlace } from '../../sql/index.js';
 
-/** TypeORM 0.3 calls this property `connection`. */
+/** The DataSource of a manager or query runner. The property is `dataSource`, or `connection` in TypeORM 0.3. */
 export function dataSourceOf(owner: EntityManager | QueryRunner): DataSource {
   const manager = 'manager' in owner ? owner.manager : owner;
   const { dataSource, connection } = manager as { dataSource?: DataSource; connection?: DataSource };
@@ -47,7 +47,8 @@ export function placeOf(dataSource: DataSource): TablePlace {
 }
 
 /**
- * Replicas lag behind: what a new owner reads there may be from before its predecessor's last write.
+ * Requires that reads go to the primary. Read replicas lag behind, so a new lock owner could miss the previous owner's
+ * last write there.
  *
  * @throws {LockConfigInvalidError} the DataSource reads from replicas by default
  */

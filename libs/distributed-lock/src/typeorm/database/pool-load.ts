@@ -20,9 +20,9 @@ interface MysqlPool {
 interface DriverPools {
   /** PostgreSQL. */
   readonly master?: PgPool;
-  /** MySQL without replication. */
+  /** The driver's pool on MySQL without replication. */
   readonly pool?: MysqlPool;
-  /** MySQL with replication. */
+  /** The driver's pools on MySQL with replication. `MASTER` is the primary. */
   readonly poolCluster?: { readonly _nodes?: { readonly MASTER?: { readonly pool?: MysqlPool } } };
 }
 
@@ -38,7 +38,8 @@ export function poolLoadOf(dataSource: DataSource): PoolLoad | undefined {
 function loadOfPg({ options, totalCount, idleCount, waitingCount }: PgPool): PoolLoad | undefined {
   const size = options?.max;
   if (!size) return undefined;
-  // Until the next tick, pg counts a request as waiting even if a connection is available for it, so subtract those.
+  // Until the next event-loop tick, pg counts a request as waiting even if a connection is available for it. So
+  // subtract the available connections from the waiting count.
   const available = idleCount + size - totalCount;
   return { size, queued: Math.max(0, waitingCount - available) };
 }

@@ -1,5 +1,5 @@
 // Schedules the statements of a SQLite DataSource, which has one connection for all calls. `RunnerGuard` sends each
-// statement through it, and `EntityManagers` takes a turn for each transaction.
+// statement through it, and `EntityManagers` reserves the connection ("takes a turn") for each transaction.
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
@@ -35,7 +35,8 @@ export class SqliteConnection {
     const { databaseConnection } = dataSource.driver as unknown as { databaseConnection: SqliteHandle };
     databaseConnection.pragma('busy_timeout = 0');
     settleStatements(databaseConnection);
-    // Statements that were prepared earlier, for example by migrations, must be prepared again.
+    // Clear TypeORM's statement cache. Statements that were prepared earlier, for example by migrations, lack the patch
+    // of `settleStatements()`, and must be prepared again.
     (dataSource.createQueryRunner() as { stmtCache?: Map<string, unknown> }).stmtCache?.clear();
   }
 
@@ -48,10 +49,10 @@ export class SqliteConnection {
   }
 
   /**
-   * Sends a statement when the connection is its caller's to use, and retries it while another connection is writing.
+   * Sends a statement once it may use the single connection, and retries it while another connection is writing.
    *
-   * @param isUrgent true for a read that other statements wait for. It skips the wait for earlier writes, which could
-   * deadlock
+   * @param isUrgent true for a read that other statements wait for. Such a read does not wait for earlier writes,
+   * because that could deadlock
    */
   send<T>(sql: ClassifiedSql, statement: () => Promise<T>, isUrgent = false): Promise<T> {
     const sendWithRetries = (): Promise<T> =>
@@ -78,7 +79,10 @@ export class SqliteConnection {
 
 /** Serializes the call chains that write through one connection. */
 export interface Turns {
-  /** Runs `work` when no other call chain has the turn. Inside a turn of the same chain it runs at once. */
+  /**
+   * Runs `work` with exclusive use of the connection (a "turn"), once no other async call chain has it. If the calling
+   * chain already has the turn, `work` runs at once.
+   */
   take<T>(work: () => Promise<T>): Promise<T>;
 }
 
@@ -117,7 +121,7 @@ class SingleConnectionTurns implements Turns {
    * counted.
    */
   #transactions = 0;
-  /** Resolves when the last statement that waits for the turn has been sent, or has timed out. */
+  /** Resolves when the last statement in the queue for the connection has been sent, or has timed out. */
   #lastSent: Promise<void> | undefined;
 
   constructor(private readonly timeoutMs: number) {}
@@ -132,7 +136,7 @@ class SingleConnectionTurns implements Turns {
     }
   }
 
-  /** As {@link take}, for one statement that may write. */
+  /** Like {@link take}, gives exclusive use of the connection, but only for one statement that may write. */
   takeForStatement<T>(send: () => Promise<T>): Promise<T> {
     if (this.#hasTurn()) return send();
     if (!this.#taken) return this.#runInTurn(send);
@@ -146,8 +150,9 @@ class SingleConnectionTurns implements Turns {
   }
 
   /**
-   * Resolves when the writes that were issued before a read have been sent, so that the read does not overtake them.
-   * Undefined if there are none, or if they may be waiting for a transaction, which may itself be waiting for the read.
+   * Called before a read, so that it does not overtake earlier writes. Resolves when the writes that are queued for the
+   * connection have been sent. Undefined if there are none. Also undefined if those writes may be waiting for a
+   * transaction, because that transaction may itself be waiting for the read.
    */
   earlierWritesSent(): Promise<void> | undefined {
     return this.#lastSent && this.#transactions === 0 && !this.#hasTurn() ? this.#lastSent : undefined;
@@ -183,7 +188,7 @@ class SingleConnectionTurns implements Turns {
     });
   }
 
-  /** Passes the turn directly to the longest waiter, so that a new call cannot overtake it. */
+  /** Hands the connection directly to the call that has waited longest, so that a new call cannot overtake it. */
   #pass(): void {
     const [next] = this.#waiting;
     if (!next) {

@@ -16,7 +16,10 @@ import { changesSample, keepsText } from './key-transformers.js';
 
 export type ColumnMetadata = EntityMetadata['columns'][number];
 
-/** Column types whose text in the database may differ from that in a key, such as `1.50` and `1.5`. */
+/**
+ * Column types that cannot be part of a lock key, because one value may have different texts in the database and in the
+ * key, such as `1.50` and `1.5`.
+ */
 const NOT_IN_KEYS =
   /date|time|interval|json|blob|bytea|binary|decimal|numeric|float|double|real|money|array|simple|point|range|^inet$|cidr/;
 
@@ -29,7 +32,7 @@ export class FencedEntity {
     readonly metadata: EntityMetadata,
     /** The lock key of a row. */
     readonly template: KeyTemplate,
-    /** The column of each placeholder, in order. */
+    /** The column for each placeholder of the key template, in order. */
     readonly keyColumns: readonly ColumnMetadata[],
     readonly tokenColumn: ColumnMetadata,
     readonly unfencedWrites: UnfencedWrites,
@@ -56,7 +59,7 @@ export class FencedEntity {
     );
   }
 
-  /** True when `candidate` is the object of the row with this id. */
+  /** True if `candidate` is an instance of this entity with the primary key `id`. */
   isRow(candidate: object, id: object): boolean {
     return (
       candidate.constructor === this.target &&
@@ -67,8 +70,8 @@ export class FencedEntity {
   }
 
   /**
-   * True when the database generates the missing part of the key, and it is unique to this row. No call can have locked
-   * such a key.
+   * True if the database will generate the missing parts of the row's lock key, with a value that is unique to this
+   * row. No call can have locked such a key yet.
    */
   hasGeneratedKey(row: object): boolean {
     const missing = this.keyColumns.filter((column) => column.getEntityValue(row) == null);
@@ -77,7 +80,10 @@ export class FencedEntity {
     return missing.every(isMade) && missing.some((column) => column.isGenerated || this.#isUnique(column));
   }
 
-  /** True when `values` would put a row with this key under another lock. Writing the same value again does not. */
+  /**
+   * True if writing `values` would change the lock key of a row that now has `key`. Writing a key column's current
+   * value again is no change.
+   */
   movesFrom(key: string, values: object): boolean {
     return this.keyColumns.some((column, i) => {
       const value: unknown = column.getEntityValue(values);
@@ -126,8 +132,8 @@ function fencedEntityOf(
 }
 
 /**
- * If two properties map to the same column, the guard checks only one of them. Most databases store the last value,
- * which may be the unchecked one.
+ * Rejects an entity that maps a second property to this column. The guard would check only one of the two properties,
+ * and most databases store the last value, which may be the unchecked one.
  */
 function requireOneProperty(metadata: EntityMetadata, { databaseName, propertyPath }: ColumnMetadata): void {
   const twin = metadata.columns.find(
@@ -165,7 +171,10 @@ function keyColumn(metadata: EntityMetadata, template: KeyTemplate, source: stri
   return column;
 }
 
-/** The placeholders that mean this column: `<invoiceId>`, or `<invoice.id>` for a join column. */
+/**
+ * The names by which a placeholder of the lock key can refer to this column: `<invoiceId>`, or also `<invoice.id>` for
+ * a join column.
+ */
 function pathsOf(column: ColumnMetadata): string[] {
   const { relationMetadata: relation, referencedColumn: referenced, propertyPath } = column;
   return relation && referenced
@@ -203,7 +212,7 @@ export function fencedEntitiesOf(
   return entities;
 }
 
-/** Two entities with one table write the same rows, so they need the same lock. */
+/** Requires that all entities that map to one table are fenced by the same lock, because they write the same rows. */
 function requireAllOfTable(
   entity: FencedEntity,
   entities: readonly FencedEntity[],
@@ -221,7 +230,10 @@ function requireAllOfTable(
   }
 }
 
-/** A foreign key rule by which the database writes a fenced table. */
+/**
+ * A foreign key rule, such as `ON DELETE CASCADE`, by which the database itself writes a fenced table, bypassing the
+ * guard.
+ */
 interface UnguardedCascade {
   readonly entity: FencedEntity;
   readonly rule: string;
@@ -235,7 +247,10 @@ function acceptsCascades({ metadata }: FencedEntity): boolean {
   reject(metadata, "needs a reason in acceptCascades, e.g. { acceptCascades: 'tenants are never deleted' }");
 }
 
-/** With `ON DELETE CASCADE`, the database itself writes rows of the child, without a guard. That is harmless if both have the same lock. */
+/**
+ * Finds a foreign key rule, such as `ON DELETE CASCADE`, by which the database itself writes rows of `child` without a
+ * guard. Undefined if there is none, or if parent and child have the same lock, which makes the rule harmless.
+ */
 function unguardedCascade(
   child: FencedEntity,
   foreignKey: ForeignKey,
@@ -247,7 +262,7 @@ function unguardedCascade(
   return { entity: child, rule: actions.join(', '), parent: foreignKey.referencedEntityMetadata.name };
 }
 
-/** The rules of a foreign key that write the child's rows. */
+/** The `ON DELETE` and `ON UPDATE` actions of a foreign key that make the database write the referencing rows. */
 export function cascadesOf({ onDelete, onUpdate }: ForeignKey): readonly string[] {
   return [onDelete ?? '', onUpdate ?? ''].filter((action) => /CASCADE|SET/.test(action));
 }

@@ -6,7 +6,10 @@ import { canonicalText } from '../../core/index.js';
 
 type TransformedColumn = Pick<EntityMetadata['columns'][number], 'transformer'>;
 
-/** True if the database stores `value` with the text that it has in the entity. */
+/**
+ * True if the column's transformer leaves the text of `value` unchanged, so that the database stores the same text as
+ * the entity has.
+ */
 export function keepsText({ transformer }: TransformedColumn, value: unknown): boolean {
   if (!transformer) return true;
   const stored = [transformer].flat().reduce((current, each): unknown => each.to(current), value);
@@ -27,7 +30,8 @@ export function changesSample(column: TransformedColumn, type: string): boolean 
     );
     return !hasSameText(sample, loaded) || !keepsText(column, loaded);
   } catch {
-    // A transformer that validates its input may reject the sample. That does not show that it changes values.
+    // A transformer that validates its input may throw for the sample value. That does not show that it changes values,
+    // so report no change.
     return false;
   }
 }

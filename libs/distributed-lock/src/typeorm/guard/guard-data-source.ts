@@ -165,7 +165,10 @@ export interface GuardOptions {
   readonly currentManager?: () => EntityManager | QueryRunner | undefined;
 }
 
-/** The defaults of `mode` and `idleLimitMs` depend on other options: see {@link install}. */
+/**
+ * Validation rules and defaults of the options. The defaults of `mode` and `idleLimitMs` depend on other options, and
+ * are not set here: see {@link install}.
+ */
 const RULES = {
   mode: ['enforce', 'observe'],
   unfencedWrites: valueRule(UNFENCED_WRITES, 'refuse'),
@@ -192,9 +195,15 @@ export interface DataSourceGuard extends TransactionGuard {
   readonly reads: FencedReads;
   /** Undefined for an entity that is not fenced. */
   entityOf(metadata: EntityMetadata): FencedEntity | undefined;
-  /** Called with the key of each lock, before it is acquired. */
+  /**
+   * Checks that the parts of a lock key that stand for integer columns are in canonical form. Called with the key of
+   * each lock, before it is acquired.
+   */
   readonly checkKey: (key: string) => void;
-  /** Called with each entity instance of a replayed result. */
+  /**
+   * Called with each entity instance in a replayed idempotent result. Records the instance as read before any lock was
+   * acquired, so that writing it under a lock can be detected as a stale read.
+   */
   readonly noteReplayed: (row: object) => void;
   /** Called when a unique key has prevented `insertOnce()` from inserting a duplicate. */
   emitInsertPrevented(metadata: EntityMetadata): void;
@@ -457,14 +466,14 @@ function putGuardsIntoWrites(
 
 /** Makes `runners` intercept every statement of the DataSource. */
 function guardStatements({ dataSource, dialect, entities }: GuardDependencies, runners: RunnerGuard): void {
-  // A write to a parent table also fires the fenced table's write trigger if its foreign key cascades, so include those
-  // tables.
+  // Collect the tables whose writes must be marked as guarded, for the trigger of `installWriteTrigger()`. Include
+  // parent tables with a cascading foreign key, because a write to them also fires that trigger on the fenced table.
   const writers = new Set(entities.map(({ metadata }) => metadata));
   for (const { foreignKeys } of writers)
     for (const key of foreignKeys) if (cascadesOf(key).length > 0) writers.add(key.referencedEntityMetadata);
   const tables = [...writers].map(({ tableName }) => tableName);
   markGuardedWrites(dataSource, { dialect, tables, isUnfenced });
-  // Some code gets its query runner from the driver, and not from the DataSource.
+  // Intercept `createQueryRunner()` on the driver, because some code calls it there and not on the DataSource.
   const { driver } = dataSource;
   const createRunner = driver.createQueryRunner.bind(driver);
   override(driver, 'createQueryRunner', (mode): QueryRunner => runners.guard(createRunner(mode)));

@@ -4,18 +4,18 @@
 // A statement is guarded in these steps. Steps 2 to 8 are in `#query()`.
 //
 // 1. Build: while TypeORM builds a write to a fenced entity, `WriteGuard` or `BuilderGuards` adds the guard to its SQL.
-// 2. Admit: reject the statement if its transaction is void, if it is a COMMIT after the loss of a lock, or if it is a
-//    write outside the transaction that it was meant for. This step is synchronous, so BEGIN marks the async context of
-//    its caller.
+// 2. Admit: reject the statement if its transaction has failed, if it is a COMMIT after the loss of a lock, or if it is
+//    a write outside the transaction that it was meant for. This step is synchronous, so BEGIN can record the
+//    transaction in its caller's async context.
 // 3. Queue: wait until the earlier statements of the same runner have been sent.
 // 4. Raise the fence: wait until `lock_fence` has the tokens of the held locks, so that earlier owners cannot write any
 //    more.
-// 5. Tie the transaction to the locks: set its idle limit, mark its session, and retain the locks if it began before
-//    them.
-// 6. Check: reject a write to a fenced table that has neither a guard nor a stamp. Send the stamps and probes that it
-//    needs.
-// 7. Send: pass the statement to TypeORM, which ends its turn in the queue. The database evaluates the guard. A
-//    guarded write that still waits when its lock is lost is cancelled.
+// 5. Tie the transaction to the locks: set its idle limit, name the locks in its database session, and retain them if
+//    it began before them.
+// 6. Check: reject a write to a fenced table that has neither a guard nor a stamp (a preceding UPDATE that sets only
+//    the token). Send the stamps that it needs, and the reads that detect violations of rules that are only reported.
+// 7. Send: pass the statement to TypeORM, and let the next one in the queue proceed. The database evaluates the guard.
+//    A guarded write that still waits when its lock is lost is cancelled.
 // 8. Handle the response: update the state of the transaction, and settle the records and locks that waited for its
 //    end. If the guard has failed, throw FENCED_OUT and prevent the transaction from committing.
 
@@ -51,9 +51,9 @@ interface RunnerGuardOptions {
   readonly builders: BuilderGuards;
   readonly idleLimits: IdleLimits;
   readonly staleSessions: StaleSessions;
-  /** PostgreSQL only, if the application has enabled it. */
+  /** Sends statements as prepared statements. Set only on PostgreSQL, if the application has enabled them. */
   readonly prepared: PreparedStatements | undefined;
-  /** SQLite only. It makes statements wait for each other. */
+  /** Makes statements wait for each other on the single connection. Set only on SQLite. */
   readonly sqlite: SqliteConnection | undefined;
 }
 
@@ -128,7 +128,10 @@ export class RunnerGuard {
     return classified.isOrdinary && !check.mayWriteFencedTable(statement);
   }
 
-  /** Runs steps 2 to 8 of the list at the top of this file. */
+  /**
+   * Guards and sends one statement: checks that it may run, queues it, raises the fences, sends it and handles the
+   * response. These are steps 2 to 8 of the list at the top of this file.
+   */
   async #query(statement: Statement, send: Query): Promise<unknown> {
     const { transactions, violations } = this.shared;
     const { runner, classified, control, connection } = statement;
@@ -159,7 +162,8 @@ export class RunnerGuard {
       return result;
     } catch (error) {
       connection.transaction?.end.afterFailure(classified);
-      // A ROLLBACK fails on a broken connection, and then the server has rolled back.
+      // A failed ROLLBACK still ends the transaction: it fails when the connection is broken, and the server has then
+      // rolled back by itself.
       const hasRolledBack = control === 'rollback' && !this.options.sqlite && !classified.mayRollBackPartly;
       if ((control === 'begin' && !open) || hasRolledBack) transactions.ended(runner);
       transactions.failed(statement, error);
@@ -177,8 +181,8 @@ export class RunnerGuard {
   }
 
   /**
-   * Checks a streamed statement like any other. The token UPDATEs that precede some writes (stamps) are not sent,
-   * because such a write never opens a stream.
+   * Checks a streamed statement like any other. Some writes need a preceding UPDATE that sets only the fencing token (a
+   * stamp). No stamp is sent here, because such a write never opens a stream.
    */
   async #stream(statement: Statement, send: Query): Promise<unknown> {
     this.#admit(statement);
@@ -201,8 +205,8 @@ export class RunnerGuard {
   }
 
   /**
-   * Resolves when the statement is first in its runner's queue, its fences are raised and its transaction is prepared.
-   * Like the next two methods, it returns undefined if there is nothing to wait for.
+   * Resolves when the statement is first in its runner's queue, its fences are raised and its transaction is tied to
+   * its locks. Returns undefined if there is nothing to wait for, as do `#raiseFence()` and `#prepare()`.
    */
   #awaitTurn(statement: Statement): Promise<unknown> | undefined {
     if (statement.isBystander) {
@@ -238,7 +242,10 @@ export class RunnerGuard {
     });
   }
 
-  /** Ties the statement's transaction to its locks. */
+  /**
+   * Ties the statement's transaction to its locks: sets the idle limit, marks the session with the locks, and retains
+   * locks that were acquired after BEGIN.
+   */
   #prepare(statement: Statement): Promise<unknown> | undefined {
     const { fence, readings } = this.shared;
     const { classified, control, transaction, leases } = statement;
@@ -259,7 +266,8 @@ export class RunnerGuard {
     if (pending.length === 0) return undefined;
     return Promise.all(pending).then(() => {
       statement.refresh();
-      // The transaction's isolation level may only be known now that the pending steps have finished.
+      // Tell the tracker of stale reads about this statement again, because the transaction's isolation level may only
+      // have become known through the steps above.
       readings.beforeStatement(statement);
     });
   }
@@ -299,16 +307,18 @@ export class RunnerGuard {
     const connection = transactions.connectionOf(runner);
     if (connection.hasConnected) return original();
     connection.hasConnected = true;
-    // Only a connect() by the application hints at a transaction of the caller. TypeORM connects its own runners from
-    // within their first statement.
+    // If the application itself connects the runner, it may be about to begin a transaction on it, so record the runner
+    // in the caller's async context. Runners that TypeORM connects are skipped: it connects them from within their
+    // first statement, when `isUsed` is already true.
     if (!connection.isUsed && !this.options.sqlite) fence.resumeRules.guesses?.context.beforeConnect(runner);
     connection.isUsed = true;
-    // Connect outside the transaction's async context, which the runner would keep through this promise. In a loop,
-    // each transaction would keep the previous one in memory.
+    // Connect outside the transaction's async context. The runner stores the connection promise, which would keep that
+    // context alive. In a loop, each transaction would then keep the previous one in memory.
     return transactions.hasContext ? transactions.runApart(original) : original();
   }
 
-  // Not an async function, because it has to change the async context of its caller.
+  // Begins a transaction, and records it in the caller's async context. An async function could not change that
+  // context, so this is not one.
   #startTransaction(runner: QueryRunner, original: Start, isolation?: Isolation): Promise<void> {
     const { transactions } = this.shared;
     const outer = transactions.of(runner);
@@ -325,7 +335,7 @@ export class RunnerGuard {
    */
   #release(runner: QueryRunner, original: () => Promise<void>): Promise<void> {
     const { transactions } = this.shared;
-    // SQLite has no pool, and its runner stays usable.
+    // Release at once on SQLite, which has no pool: queued statements can still use the runner after its release.
     if (this.options.sqlite || bypassesQueue(runner)) return this.#releaseNow(runner, original);
     const { queue } = transactions.connectionOf(runner);
     const release = (): Promise<void> => {
@@ -354,7 +364,10 @@ export class RunnerGuard {
     return original();
   }
 
-  /** Turns the database's error into FENCED_OUT if a guard was the cause. All other errors keep their class and code. */
+  /**
+   * Converts the database's error into FENCED_OUT if the statement failed the check of its fencing token. Errors that
+   * are unrelated to the guard keep their class and code.
+   */
   #explained(statement: Statement, error: unknown): unknown {
     const { expressions, violations, writeTokens } = this.shared;
     const { check, builders } = this.options;

@@ -1,5 +1,6 @@
 // Runs a transactional idempotent call in a transaction of the application's DataSource, which also completes its
-// record. `typeormIdempotencyStore()` creates it, and the guard for the markers of `attempt.transaction()`.
+// record. `typeormIdempotencyStore()` creates an instance for its records, and the guard creates one for the markers of
+// `attempt.transaction()`.
 
 import {
   type DataSource,
@@ -53,7 +54,8 @@ export class GuardedTransactions extends SqlRecordTransactions {
 
   /**
    * Whether the record's lease can be renewed during a transaction at this isolation level. A renewal updates the
-   * record's row, which a transaction with one snapshot could then no longer update.
+   * record's row from outside the transaction. A transaction that reads from one snapshot, as under REPEATABLE READ,
+   * could then no longer update that row to complete the record.
    */
   renewable(isolation: IsolationLevel | undefined): boolean {
     const level = isolation ?? this.dataSource.options.isolationLevel;
@@ -70,8 +72,8 @@ export class GuardedTransactions extends SqlRecordTransactions {
     claim?: Claim,
   ): Promise<T> {
     const guard = this.#guard();
-    // Use only the locks that this call has acquired. Earlier ones may belong to another call, if a queue has started
-    // this one in that call's async context.
+    // Use only the locks that were acquired since this idempotent call began. If a queue has started this call in
+    // another call's async context, older locks may belong to that other call.
     const { callBegunAt } = guard.transactions;
     const leases = contextLeases().filter(
       (lease) =>

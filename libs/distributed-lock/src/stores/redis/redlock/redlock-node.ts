@@ -39,7 +39,7 @@ export interface Outside {
 export interface Granted {
   readonly kind: 'granted';
   readonly fence: number;
-  /** The owner already held the key. */
+  /** True if this owner already held the key on this server before the request. */
   readonly again: boolean;
 }
 export interface Taken {
@@ -73,8 +73,8 @@ const FENCE_RETENTION_MS = 30 * 24 * 60 * 60 * 1_000;
 const REPEAT_RELEASE_MS = 15_000;
 
 /**
- * A release that this server did not confirm. All have the same `key`, so they form one retry queue, and a server that
- * is down gets one attempt at a time.
+ * A release that this server did not confirm, and that is retried. `key` is always empty, so all missed releases share
+ * one retry queue, and a server that is down gets one attempt at a time.
  */
 interface MissedRelease {
   readonly key: '';
@@ -207,7 +207,10 @@ export class RedlockNode {
     await Promise.all([this.#missed.close(0), this.link.close()]);
   }
 
-  /** Waits for the commands in flight. If they were cut off, a lock could stay taken on this server for its TTL. */
+  /**
+   * Waits for the commands in flight. If the connection were closed before they finish, a lock could stay taken on this
+   * server until its TTL ends.
+   */
   async settled(): Promise<void> {
     await Promise.all(this.#inFlight);
   }

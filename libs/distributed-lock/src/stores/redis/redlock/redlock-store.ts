@@ -41,7 +41,7 @@ import {
 } from './redlock-options.js';
 import { tooFewVotes, type Vote } from './too-few-votes.js';
 
-/** A shorter lease could expire during two round trips on a busy network. */
+/** The shortest TTL allowed. On a busy network, a shorter lease could expire within two round trips. */
 const MIN_TTL_MS = 50;
 /** How long `close()` waits for commands in flight. A server that is down never responds. */
 const CLOSE_TIMEOUT_MS = 500;
@@ -74,12 +74,15 @@ class RedlockStore implements LockStore {
   readonly kind = 'redlock';
   readonly minTtlMs = MIN_TTL_MS;
   /**
-   * Markers of scheduled jobs last at most one day, because a server that has lost its data waits for the longest ttl
-   * ever used before it votes again.
+   * The longest TTL (one day) of the keys that record a scheduled job's ticks. A long TTL is costly in Redlock: a
+   * server that has lost its data waits for the longest TTL ever used before it votes again.
    */
   readonly maxMarkerMs = 86_400_000;
   readonly keepsReleasedKeys = true;
-  /** Reports are sent to every server, and one response is enough. */
+  /**
+   * The registry in which each process posts a report about itself. Posts and reads go to every server, and succeed
+   * with the first response.
+   */
   readonly board: ProcessRegistry;
   readonly #nodes: readonly RedlockNode[];
   readonly #majority: number;
@@ -132,8 +135,8 @@ class RedlockStore implements LockStore {
   }
 
   /**
-   * If a majority of servers responds, a lease that no majority has renewed is lost. The other servers' votes are
-   * ignored.
+   * A lease is renewed if a majority of all servers has renewed it, and lost otherwise, whatever the servers that did
+   * not respond have done. Rejects if fewer than a majority respond.
    */
   async renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     if (claims.length === 0) return [];
@@ -150,7 +153,8 @@ class RedlockStore implements LockStore {
   }
 
   /**
-   * If a majority has nothing to release, the lease had already ended. That is a definite result, and needs no retry.
+   * Releases the lock on all servers. If a majority has nothing to release, the lease had already ended: the result is
+   * then `not-owner`, which is definite and needs no retry.
    */
   async release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {
     const votes = await this.#poll(
@@ -164,8 +168,9 @@ class RedlockStore implements LockStore {
   }
 
   /**
-   * The key has a holder if a majority names the same owner. The token is the fence that a majority has: a server that
-   * granted the key after the others had decided may have a different one.
+   * Reads who holds the key. It has a holder if a majority of servers names the same owner. The token must also come
+   * from a majority, because a server that granted the key late, after the others had decided, may have a different
+   * token.
    */
   async look(key: string, timeoutMs: number): Promise<Holder | null> {
     const votes = await this.#poll(
@@ -189,7 +194,10 @@ class RedlockStore implements LockStore {
     return watchMajority(this.#nodes, key, wake);
   }
 
-  /** A release waits only for a majority, so the other servers get a short time to respond first. */
+  /**
+   * Waits briefly for commands in flight, then closes the connections. A release returns once a majority has responded,
+   * so it may still be in flight to the other servers.
+   */
   async close(): Promise<void> {
     this.#membership.close();
     await poll(
@@ -208,7 +216,9 @@ class RedlockStore implements LockStore {
     return new Map(await poll(pending, (responses) => decided(responses.map(([, response]) => response))));
   }
 
-  /** The responses that agree on `what`, if they are a majority of all servers. */
+  /**
+   * Groups the responses by the value that `what` returns. Returns the group that is a majority of all servers, if any.
+   */
   #majorityGroup<A>(
     responses: readonly A[],
     what: (response: A) => unknown,
@@ -235,12 +245,12 @@ class RedlockStore implements LockStore {
 const isHeld = (response: HolderResponse): response is HeldResponse => response.kind === 'held';
 
 /**
- * Identifies the grant in a response, to compare the servers. A released key that stays taken (`minHoldMs`) has no
- * token, so its fence is left out.
+ * The holder and token in a response, as one string by which the servers' responses are compared. It is empty for a
+ * released key that stays taken (`minHoldMs`), because such a key has no holder and no token.
  */
 const grantIn = ({ holder, fence }: HeldResponse): string => (holder === '' ? '' : `${holder} ${fence}`);
 
-/** Null if the server gave no usable response. */
+/** Whether this server has renewed the lease at index `i`. Null if the server gave no usable response. */
 function renewedBy(vote: RenewResponse, i: number): boolean | null {
   if (vote.kind === 'no-response') return null;
   return vote.kind === 'renewals' && vote.renewed[i] === true;

@@ -18,7 +18,7 @@ import { serverOptions, sharesLoginWithSentinels, type RedisAccess } from './cli
 
 export type { RedisAccess };
 
-/** Early 5.x releases have no named export `Redis`. */
+/** Uses the default export, because early 5.x releases of ioredis have no named export `Redis`. */
 const IoRedis: typeof Redis = ioredis.default;
 
 /** Where a Sentinel, or a node of a cluster, listens. */
@@ -73,7 +73,10 @@ export interface RedisPipeline {
   exec(): Promise<[error: Error | null, reply: unknown][] | null>;
 }
 
-/** What a store uses of an ioredis client (5 or 6). Any other client with the first three methods will do. */
+/**
+ * The methods of an ioredis client (5 or 6) that the stores use. Any other client with `evalsha`, `eval` and `info`
+ * also works.
+ */
 export interface RedisClient {
   evalsha(sha1: string, numberOfKeys: number, ...keysAndArguments: string[]): Promise<unknown>;
   eval(script: string, numberOfKeys: number, ...keysAndArguments: string[]): Promise<unknown>;
@@ -108,7 +111,10 @@ export interface RedisConnection {
   masters?(): readonly ClusterMaster[];
   /** New connections to the configured nodes of a cluster. The caller closes them. */
   seeds?(): readonly RedisConnection[];
-  /** Undefined if the client cannot be duplicated, or knows no server yet. The caller disconnects the subscriber. */
+  /**
+   * Opens a pub/sub connection, which the caller must disconnect. Returns undefined if the client cannot be duplicated,
+   * or knows no server yet.
+   */
   openSubscriber?(): RedisSubscriber | undefined;
   /** Closes the client, unless it is the application's. */
   close(): Promise<void>;
@@ -125,8 +131,7 @@ export function messageOf(error: unknown): string {
 }
 
 /**
- * Connects to one server. `factory` names the user's call in errors.
- *
+ * Connects to one server. `factory` is the name of the function that the user has called, for error messages.
  * @throws {LockConfigInvalidError} neither or both of `url` and `client` are set, or the client is for a cluster
  */
 export function connectToServer(
@@ -193,8 +198,8 @@ function sentinelConnection(
   }
   const sharesLogin = sharesLoginWithSentinels(access);
   const client = new IoRedis({
-    // Each sentinel is listed twice. If one responds with NOAUTH, the handler below adds the login, and ioredis tries
-    // that sentinel again without a pause.
+    // List each sentinel twice, so that it gets a second try without a pause. If the first try fails with NOAUTH, the
+    // `sentinelError` handler below adds the login for the second.
     sentinels: sharesLogin ? [...sentinels, ...sentinels] : sentinels,
     name,
     ...access,
@@ -281,7 +286,10 @@ function isNodeRedis(client: RedisClient): boolean {
   return typeof EVALSHA === 'function' && (typeof evalsha !== 'function' || options?.legacyMode === true);
 }
 
-/** When a login fails, ioredis rejects pending commands with an error that contains the password. */
+/**
+ * Rethrows the error without credentials. When a login fails, ioredis rejects pending commands with an error that
+ * contains the password.
+ */
 function rethrowSanitized(error: unknown): never {
   throw sanitizedError(error);
 }
@@ -297,7 +305,10 @@ function mastersOf(cluster: ClusterClient): readonly ClusterMaster[] {
   });
 }
 
-/** No automatic reconnect: the subscriber's owner picks the current server and subscribes again. */
+/**
+ * Options for a pub/sub connection. It does not reconnect automatically: the code that opened it picks the current
+ * server and subscribes again.
+ */
 const SUBSCRIBER = {
   lazyConnect: true,
   enableOfflineQueue: true,
@@ -312,7 +323,7 @@ function subscriberOf(client: RedisClient): RedisSubscriber | undefined {
   return (client as SingleClient).duplicate(SUBSCRIBER);
 }
 
-/** Any node will do: a cluster passes messages on to all of its nodes. */
+/** Opens a pub/sub connection to any one node, since a cluster forwards messages to all of its nodes. */
 function subscriberOfCluster(cluster: ClusterClient): RedisSubscriber | undefined {
   const nodes = cluster.nodes('master');
   return nodes[Math.floor(Math.random() * nodes.length)]?.duplicate(SUBSCRIBER);
@@ -362,7 +373,7 @@ class ManagedConnection implements RedisConnection {
     readonly address: string,
   ) {
     this.#connecting = new Connecting(client, address);
-    // A frozen server accepts connections, but never completes the handshake.
+    // Limit the time for the handshake, because a frozen server accepts connections but never completes the handshake.
     client.on(
       'connect',
       () => (this.#cancelHandshakeTimeout = onResponseTimeout(CONNECT_TIMEOUT_MS, () => this.#drop())),
@@ -377,7 +388,7 @@ class ManagedConnection implements RedisConnection {
   async send<T>(timeoutMs: number, command: (client: RedisClient) => Promise<T>): Promise<T> {
     if (this.client.status !== 'ready') await this.#connecting.ready(timeoutMs);
     const reply = command(this.client); // Sent first, so that creating the timer does not delay it.
-    // Without a reply the connection may be half-open, which TCP detects only minutes later.
+    // Drop the connection if no reply arrives in time. It may be half-open, which TCP detects only minutes later.
     const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_REPLY_TIMEOUT_MS), () => this.#drop());
     try {
       return await reply;

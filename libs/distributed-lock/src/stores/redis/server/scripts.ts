@@ -15,7 +15,10 @@ export function script(text: string): RedisScript {
   return { text, sha1: createHash('sha1').update(text).digest('hex') };
 }
 
-/** Redis rejects fractions. Rounds up, because a lease must not expire in the store before it does for its holder. */
+/**
+ * A duration as whole milliseconds, because Redis rejects fractions. It rounds up, because a lease must not expire in
+ * the store before it does for its holder.
+ */
 export function wholeMs(durationMs: number): string {
   return String(Math.ceil(durationMs));
 }
@@ -31,7 +34,10 @@ const LONGEST_WAIT_MS = 500;
 
 /** Runs scripts with EVALSHA. It sends the text only if the server has not cached the script. */
 export class ScriptRunner {
-  /** Scripts that we have sent. A server drops its script cache on restart, and each cluster node has its own. */
+  /**
+   * Scripts whose text we have already sent. The server may still lack one: it drops its script cache on restart, and
+   * each cluster node has its own cache.
+   */
   readonly #loaded = new Set<RedisScript>();
 
   constructor(private readonly link: RedisConnection) {}
@@ -47,8 +53,8 @@ export class ScriptRunner {
       wasSent = true;
       return this.#evaluate(script, (command, text) => client[command](text, keys.length, ...keys, ...args));
     });
-    // A ready connection has sent the command synchronously. No failure can then be "unsent", so skip the extra
-    // promise.
+    // The `catch` below tags the error of a command that was never sent. If the command has already been sent
+    // synchronously, skip the `catch`, which would cost an extra promise.
     if (wasSent) return reply;
     return reply.catch((error: unknown) => {
       throw wasSent ? error : markUnsent(error);
@@ -89,7 +95,10 @@ export class ScriptRunner {
   }
 }
 
-/** WAIT covers only the writes of its own connection, and is not allowed in a script. So both go in one pipeline. */
+/**
+ * Sends a script and then WAIT, in one pipeline so that both use the same connection. WAIT covers only the writes of
+ * its own connection, and is not allowed inside a script.
+ */
 async function confirmed(
   client: RedisClient,
   command: unknown[],
@@ -104,8 +113,8 @@ async function confirmed(
 }
 
 /**
- * Runs a script on several keys. Its reply has one response per key, in order: see {@link responsesIn}. An `Error` in
- * it rejects only that request. `singleKey` is true if each key needs its own command.
+ * Runs a script on several keys. The reply has one response per key, in order: see {@link responsesIn}. A response that
+ * is an `Error` rejects only the request for that key. `singleKey` is true if each key needs its own command.
  */
 export type SendBatch = (
   keys: string[],
@@ -114,7 +123,10 @@ export type SendBatch = (
   singleKey: boolean,
 ) => Promise<unknown>;
 
-/** The responses in the reply of a batch script. A single response may come without a list. */
+/**
+ * Converts the reply of a batch script into a list with one response per key. For a single key, the script may return
+ * the response without a list.
+ */
 export function responsesIn(reply: unknown): readonly unknown[] {
   return Array.isArray(reply) ? reply : [reply];
 }
@@ -151,8 +163,8 @@ export class ScriptBatches {
   /** The number of commands without a response. */
   #inFlight = 0;
   /**
-   * The number of consecutive commands with a single request. A few of them also occur at high load, so only a long
-   * streak stops the batching.
+   * The number of consecutive commands that carried only one request. Such commands also occur at high load, so
+   * batching stops only after a long streak of them.
    */
   #singles = LOW_LOAD_STREAK;
 
@@ -191,7 +203,8 @@ export class ScriptBatches {
   #flush(): void {
     const requests = this.#requests;
     this.#requests = [];
-    // Batches have equal sizes, so that the server works on one while this process handles another.
+    // Split the requests into batches of equal size, so that the server can work on one batch while this process
+    // handles another.
     const commands = this.singleKey ? requests.length : Math.ceil(requests.length / this.maxBatchSize);
     const batchSize = Math.ceil(requests.length / commands);
     this.#singles = batchSize === 1 ? this.#singles + 1 : 0;
@@ -214,7 +227,8 @@ export class ScriptBatches {
       for (let i = 0; i < requests.length; i += 1) settleRequest(requests[i] as ScriptRequest, responses[i]);
     } catch (error) {
       this.#inFlight -= 1;
-      // Redis raises both errors before it runs the script: the keys are in several slots, or one key is forbidden.
+      // After CROSSSLOT (the keys are in several slots) or NOPERM (one key is forbidden), resend each request alone.
+      // That is safe, because Redis raises both errors before it runs the script.
       const isSpread = !singleKey && messageOf(error).startsWith('CROSSSLOT');
       if (isSpread) this.singleKey = true;
       if (isSpread || (requests.length > 1 && messageOf(error).startsWith('NOPERM'))) {
@@ -226,7 +240,10 @@ export class ScriptBatches {
   }
 }
 
-/** Keeps the order. Each batch has at most `batchSize` requests and {@link MAX_BATCH_BYTES}, or a single request. */
+/**
+ * Splits the requests into batches, in order. Each batch has at most `batchSize` requests and {@link MAX_BATCH_BYTES}.
+ * A request that is larger than that gets a batch of its own.
+ */
 function splitIntoBatches(requests: ScriptRequest[], batchSize: number): ScriptRequest[][] {
   if (requests.length === 1) return [requests];
   const batches: ScriptRequest[][] = [];

@@ -1,5 +1,6 @@
-// The markers of `attempt.transaction()`: rows of the idempotency table in the application's database, wherever the
-// records are. The TypeORM guard and `FencedDatabase` each create one `SqlMarkers`.
+// Stores the markers of `attempt.transaction()`. They are rows of the idempotency table in the application's database,
+// even if the idempotency records are in another store. The TypeORM guard and `FencedDatabase` each create one
+// `SqlMarkers`.
 
 import { type Lease, Opening, runOutside } from '../../../core/index.js';
 import { KEEP_MARKER_MS, type MarkerDatabase, type RecordTransactions } from '../../../idempotency/index.js';
@@ -24,10 +25,10 @@ const TIMEOUT_MS = 5_000;
  * statement.
  */
 const BATCH_MS = 100;
-/** Sorts after every character of base64url. */
+/** The upper bound for a range query on an id prefix: `~` sorts after every character of base64url. */
 const AFTER_ALL_IDS = '~';
 
-/** The column with a row's expiry, and its value for a time from now. */
+/** For each dialect: the column with a row's expiry, and the SQL for an expiry `ms` milliseconds from now. */
 const EXPIRY: Readonly<Record<Dialect, { readonly column: string; readonly after: (ms: number) => string }>> =
   {
     postgres: {
@@ -38,8 +39,8 @@ const EXPIRY: Readonly<Record<Dialect, { readonly column: string; readonly after
     mysql: { column: 'expires_at_us', after: (ms) => `${NOW_MICROS.mysql} + ${ms} * 1000` },
   };
 /**
- * The longest that a marker is kept after its call has ended. Markers of unfinished calls expire later, so the expiry
- * tells the two apart.
+ * The longest that a marker is kept after its call has ended. Markers of unfinished calls expire later than this, so a
+ * marker's expiry shows whether its call has ended.
  */
 const LONGEST_RETENTION_MS = KEEP_MARKER_MS / 2;
 

@@ -34,10 +34,16 @@ import {
 const NOW = NOW_MICROS.mysql;
 const EXPIRED = `expires_at_us <= ${NOW}`;
 const LIVE = `expires_at_us > ${NOW}`;
-/** How long an expired row stays, so that a recreated row gets a higher fence. */
+/**
+ * How long an expired row stays before it is purged. Fencing tokens come from the clock, so this delay gives a
+ * recreated row a higher token than the purged one.
+ */
 const PURGE_MARGIN_US = 50_000;
 
-/** Texts are read as bytes, so the character set of the connection does not matter. */
+/**
+ * The SELECT list of a record, without the result body. Texts are read as bytes, so the character set of the connection
+ * does not matter.
+ */
 const COLUMNS_BUT_BODY =
   'state, CAST(owner_id AS BINARY) AS owner_id, CAST(fence AS CHAR) AS fence, attempt, taken_over, ' +
   'CAST(fingerprint AS BINARY) AS fingerprint, CAST(label AS BINARY) AS label, ' +
@@ -105,7 +111,7 @@ export function mysqlRecords(table: string, name: string): RecordStatements {
       const [found] = await rowsOf<Record<string, unknown>>(session, MYSQL_TABLE_CHECK, [name]);
       await session.query(`SELECT ${COLUMNS} FROM ${table} LIMIT 0`);
       if (Number(found?.['read_only']) === 1) return 'this server is read-only. Connect to the primary';
-      // These write no row, but need the privileges of a claim.
+      // Test the INSERT and UPDATE privileges that a claim needs, with statements that write no row.
       await session.query(`INSERT INTO ${table} SELECT * FROM ${table} WHERE FALSE`);
       await session.query(`UPDATE ${table} SET id = id WHERE FALSE`);
       if (found?.['engine'] !== 'InnoDB') return `its engine is ${String(found?.['engine'])}, not InnoDB`;
@@ -152,7 +158,8 @@ export function mysqlRecords(table: string, name: string): RecordStatements {
       return (await find(session, id)) ? 'running' : 'absent';
     },
     read: async (session, id) => recordOf(await find(session, id)),
-    // It deletes by key. A DELETE of a range would also lock the gap after it, and so reject the claims of transactions.
+    // Selects the expired ids, then deletes by primary key. A DELETE of a range would also lock the index gap after
+    // that range, and claims that are made inside transactions would be rejected because of that lock.
     async purge(session, limit) {
       const isExpired = `expires_at_us <= ${NOW} - ${PURGE_MARGIN_US}`;
       const oldest = `SELECT id FROM ${table} WHERE ${isExpired} ORDER BY expires_at_us LIMIT ?`;
@@ -226,8 +233,8 @@ function batchedRecords(table: string): BatchedRecords {
         `${set}held.outcome = item.outcome, held.codec = item.codec, held.body = item.body`,
         `owner_id = claimant AND state = '${state}' AND ${LIVE}`,
       );
-      // If fewer rows changed, the count does not say which completion failed. A completion is safe to repeat, so each
-      // is then sent again alone.
+      // If fewer rows changed than the batch has records, the count does not say which update failed. Then return no
+      // results, so that each record is completed again in its own statement, which is safe to repeat.
       return changed === items.length ? items.map(({ key }) => ({ key, ok: true })) : [];
     },
   });
@@ -244,12 +251,12 @@ function batchedRecords(table: string): BatchedRecords {
 }
 
 /**
- * Undoes claims in a batch. It reads first, because most undos find no record, and an UPDATE does not say which rows it
- * has changed.
+ * Undoes claims in a batch. It reads the records before it updates them, because in most cases there is no record to
+ * undo, and an UPDATE does not say which rows it has changed.
  */
 function undoOperation(table: string): MysqlOperation<{ key: string; ownerId: string; keepMs: number }> {
   const isRunning = `state = 'running' AND ${LIVE}`;
-  // No value depends on another assigned column: a multi-table UPDATE assigns them in any order.
+  // No assignment here reads a column that another one sets, because a multi-table UPDATE applies them in any order.
   const set =
     `attempt = attempts_left, state = IF(taken_over, state, 'absent'), fingerprint = IF(taken_over, fingerprint, ''), ` +
     `owner_id = NULL, leased_until_us = IF(taken_over, ${NOW}, NULL), ` +
@@ -271,8 +278,8 @@ function undoOperation(table: string): MysqlOperation<{ key: string; ownerId: st
       }));
       const changed =
         owned.length && (await batch.update(changes, set, `owner_id = claimant AND ${isRunning}`));
-      // If a record was taken over since the read, the row count does not say which. The undos of all owned records are
-      // then sent again alone.
+      // If fewer rows changed than expected, a record was taken over since the read, but the count does not say which.
+      // Then return no result for the records that we owned, so that each is undone again in its own statement.
       const decided = changed === owned.length ? items : items.filter((item) => !owned.includes(item));
       return decided.map((item) => ({ key: item.key, ok: owned.includes(item) }));
     },
@@ -289,8 +296,8 @@ interface ClaimStep {
 }
 
 /**
- * The update that claims or abandons the row that was read. Undefined if it may not be changed. The UPDATE checks the
- * condition again.
+ * The update that claims the record that was read, or marks it as abandoned. Undefined if the record must stay as it
+ * is. The UPDATE's WHERE clause checks again what the read has found.
  */
 function stepFor(found: RecordRow | undefined, claim: RecordClaim): ClaimStep | undefined {
   const { ownerId, fingerprint, label, takeOver, maxAttempts } = claim;
@@ -356,7 +363,7 @@ function changesAt(ending: RecordEnding | FinalAnswer): Changes {
   }
 }
 
-/** Collations that tell any two texts apart. */
+/** Binary collations, under which two different texts never compare as equal. */
 const ASCII = 'CHARACTER SET ascii COLLATE ascii_bin';
 const UTF8 = 'CHARACTER SET utf8mb4 COLLATE utf8mb4_bin';
 
@@ -414,15 +421,17 @@ function asRow(found: Readonly<Record<string, unknown>>): RecordRow {
 /** A statement prefix that turns off waiting for row locks. MariaDB executes it, and MySQL sees only a comment. */
 const WITHOUT_WAITING = '/*M! SET STATEMENT innodb_lock_wait_timeout = 0 FOR */ ';
 /**
- * The shortest lock wait on MySQL. It cannot be set for one statement, so it is set on the session and then restored.
+ * The shortest row lock timeout that MySQL allows. It cannot be set for one statement, so it is set on the session and
+ * then restored.
  */
 const SHORTEST_SECONDS = 1;
 
 type WithShortestLockWait = <T>(session: Session, work: (prefix: string) => Promise<T>) => Promise<T>;
 
 /**
- * Keeps the statements of `work` from waiting for other transactions. Each must begin with the prefix that `work` is
- * given. On MySQL they wait for up to a second, and setting that limit takes two more statements.
+ * Returns a function that runs `work` with the shortest possible wait for row locks. Each statement of `work` must
+ * begin with the prefix that `work` is given. On MariaDB the statements do not wait at all. On MySQL they wait for up
+ * to a second, and setting that limit takes two more statements.
  */
 export function shortestLockWait(): WithShortestLockWait {
   let onMariaDb: boolean | undefined; // Cached, because a store always uses the same server.

@@ -16,16 +16,21 @@ import type { RecordStatements } from './records.js';
 /** Thrown to roll the transaction back. It never reaches the caller. */
 class RollBack extends Error {}
 
-/** How often a claim is attempted. Each lost race means that another caller has made progress. */
+/** The most attempts to claim a record. An attempt is repeated only if another caller has won the race for it. */
 const MOST_RACES = 50;
 
 export interface RecordTransaction {
   readonly session: SqlSession;
   /** The ORM's transaction handle, such as an `EntityManager`, through which the work writes. */
   readonly manager: unknown;
-  /** True if all reads of the transaction see one snapshot, so that it would not see a renewal of the record. */
+  /**
+   * True if all reads of the transaction see one snapshot, as under REPEATABLE READ. The transaction would not see a
+   * renewal of the record's lease, so renewals are stopped.
+   */
   readonly oneSnapshot: boolean | undefined;
-  /** Read after a failure: whether the server has rejected its COMMIT. */
+  /**
+   * The live state of the transaction. It is read after a failure, to learn whether the server has rejected the COMMIT.
+   */
   readonly progress: { readonly isCommitRejected: boolean } | undefined;
 }
 
@@ -90,7 +95,10 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
     throw new Error(`another caller was faster ${MOST_RACES} times in a row`);
   }
 
-  /** Null if another caller won the race. */
+  /**
+   * Makes one attempt to claim the record and run `work` in one transaction. Null if another caller won the race for
+   * the record.
+   */
   async #claimOnce(
     claim: RecordClaim,
     isolation: IsolationLevel | undefined,
@@ -99,7 +107,10 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
     const { id, ownerId, leaseMs } = claim;
     const { statements } = this;
     let entered: RecordTransaction | undefined;
-    /** True while the record is being completed. If that fails, no COMMIT follows. */
+    /**
+     * True while the work's result is being written to the record. An error at that stage proves a rollback, because
+     * COMMIT is then never sent.
+     */
     let isSettling = false;
     let response: ClaimAnswer | null = null;
     const runIfClaimed = async (transaction: RecordTransaction): Promise<ClaimAnswer | null> => {

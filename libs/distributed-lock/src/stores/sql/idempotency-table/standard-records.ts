@@ -29,7 +29,9 @@ import {
   type Session,
 } from './records.js';
 
-/** Not now(), which is frozen during a transaction, nor clock_timestamp(), which advances within a statement. */
+/**
+ * The current time. now() would be frozen during a transaction, and clock_timestamp() would advance within a statement.
+ */
 const NOW = 'statement_timestamp()';
 
 const POSTGRES: SqlSyntax = {
@@ -45,12 +47,13 @@ const POSTGRES: SqlSyntax = {
 /** The record statements for PostgreSQL. `table` is quoted, with its schema where there is one. */
 export function postgresRecords(table: string, name: string): RecordStatements {
   const sql = new RecordSql(table, POSTGRES);
-  // Returns the inserted or updated row. Otherwise it returns the conflicting row, unless that is newer than the
-  // snapshot.
+  // Returns the inserted or updated row. If the upsert changes nothing, it returns the existing row instead, or no row
+  // if that row was committed after the statement's snapshot.
   const claim = `
     WITH step AS (${sql.upsert} RETURNING ${sql.columns})
     SELECT * FROM step UNION ALL ${sql.select} AND NOT EXISTS (SELECT FROM step)`;
-  // Without the advisory lock, a claim would wait for another transaction that has the record, and occupy a connection meanwhile.
+  // Tries the record's advisory lock, and inserts only if it gets that lock. A plain INSERT would wait for another open
+  // transaction that has claimed the record, and occupy a connection meanwhile.
   const lockAndInsert = `
     WITH lock AS (SELECT pg_try_advisory_xact_lock(${POSTGRES.number(7)}) AS free),
       step AS (${sql.insert('FROM lock WHERE free')} ON CONFLICT (id) DO NOTHING RETURNING fence)
@@ -129,7 +132,8 @@ function batchedRecords(table: string): BatchedRecords {
   };
   const operations: Partial<Record<string, PostgresOperation>> = {};
   const settle = (id: string, ownerId: string, ending: RecordEnding | FinalAnswer): readonly Change[] => {
-    // For the endings that are batched, the text of the statement depends only on their kind.
+    // Cache one operation per `ending.kind` (how the attempt has ended). For the kinds that are batched, the SQL text
+    // depends on nothing else.
     const operation = (operations[ending.kind] ??= {
       ...base,
       write: (items) => sqlFor(items).settle(id, ownerId, ending).sql,
@@ -146,13 +150,13 @@ function batchedRecords(table: string): BatchedRecords {
 
 interface LockedInsert {
   readonly free: boolean;
-  /** Null if the record exists. */
+  /** The fencing token of the inserted record. Null if nothing was inserted, as when the record already exists. */
   readonly fence: string | null;
 }
 
 /**
- * The number of a record's advisory lock: the first 64 bits of its id, which is a digest. After a collision, one of the
- * calls merely has to retry.
+ * The number of a record's advisory lock: the first 64 bits of its id, which is a digest. If two records get the same
+ * number, one of their calls merely has to retry.
  */
 function lockNumber(id: string): string {
   return Buffer.from(id, 'base64url').readBigInt64BE(0).toString();
@@ -202,7 +206,8 @@ export function sqliteRecords(table: string, name: string): RecordStatements {
       return primaryKey?.names === 'id' ? null : 'its primary key is not the column id';
     },
     claim,
-    // The plain claim suffices, because a SQLite transaction holds the write lock of the whole file.
+    // A claim inside a transaction needs no extra lock here, because a SQLite transaction holds the write lock of the
+    // whole file.
     claimWithin: claim,
   };
 }
@@ -210,7 +215,8 @@ export function sqliteRecords(table: string, name: string): RecordStatements {
 type Shared = Omit<RecordStatements, 'create' | 'check' | 'claim' | 'claimWithin'>;
 
 /**
- * All statements but the claim. `changed` wraps a write so that the driver returns its rows like those of a SELECT.
+ * Builds the record operations that PostgreSQL and SQLite share, which are all except the claim. `changed` wraps a
+ * write so that the driver returns its rows like those of a SELECT.
  */
 function sharedStatements(sql: RecordSql, changed: (statement: string) => string, locking: string): Shared {
   const count = async (session: Session, statement: string, parameters: unknown[]): Promise<number> =>
@@ -255,10 +261,10 @@ interface SqlSyntax {
   readonly now: string;
   readonly nowMicros: string;
   readonly larger: 'greatest' | 'max';
-  /** The placeholder with that number, typed as text or as a number. */
+  /** The SQL placeholder for the parameter at this position, typed as text. `number` below types it as a number. */
   readonly text: (number: number) => string;
   readonly number: (number: number) => string;
-  /** The time that many milliseconds from now. */
+  /** The SQL for the time `ms` milliseconds from now, where `ms` is a SQL expression. */
   readonly after: (ms: string) => string;
   readonly msUntil: (time: string) => string;
 }
@@ -269,7 +275,10 @@ interface Sql {
   readonly parameters: unknown[];
 }
 
-/** How long an expired row stays, so that a row that is recreated in the same clock tick still gets a higher fence. */
+/**
+ * How long an expired row stays before it is purged. Fencing tokens come from the clock, so without this delay a row
+ * that is recreated in the same clock tick would not get a higher token.
+ */
 const PURGE_MARGIN_MS = 50;
 
 /** The statements that PostgreSQL and SQLite share. */
@@ -277,7 +286,7 @@ class RecordSql {
   constructor(
     private readonly table: string,
     private readonly syntax: SqlSyntax,
-    /** In a batch, the relation that has the parameters. */
+    /** Set for a batched statement: the SQL relation that has one row of parameters for each item of the batch. */
     private readonly items?: string,
   ) {}
 
@@ -377,7 +386,7 @@ class RecordSql {
     }
   }
 
-  /** Parameters: id, owner. Finds the record that this owner completed. */
+  /** A query that returns a row if this owner has completed the record. Parameters: id, owner. */
   get completed(): string {
     return `SELECT 1 AS completed FROM ${this.table} WHERE ${this.#completed}`;
   }
@@ -408,11 +417,15 @@ class RecordSql {
     );
   }
 
-  /** Parameters: the maximum number of rows. `locking` keeps two purges from waiting for each other. */
+  /**
+   * Deletes the oldest expired rows. Parameter: the maximum number of rows. `locking` is a clause such as `FOR UPDATE
+   * SKIP LOCKED`, which keeps two purges from waiting for each other.
+   */
   purge(locking = ''): string {
     const expired = `expires_at <= ${this.syntax.after(`(-${PURGE_MARGIN_MS})`)}`;
     const oldest = `SELECT id FROM ${this.table} WHERE ${expired} ORDER BY expires_at LIMIT ${this.syntax.number(1)}`;
-    // PostgreSQL may run a plain subquery again for each row, and so exceed the limit. It runs a locking CTE once.
+    // Select the ids in a CTE with the locking clause, which PostgreSQL runs only once. It may run a plain subquery
+    // again for each row, and would then delete more rows than the limit.
     const batch = `WITH batch AS (${oldest} ${locking}) SELECT id FROM batch`;
     return `DELETE FROM ${this.table} WHERE ${expired} AND id IN (${batch}) RETURNING id`;
   }

@@ -25,15 +25,18 @@ export interface Look {
   /** Whether the session lock was acquired. Null if it was not tried, because another owner has the lease. */
   readonly got: boolean | null;
   readonly ownerId: string | null;
-  /** Zero or negative if the lease has expired, or never existed. */
+  /** The time left on the lease. Zero or negative if the lease has expired, or never existed. */
   readonly remainingMs: number;
-  /** The server is no longer the primary, so the row may be outdated. */
+  /** True if the server is no longer the primary, so the lease row that was read may be outdated. */
   readonly readOnly: boolean;
 }
 
 /** The operations on the locks that a database server holds for a session, in the SQL of one dialect. */
 export interface SessionLocks {
-  /** The server's name for the lock of a key. If two keys get the same name, they only wait for each other. */
+  /**
+   * The name of the database lock for a key. A collision is harmless: two keys with the same name only wait for each
+   * other.
+   */
   nameOf(key: string): string;
   /**
    * Prepares a new connection.
@@ -42,13 +45,14 @@ export interface SessionLocks {
    */
   prepare(session: LockSession): Promise<void>;
   /**
-   * Reads the lease row, and tries the lock unless another owner has the lease. Keys are passed in their stored form.
+   * Reads the lease row, and tries to take the session lock `name` unless another owner has the lease. The key of
+   * `claim` must be in the form in which the table stores it.
    */
   look(session: LockSession, name: string, claim: LockClaim): Promise<Look>;
   /**
-   * Ensures that this session holds these locks, and resolves with their names, except those that a client outside this
-   * library holds. If another session of this library holds one, it can only be this process's previous session, whose
-   * end the server has not yet detected.
+   * Acquires any of these locks that this session does not hold yet. Resolves with `names`, except for locks that a
+   * client outside this library holds. A lock that another session of this library holds is included: that can only be
+   * this process's previous session, whose end the server has not yet detected.
    */
   keep(session: LockSession, names: readonly string[]): Promise<ReadonlySet<string>>;
   /** Releases the lock and wakes its waiters. False if the session did not hold it, which should not happen. */
@@ -68,14 +72,17 @@ export interface SessionLocks {
 }
 
 const OPEN_TIMEOUT_MS = 3_000;
-/** Error codes of a connection that an administrator or the next owner has terminated. The step is sent again. */
+/**
+ * Error codes of a connection that an administrator or the lock's next owner has terminated. The failed operation is
+ * retried once, on a new connection.
+ */
 const CONNECTION_TERMINATED = /^(?:57P01|ER_CONNECTION_KILLED)$/;
 
 /**
- * Keeps the connection in a pool of its own, so that no other code can borrow it.
+ * Keeps the connection that holds the session locks in a pool of its own, so that no other code can borrow it.
  *
- * Whenever its state is uncertain, the connection is destroyed, and the next step opens another. The server releases
- * the locks of the old one, while the lease rows still exclude other owners.
+ * Whenever the connection's state is uncertain, it is destroyed, and the next operation opens another. The server then
+ * releases the old connection's locks, but the lease rows still exclude other owners.
  */
 export class SessionPin {
   #live: Promise<PinnedSession> | undefined;
@@ -87,7 +94,10 @@ export class SessionPin {
     private readonly onLeaseExpired: LeaseExpired,
   ) {}
 
-  /** The work does not start once `timeoutMs` has passed, because the caller has stopped waiting. */
+  /**
+   * Runs `work` on the connection that holds the locks. The work does not start once `timeoutMs` has passed, because
+   * the caller has stopped waiting.
+   */
   async run<T>(
     timeoutMs: number,
     work: (session: PinnedSession, remainingMs: () => number) => Promise<T>,
@@ -118,7 +128,8 @@ export class SessionPin {
     }));
     const session = await live;
     if (!session.ended) return session;
-    // Concurrent calls find the same ended session. Only the first replaces it, or each would open and leak a connection.
+    // Concurrent calls may all find that the session has ended. Only the first discards it, so that they share one new
+    // connection instead of each opening and leaking one.
     if (this.#live === live) this.#live = undefined;
     return this.#session(remainingMs);
   }
@@ -126,7 +137,8 @@ export class SessionPin {
   async #open(remainingMs: () => number): Promise<PinnedSession> {
     const session = await this.#pinned(await this.#connect());
     try {
-      // The server has completed the handshake, so it is alive. It gets as long for the setup as the caller will wait.
+      // The server has completed the handshake, so it is alive. Let the session setup take as long as the caller will
+      // wait, and at least `OPEN_TIMEOUT_MS`.
       await session.inTurn(
         () => Math.max(remainingMs(), OPEN_TIMEOUT_MS),
         () => this.locks.prepare(session),
@@ -155,7 +167,10 @@ export class SessionPin {
   }
 }
 
-/** A step gets at least this long, because its timeout destroys the connection and releases all its session locks. */
+/**
+ * The minimum timeout of an operation on this connection. A timeout is costly: it destroys the connection, which
+ * releases all its session locks.
+ */
 const MIN_TIMEOUT_MS = 1_000;
 
 /** A connection and the locks that it holds. Both end together. */
@@ -189,12 +204,12 @@ export class PinnedSession implements LockSession {
   }
 
   /**
-   * Runs `work` after all earlier steps, unless it has timed out by then. If a step fails or gets no response in time,
-   * it is unknown which locks this connection holds, so the connection is destroyed.
+   * Runs `work` after all earlier operations on this connection, unless it has timed out by then. If an operation fails
+   * or gets no response in time, it is unknown which locks this connection holds, so the connection is destroyed.
    */
   inTurn<T>(remainingMs: () => number, work: () => Promise<T>): Promise<T> {
     const turn = this.#lastTurn.then(() => this.#step(remainingMs(), work));
-    // The caller gets the error through `turn`. It must not fail the next step.
+    // The caller gets the error through `turn`. Ignore it here, so that it does not fail the next queued operation.
     this.#lastTurn = turn.catch(() => undefined);
     return turn;
   }
@@ -243,7 +258,8 @@ class HeldLocks {
   }
 
   /**
-   * Records that the lock `name` is held for `grant`. The entry expires after `ttlMs`, unless this is called again.
+   * Records that the session lock `name` is held for the lease `grant` (its owner id and key). The entry expires after
+   * `ttlMs`, unless this is called again.
    */
   keep(name: string, grant: string, ttlMs: number): void {
     const grants = this.#users.get(name) ?? new Map<string, NodeJS.Timeout>();

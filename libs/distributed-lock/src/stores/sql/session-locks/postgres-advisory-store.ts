@@ -31,17 +31,20 @@ export function advisoryLockStore(database: SqlDatabase, table = DEFAULT_LEASE_T
 
 const CHANNEL = 'nestjs_distributed_lock';
 /**
- * The `application_name` of our sessions. Together with the role, it tells them, which may be terminated, from other
- * sessions that use the same lock number.
+ * The `application_name` of our sessions. Only a session with this name and our database role may be terminated, and
+ * never an unrelated session that uses the same lock number.
  */
 const SESSION_NAME = 'nestjs-distributed-lock session';
 /**
- * The condition for one of our sessions. It also accepts a W3C `traceparent`, with which OpenTelemetry's
- * `enableTraceContextPropagation` replaces the name of each session.
+ * A SQL condition that is true for this library's sessions. It also accepts a name in the form of a W3C `traceparent`,
+ * because OpenTelemetry's `enableTraceContextPropagation` replaces each session's name with one.
  */
 const HAS_OUR_NAME = `(activity.application_name = '${SESSION_NAME}'
   OR activity.application_name ~ '^00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$')`;
-/** A session that has been idle for this long, although its lease has expired, belongs to a frozen process. */
+/**
+ * A session that still holds the lock of an expired lease, and has been idle for this long, is taken to belong to a
+ * frozen process and may be terminated.
+ */
 const IDLE_MS = 500;
 const NEVER_LEASED_MS = -Number.MAX_SAFE_INTEGER;
 
@@ -62,7 +65,7 @@ export class AdvisoryLocks implements SessionLocks {
 
   async prepare(session: LockSession): Promise<void> {
     const [row] = await rowsOf(session, 'SELECT pg_backend_pid() AS pid');
-    // Check for a connection pooler first, because it would pass our session settings on to other clients.
+    // Reject a connection pooler before changing session settings, because it would pass them on to other clients.
     requireOwnBackend(session, Number(row?.['pid']));
     await session.query(PREPARE, [SESSION_NAME]);
     const client = session.connection;

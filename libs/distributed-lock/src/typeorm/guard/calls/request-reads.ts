@@ -11,19 +11,29 @@ import { ContextSlot } from '../hooks/context-slot.js';
 
 const MOST_ROWS = 1_000;
 const MOST_READS_OF_ROW = 4;
-/** Nothing marks the end of code outside a request or job, so the number and the age of its remembered queries are limited. */
+/**
+ * The most queries whose reads are kept for one async context outside a request or job. Nothing signals when such code
+ * has ended, so these reads are limited by number here, and by age below.
+ */
 const MOST_QUERIES = 16;
 const LONGEST_AGE_MS = 60_000;
 
 /** When and where a query read its rows, and under which locks. */
 export interface Reading {
-  /** The sequence number of the query, or of its transaction's snapshot. */
+  /**
+   * When the query ran, or when its transaction took its snapshot, as a value of the counter `nextSequenceNumber()`.
+   */
   readonly at: number;
-  /** The sequence number at which the rows arrived. They include what their own transaction had written by then. */
+  /**
+   * When the rows arrived, as a sequence number. The rows include what the query's own transaction had written by then.
+   */
   readonly loadedAt?: number;
   /** The locks in the async context of the query, including those whose work had ended. */
   readonly under: readonly Lease[];
-  /** The locks of `under` whose work was still running, even if their lease was lost. */
+  /**
+   * The locks in the query's async context whose locked call was still running at the time of the query, even if the
+   * lease was lost.
+   */
   readonly atWork: readonly Lease[];
   readonly site: CallSite | undefined;
 }
@@ -38,19 +48,25 @@ export interface RowSnapshot {
   readonly rowId?: string | undefined;
   /** The JSON of each object among the values, taken at the read, because the application may edit the object later. */
   readonly texts?: readonly (string | undefined)[] | undefined;
-  /** The latest read of the same row under each later lock. */
+  /** Later reads of the same row: for each lock, the latest read that was made under it. */
   rereads?: WeakMap<Lease, RowSnapshot>;
-  /** True if the object may have a loaded to-many or inverse relation. */
+  /** True if the loaded entity object may contain related rows, through a to-many or inverse relation. */
   readonly hasRelatedRows?: boolean;
   /** True if the row comes from the stored result of an idempotent call, and not from a query. */
   readonly isReplayed?: boolean | undefined;
-  /** True if the query named a base class of `entity`. */
+  /** True if the query asked for a base class, and the row was loaded as its subclass `entity`. */
   readonly isOfBaseClass?: boolean | undefined;
-  /** True once the request has loaded and written this row under one lock. Its later writes probably do not use this read. */
+  /**
+   * True once the request has loaded the row again and written it, both under the same lock. The request's later writes
+   * are then probably based on that newer read, and not on this one.
+   */
   isSuperseded?: boolean | undefined;
   /** What the request has written to the row, under the lock of this read. */
   ownWrite?: OwnWrite;
-  /** True if another job may have made this read, in a shared async context. */
+  /**
+   * True if this read may have been made by another job that shares the async context, such as another branch of a
+   * `Promise.all()`.
+   */
   mayBeForeign?: boolean;
 }
 
@@ -77,7 +93,7 @@ export interface RowReads {
   readonly ofContext: readonly RowSnapshot[];
 }
 
-/** The reads of one request, job or query. Its size is bounded: it forgets the oldest rows. */
+/** Stores which fenced rows one request, job or query has read. Its size is bounded: it forgets the oldest rows. */
 class ReadLog {
   readonly rows = new Map<string, RowSnapshot[]>();
   readonly createdAtMs = performance.now();
@@ -85,15 +101,16 @@ class ReadLog {
   readonly job = currentJob();
   over = false;
   /**
-   * True once other work has started in the query's async context before the query returned. Its rows may then belong
-   * to another job.
+   * True once another query or lock request has started in the same async context before this log's query returned. The
+   * code that finds this log in its context may then be a different job from the one that read the rows.
    */
   isShared = false;
 
   add(rowId: string, snapshot: RowSnapshot): void {
     if (this.isShared) snapshot.mayBeForeign = true;
     const reads = this.rows.get(rowId) ?? [];
-    // Over the limit, drop the second read and keep the first, which is the most likely to precede the lock.
+    // If the row has too many reads, drop the second oldest. The oldest is kept, because it is the most likely to have
+    // been made before the lock was acquired.
     if (reads.push(snapshot) > MOST_READS_OF_ROW) reads.splice(1, 1);
     this.rows.set(rowId, reads);
     if (this.rows.size > MOST_ROWS) this.rows.delete(this.rows.keys().next().value as string);
@@ -119,10 +136,13 @@ const scopeLogs = new WeakMap<object, ReadLog>();
 const httpRequests = channel('http.server.request.start');
 let trackers = 0;
 
-/** Starts a log for each HTTP request, before middleware and guards can read. Returns the function that stops it. */
+/**
+ * Makes each HTTP request record the rows that it reads, starting before its middleware and Nest guards run. Returns a
+ * function that turns this off.
+ */
 export function trackHttpRequests(): () => void {
-  // Node propagates an AsyncLocalStorage only from its first use on, so use it once now. Otherwise unrelated code would
-  // see the first read.
+  // Node propagates an AsyncLocalStorage only from its first use on, so use it once now. Otherwise the context of the
+  // first tracked query would leak into unrelated code.
   contexts.run({ http: undefined, queries: [] }, () => undefined);
   if (trackers++ === 0) httpRequests.subscribe(onHttpRequest);
   let stopped = false;
@@ -143,7 +163,10 @@ function onHttpRequest(message: unknown): void {
   contexts.enterWith({ http, queries: [] });
 }
 
-/** Runs a query that loads fenced rows. Not an async function: it has to mark the context of its caller. */
+/**
+ * Runs a query that loads fenced rows. Outside a request, it adds the query's read log to the caller's async context,
+ * which is why this is not an async function.
+ */
 export function trackQuery<T>(entity: string, query: () => Promise<T>): Promise<T> {
   const http = contexts.getStore()?.http;
   let queries: ReadLog[] = [];
@@ -161,9 +184,9 @@ export function trackQuery<T>(entity: string, query: () => Promise<T>): Promise<
 }
 
 /**
- * Called when a query or a lock request starts. Outside a request, a query's log leaks into the async context of other
- * jobs that one `Promise.all()` starts after it. If work starts before the query's rows have arrived, it may be such a
- * job, so those rows are marked as `mayBeForeign`.
+ * Called when a query or a lock request starts. Outside a request, a query adds its read log to the caller's async
+ * context, so later branches of the same `Promise.all()` see that log too. Work that starts before the query's rows
+ * have arrived may be such an unrelated branch. Those rows are therefore marked as `mayBeForeign`.
  */
 export function noteNewWork(): void {
   const context = contexts.getStore();
@@ -200,7 +223,7 @@ function visibleLogs(): readonly ReadLog[] {
   if (request) return [request];
   const oldestMs = performance.now() - LONGEST_AGE_MS;
   const job = currentJob();
-  // A worker's async context keeps the logs of its previous jobs.
+  // A queue worker's async context still has the read logs of its previous jobs, so accept only the current job's logs.
   const isOwn = (log: ReadLog): boolean => !job?.isFromQueue || log.job === job;
   return (
     contexts.getStore()?.queries.filter((log) => !log.over && log.createdAtMs > oldestMs && isOwn(log)) ?? []
@@ -214,7 +237,10 @@ function requestLog(): ReadLog | undefined {
   return handler && !handler.over ? logOf(handler) : undefined;
 }
 
-/** The read log of the current job. Undefined in a request, because the request's log has all reads. */
+/**
+ * The log of the rows that the current job has read. Undefined inside a request, because the request's own log already
+ * has all reads.
+ */
 function jobLog(): ReadLog | undefined {
   const key = requestLog() ? undefined : currentJob()?.key;
   return key && logOf(key);

@@ -21,20 +21,35 @@ type RecordStage = 'open' | 'complete' | 'ending' | 'committed' | 'rolled back';
  * `TransactionOwners`.
  */
 interface SessionMark {
-  /** False while the mark does not yet name all of the transaction's `owners`. */
+  /**
+   * False while the session's `application_name` does not yet name all the locks that the transaction's statements ran
+   * under.
+   */
   isCurrent: boolean;
   /**
-   * The list of leases that was last added to `owners`. Under a multi-key lock each statement has the same list, so it
-   * is added only once.
+   * The array of leases that was last added to the transaction's `owners` (the locks that its statements ran under).
+   * Under a multi-key lock each statement has the same array, so it is added only once.
    */
   lastTracked?: readonly Lease[];
-  /** How many of `leases` have been added to `owners`. */
+  /**
+   * The size of the transaction's set `leases` when that set was last copied into its set `owners`. The copy is
+   * repeated only if the size has changed.
+   */
   trackedWrites?: number;
-  /** The `application_name` that the last mark was appended to. */
+  /**
+   * The `application_name` that the session was assumed to have when the lock keys and tokens were last appended to
+   * that name.
+   */
   assumedName?: string;
-  /** The name that the session really had before the last mark, from the server's response. */
+  /**
+   * The `application_name` that the session really had before the lock keys and tokens were last appended, from the
+   * server's response. `hadMark` is true if it already named locks.
+   */
   replaced?: { readonly name: string; readonly hadMark: boolean } | undefined;
-  /** True if something removes the mark between statements, such as a tracing agent that sets `application_name`. */
+  /**
+   * True if something removes the lock keys and tokens from `application_name` between statements, such as a tracing
+   * agent that sets that name.
+   */
   isOverwritten?: boolean;
 }
 
@@ -49,8 +64,8 @@ export interface NewRow {
 
 export class GuardedTransaction extends Transaction {
   /**
-   * Set once a write was rejected as stale. The transaction must then not commit, even if user code has caught the
-   * error. In contrast, `failure` means that it has already rolled back.
+   * Set once a write was rejected as stale. The transaction is still open but must not commit, even if user code has
+   * caught the error. In contrast, the field `failure` means that the transaction has already rolled back.
    */
   rejection: FencedOutError | undefined;
   /** The guard's own rollback, after the loss of a lock. Never rejects. */
@@ -62,7 +77,10 @@ export class GuardedTransaction extends Transaction {
   implicit = false;
   /** True if the transaction's manager was passed to a locked call. */
   isPassed = false;
-  /** True once a concurrent job was seen to have this transaction in its async context. */
+  /**
+   * True once this transaction was found in the async context of a concurrent job that does not run inside it. The
+   * async context then no longer shows that a call belongs to this transaction.
+   */
   isLeaked = false;
   /** Set if the transaction belongs to a transactional idempotent call. All writes of that call must go into it. */
   recordStage: RecordStage | undefined;
@@ -74,7 +92,10 @@ export class GuardedTransaction extends Transaction {
    * of them are held.
    */
   readonly leases = new Set<Lease>();
-  /** The list that was last added to `leases`, kept so that the same list is not added for each statement. */
+  /**
+   * The array of leases that was last added to the set `leases`. If the next statement needs the same array, adding it
+   * again is skipped.
+   */
   lastNeeded: readonly Lease[] | undefined;
   readonly mark: SessionMark = { isCurrent: true };
   /** True if the transaction has locked a fence row, so that no new owner can start until it ends. */
@@ -142,5 +163,8 @@ export class GuardedTransaction extends Transaction {
   }
 }
 
-/** With these errors MySQL rolls the transaction back. PostgreSQL rejects later statements itself, and SQLite never does this. */
+/**
+ * Errors after which MySQL has rolled back the whole transaction. The other databases need no such list: PostgreSQL
+ * itself rejects statements after an error, and SQLite never rolls back this way.
+ */
 const UNDOES_ALL = /^ER_(?:LOCK_DEADLOCK|CHECKREAD)$/;

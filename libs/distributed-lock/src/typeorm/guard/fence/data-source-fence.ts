@@ -40,7 +40,7 @@ import type { IdleLimits } from '../transactions/idle-transactions.js';
 import type { Transaction, Transactions } from '../transactions/transactions.js';
 import { SelfTest } from './self-test.js';
 
-/** How long one step at boot may take. */
+/** The timeout for deleting the fence rows of other lock stores at boot. */
 const STEP_MS = 5_000;
 /** PostgreSQL's code for a statement that follows a failed one in its transaction. */
 const IN_FAILED_TRANSACTION = '25P02';
@@ -126,7 +126,8 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   /**
-   * Checks the fence in a separate statement. This is for calls that found nothing to write, and so sent no guard.
+   * Checks with a separate read that the tokens are still the newest. This is for calls that found nothing to write,
+   * and so sent no guarded statement that would have checked them.
    *
    * @throws {FencedOutError} there is a newer owner; the transaction of `runner` will not commit
    */
@@ -170,8 +171,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   /**
-   * Runs the self-test. With `synchronize: true` it creates the table first.
-   *
+   * Tests at boot that the database rejects stale writes. With `synchronize: true` it creates the fence table first.
    * @throws {LockConfigInvalidError} the database does not reject stale writes
    */
   async proveAtBoot(): Promise<void> {
@@ -219,8 +219,9 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   /**
-   * Raises the fence inside an open SQLite transaction, which is the file's only writer. All calls share one query
-   * runner, so only a passed manager shows that the call belongs to this transaction.
+   * Raises the fence inside an open SQLite transaction, because no other connection can write to the file meanwhile.
+   * Used only if the transaction's manager was passed to the locked call: all calls share one query runner, so nothing
+   * else shows that the call belongs to this transaction.
    */
   async #raiseInside({ runner, end }: Transaction, lease: Lease): Promise<void> {
     const session = unguarded(runner);
@@ -234,8 +235,8 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   }
 
   /**
-   * Explains a busy error of SQLite. It has one writer for the whole file, so a fence cannot be raised while a
-   * transaction is open.
+   * Replaces SQLite's busy error with one that explains it, if an open transaction has blocked the raising of the
+   * fence. SQLite allows only one writer for the whole file.
    */
   #explainedRaise(lease: Lease, error: unknown): unknown {
     const { dataSource, dialect, transactions } = this.options;

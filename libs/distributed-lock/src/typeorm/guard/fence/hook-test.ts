@@ -20,7 +20,10 @@ type QueryResultCache = NonNullable<DataSource['queryResultCache']>;
 
 const ENTITY = 'LockHookTest';
 
-/** The methods that `BuilderGuards` replaces on each builder, and those that differ by builder. */
+/**
+ * The methods that `BuilderGuards` replaces on every query builder. `BUILDER_METHODS` adds those specific to each kind
+ * of builder.
+ */
 const OF_EACH_BUILDER = ['execute', 'obtainQueryRunner', 'getQuery', 'getQueryAndParameters'];
 const BUILDER_METHODS = {
   insert: [...OF_EACH_BUILDER, 'createInsertExpression'],
@@ -94,7 +97,8 @@ async function useEveryHook(manager: EntityManager): Promise<void> {
   await manager.recover(ENTITY, { id: 1 }, options);
   await manager.remove(ENTITY, { id: 1 }, options);
   await manager.find(ENTITY, { cache: true });
-  // These come last: without their hooks they throw, because the entity has no such relation.
+  // Test the relation methods last. If our hooks do not intercept them, they throw, because the test entity has no such
+  // relation.
   const relation = manager.createQueryBuilder().relation(ENTITY, 'links').of(1);
   await relation.add(2);
   await relation.remove(2);

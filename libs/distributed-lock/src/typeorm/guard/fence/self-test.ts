@@ -46,8 +46,8 @@ class RollbackSignal extends Error {}
 
 /**
  * Checks that the guard expressions evaluate to NULL for stale tokens, and that each token column is NOT NULL. Together
- * these make a stale write fail. Checking them separately needs no failing statement, which would show as an error in
- * logs and traces. The test's fence row is rolled back.
+ * these make a stale write fail. The two are checked separately, because an actual stale write would show as an error
+ * in logs and traces. The fence row that the test writes is rolled back.
  */
 export class SelfTest {
   readonly #passed = new Opening(() => this.#run());
@@ -71,7 +71,8 @@ export class SelfTest {
     for (const { problem } of unmet) transactions.policy.checkSetup(() => reject(problem));
     this.#report(...(await missingHooks(dataSource)));
     await idleLimits.detectSupport(dataSource);
-    // Only observing mode gets here with unmet requirements. It skips the test of the guards, but needs the fence table.
+    // If a table or session cannot be guarded, the checks above have thrown, except with `mode: 'observe'`. In that
+    // mode, skip the stale-write test, but still check that the fence table can be read.
     if (unmet.length > 0) return void (await this.options.rows.read(dataSource, 'lock self-test'));
     const rollback = new RollbackSignal();
     let seen: Transaction | undefined;
@@ -86,7 +87,8 @@ export class SelfTest {
       .catch((error: unknown) => {
         if (error !== rollback) throw error;
       });
-    // On SQLite's only connection, the test may run inside a transaction of the application. It then sends no ROLLBACK.
+    // On SQLite's only connection, the test may have run as a savepoint inside a transaction of the application. It has
+    // then sent no plain ROLLBACK, so skip the check below that the guard has seen one.
     if (isSavepoint) return;
     if (!seen?.hasBegun || !seen.rolledBack)
       this.#report(warningOf('TYPEORM_HOOK_MISSING', STATEMENTS_UNSEEN));
@@ -94,7 +96,10 @@ export class SelfTest {
       this.#report(warningOf('COMMIT_UNCHECKED'));
   }
 
-  /** Logs missing hooks, or throws under `strict`. Observing mode never rejects, so it only logs. */
+  /**
+   * Logs a warning for each TypeORM hook that is not called, or throws under `strict`. With `mode: 'observe'` it never
+   * throws.
+   */
   #report(...missing: readonly Warning[]): void {
     const { locks, transactions } = this.options;
     if (!transactions.policy.observing) locks.strict.checkSilently(...missing);

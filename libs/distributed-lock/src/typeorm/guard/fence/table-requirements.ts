@@ -9,7 +9,7 @@ import { type FencedEntity, readTokenStorages, type TokenStorage } from '../../f
 
 export interface UnmetRequirement {
   readonly problem: string;
-  /** True if writes would fail in observing mode too. */
+  /** True if this problem would make writes fail even with `mode: 'observe'`, so it is an error in every mode. */
   readonly isFatal: boolean;
 }
 

@@ -8,7 +8,10 @@ import { columnValue } from './row-identity.js';
 
 type AssignListener = (column: ColumnMetadata, value: unknown) => void;
 
-/** By watched column, and by row: the value that TypeORM has assigned, before any listener or subscriber has run. */
+/**
+ * The value that TypeORM has assigned to each watched column of each loaded row, before any listener or subscriber
+ * could change it. Keyed by column, then by row.
+ */
 const assigned = new WeakMap<ColumnMetadata, WeakMap<object, unknown>>();
 const listeners = new WeakMap<ColumnMetadata, AssignListener>();
 
@@ -22,7 +25,10 @@ export function hasAccessor({ target }: EntityMetadata, column: ColumnMetadata):
   return isOfPrototype(target, propertyName);
 }
 
-/** From now on, {@link loadedValue} calls no getter of this entity, and ignores what its `@AfterLoad()` methods change. */
+/**
+ * Starts recording the values that TypeORM assigns to this entity's columns. {@link loadedValue} then calls no getter
+ * of the entity, and ignores what its `@AfterLoad()` methods change.
+ */
 export function watchAccessors(metadata: EntityMetadata): void {
   for (const column of metadata.columns) {
     const mayBeChanged = metadata.afterLoadListeners.length > 0 && !column.relationMetadata;

@@ -43,7 +43,8 @@ function storedValue(column: ColumnMetadata, row: object): unknown {
   try {
     return column.getEntityValue(row, true);
   } catch {
-    // The transformer can throw on a query builder's parameter, which is not in the form that it expects.
+    // A query builder's parameter may not have the form that the transformer expects, so the transformer can throw. The
+    // value then counts as unknown.
     return undefined;
   }
 }
@@ -58,7 +59,10 @@ function textOf(value: unknown): string | undefined {
 
 const EQUALS_PARAMETER = /^\s*(?:\w+\.)?["`]?(\w+)["`]?\s*=\s*:(\w+)\s*$/;
 
-/** The criteria of a statement, one for each row. Undefined unless they name their rows by primary key. */
+/**
+ * Returns the WHERE criteria of the builder's statement, as one object per row. Undefined unless each object has the
+ * full primary key.
+ */
 export function rowsNamedBy(
   entity: HasMetadata,
   builder: StatementBuilder,
@@ -90,7 +94,7 @@ const NO_CONJUNCTION = /\b(?:OR\b|SELECT\b|NOT\s*\()/i;
 /**
  * Extracts the criteria from the SQL text of a statement in which {@link rowsNamedBy} finds no rows, as after
  * `andWhere()`. Undefined unless they include the primary key. Any other compared column has the value `true`. Pattern
- * matching on SQL is unreliable, so use the result only to pick a row to compare.
+ * matching on SQL is unreliable, so use the result only to choose the row that is checked for a stale read.
  */
 export function criteriaInSql(
   { metadata }: HasMetadata,
@@ -107,7 +111,10 @@ export function criteriaInSql(
   return primaryKeyOf({ metadata }, criteria) && criteria;
 }
 
-/** The WHERE clause without a guard, which the builder's own method may add. */
+/**
+ * The application's WHERE clause, without the guard's condition. It calls the prototype's `createWhereExpression()`,
+ * because an override on this builder may add that condition.
+ */
 export function whereOf(builder: StatementBuilder): string {
   return (Object.getPrototypeOf(builder) as StatementBuilder).createWhereExpression.call(builder);
 }

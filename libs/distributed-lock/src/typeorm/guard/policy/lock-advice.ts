@@ -64,7 +64,10 @@ export function missingLockAdvice(
   return `This call holds "${similar.key}". If that is meant for this row, change '${similar.template}' to '${corrected}'. Otherwise take both locks.`;
 }
 
-/** True if the lease's key has as many placeholders as the entity's, and contains the row's values, where those are known. */
+/**
+ * True if the lease's key looks like a misspelling of the entity's lock key: it has as many placeholders, and contains
+ * the row's key values, where those are known.
+ */
 function mayBeMisspelled(lease: Lease, template: KeyTemplate, key: string | null | undefined): boolean {
   const { length } = placeholdersIn(lease);
   const values = (key ? matchKey(template, key) : null) ?? [];

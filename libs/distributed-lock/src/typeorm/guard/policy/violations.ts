@@ -17,7 +17,7 @@ import { type WriteToken, writeTokenOf } from '../expression/guard-expression.js
 import { type GuardPolicy, NO_STORE, type Violation } from './guard-policy.js';
 import { lockedFor, missingLockAdvice, UPSERT_ADVICE } from './lock-advice.js';
 
-/** A write that may be rejected, as errors and events name it. */
+/** Describes a write that may be rejected, for use in error messages and events. */
 export interface AttemptedWrite {
   readonly entity: FencedEntity;
   /** The method or statement, e.g. `update()`. */
@@ -26,7 +26,10 @@ export interface AttemptedWrite {
   readonly key?: string | null;
   /** True if the statement selects its rows by other columns than those of the lock key. */
   readonly isBulk?: boolean;
-  /** The lock keys of the rows that the criteria name, if they determine them. */
+  /**
+   * The lock keys of the rows that the statement's criteria select. Undefined if the keys cannot be derived from the
+   * criteria.
+   */
   readonly namedKeys?: readonly string[] | undefined;
 }
 
@@ -37,8 +40,8 @@ export interface AttemptedWrite {
  */
 export class Violations {
   /**
-   * Resolves when the events of all stale writes so far have been emitted. Callers that can await it do so before they
-   * throw.
+   * Resolves when the events of all stale writes so far have been emitted. Async code awaits it before it throws the
+   * error of a stale write, so that the event comes first.
    */
   staleWritesEmitted: Promise<unknown> = Promise.resolve();
 
@@ -89,8 +92,8 @@ export class Violations {
   }
 
   /**
-   * Rejects or reports a write outside a transaction that needs one: an UPDATE of the token must precede it, and the
-   * two must be atomic.
+   * Rejects or reports a write that must run in a transaction but does not. Such a write is preceded by an UPDATE of
+   * the row's token, and the two statements must be atomic.
    */
   noTransaction(write: AttemptedWrite): void {
     this.unguarded(write, 'It takes two statements, which need a transaction: omit { transaction: false }.');
@@ -193,8 +196,8 @@ export class Violations {
   }
 
   /**
-   * The error for a MySQL session without a strict `sql_mode`. MySQL would then store 0 for the NULL by which the guard
-   * rejects a stale write.
+   * The error for a MySQL session without a strict `sql_mode`. The guard rejects a stale write by assigning NULL to the
+   * token column. Such a session would store 0 instead, and let the write pass.
    */
   laxSession({ name }: FencedEntity, cause: unknown): LockConfigInvalidError {
     return new LockConfigInvalidError(
@@ -205,8 +208,8 @@ export class Violations {
   }
 
   /**
-   * The error for an insert without a lock that the database has rejected: its key has been locked before, or an upsert
-   * has met an existing row.
+   * The error for an insert that was made without a lock and that the database has rejected. Either the row's key has
+   * been locked before, so the insert might recreate a removed row, or an upsert has found an existing row.
    */
   keyWasLocked(entity: FencedEntity, cause: unknown): UnfencedWriteError {
     if (currentWriteCall()?.path === 'upsert()')

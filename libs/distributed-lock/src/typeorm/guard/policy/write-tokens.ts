@@ -55,24 +55,27 @@ export class WriteTokens {
     const live = leases.find(isNotReleased);
     if (live) return this.#agreeing(entity, this.#tokenOf(live, entity), expected);
     if (expected !== undefined) return this.#received(key, expected);
-    // If the entity requires a token, a released lock throws an error that names it. Otherwise a released lock counts
-    // as no lock.
+    // Any lease for this key in the async context has been released. If the entity requires a token, `#tokenOf()`
+    // throws an error that names the released lock. Otherwise the write is treated as having no lock.
     const outlived = demandsToken(entity) ? leases[0] : undefined;
     return outlived ? this.#tokenOf(outlived, entity) : null;
   }
 
   /**
-   * For rows that only the database knows, as in `update(criteria, values)`: one token for each lock that may protect them. The database
-   * then finds the right one for each row.
+   * The tokens for a write whose rows are not known in advance, as in `update(criteria, values)`: one token for each
+   * lock that may protect those rows. The database then finds the right token for each row.
    *
-   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} all these locks were released or lost, or are uncertain
+   * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} all these locks were released or lost, or are
+   * uncertain
+   *
    * @throws {FencedOutError} a received token differs from that of the lock
    */
   forEntity(entity: FencedEntity): readonly WriteToken[] {
     const leases = this.#leasesOf(entity).filter((lease) => demandsToken(entity) || isNotReleased(lease));
     const reliable = leases.filter(this.policy.observing ? isNotReleased : reliability());
     const live = [...reliable.map((lease) => this.#carriedBy(lease)), ...this.#receivedFor(entity)];
-    // A lock that has ended may belong to another call, so its error is thrown only if there is no other lock.
+    // A released or lost lock in this async context may belong to another call. So throw its error only if the write
+    // has no usable token.
     const [outlived] = leases;
     return live.length > 0 || !outlived ? live : [this.#tokenOf(outlived, entity)];
   }
@@ -98,7 +101,10 @@ export class WriteTokens {
     return [...held, ...(currentPersistCall()?.receivedWriteTokens ?? this.#receivedFor(entity))];
   }
 
-  /** The locks around this code that are lost or uncertain. */
+  /**
+   * The leases in the current async context that may protect this entity's rows, and are lost or uncertain. `keys`, if
+   * given, limits the search to those lock keys.
+   */
   lostFor(entity: FencedEntity, keys: readonly string[] | undefined): readonly Lease[] {
     const leases = keys?.flatMap((key) => this.#leasesOf(entity, key)) ?? this.#leasesOf(entity);
     const isUsable = reliability();
@@ -120,7 +126,8 @@ export class WriteTokens {
   }
 
   #tokenOf(lease: Lease, entity: FencedEntity): WriteToken {
-    // In observing mode, skip this check: a separate query before the statement reports a lock that has ended.
+    // Throw if a lease that this write needs has ended. With `mode: 'observe'` this check is skipped, because a
+    // separate query before the statement reports such a lease.
     for (const needed of this.policy.observing ? [] : assertedWith(lease)) {
       try {
         assertWritable(needed);
@@ -136,8 +143,8 @@ export class WriteTokens {
     const writeToken = writeTokenOf(lease);
     if (!lease.hold.together) return writeToken;
     const needed = neededWith(lease);
-    // With many keys, all tokens share one list instead of a filtered copy each, at the cost of checking the row's own
-    // fence twice.
+    // Under a multi-key lock, a write also checks the fences of the lock's other keys. With many keys, skip filtering
+    // out the row's own lease, which would copy the list for each token. The row's own fence is then checked twice.
     const others = needed.length < MANY_KEYS ? needed.filter((one) => one !== lease) : needed;
     return { ...writeToken, beside: this.#fencedTokens(others) };
   }
@@ -153,7 +160,10 @@ export class WriteTokens {
     return held;
   }
 
-  /** The token that was received for this key: as an option of `save()`, or by the enclosing work. */
+  /**
+   * The token that the application has supplied for this key: as the option `expectedLockToken` of `save()`, or as a
+   * token that the enclosing code has received from the lock's owner.
+   */
   #expectedFor(entity: FencedEntity, key: string): number | undefined {
     const given = currentPersistCall()?.expectedLockToken;
     const around = !isUnfenced() ? receivedToken(key)?.token : undefined;
@@ -180,8 +190,8 @@ export class WriteTokens {
   }
 
   /**
-   * The received tokens for keys that are not locked here. A held lock has its own token, and a received one must equal
-   * it.
+   * The tokens that were received from other lock owners, for keys that this call has not locked itself. If the call
+   * does hold a key's lock, the received token is left out, and must equal that lock's token.
    */
   #receivedFor(entity: FencedEntity): readonly WriteToken[] {
     const given = receivedTokensOf(entity);
@@ -212,7 +222,10 @@ export function isReliable(lease: Lease): boolean {
   }
 }
 
-/** As {@link isReliable}, for one pass over many leases. It checks each multi-key lock once. */
+/**
+ * Returns a function that tells whether a write may still use a lease, like {@link isReliable}. It caches its results,
+ * so the leases of one multi-key lock are checked only once. Use it for a single pass over many leases.
+ */
 function reliability(): (lease: Lease) => boolean {
   const known = new Map<readonly Lease[], boolean>();
   return (lease) => {

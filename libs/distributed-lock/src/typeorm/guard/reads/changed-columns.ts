@@ -14,14 +14,20 @@ import { isAsRead, isAsWritten } from './value-comparison.js';
 interface RowChanges {
   /** The columns that differ from what the object had when it was loaded or inserted. */
   readonly all: readonly number[];
-  /** The changed columns, without those that the reader itself has written under the lock of its read. */
+  /** The changed columns, except those that the reading request has itself written under the same lock as its read. */
   readonly byOthers: readonly number[];
 }
 
-/** The latest comparison of each read. It is made before the first write under a lock, so it excludes that owner's changes. */
+/**
+ * Caches the result of comparing each read with its stored row. The comparison runs before the first write under a
+ * lock, so the result does not include the changes of that lock's owner.
+ */
 const comparisons = new WeakMap<RowSnapshot, RowChanges & { readonly leases: readonly Lease[] }>();
 
-/** What has changed since each of these reads of one row. It sends one SELECT, and none for later writes under the same locks. */
+/**
+ * The columns that have changed since each of these reads of one row. It sends one SELECT, and reuses the result for
+ * later writes under the same locks.
+ */
 export async function changedColumns(
   runner: QueryRunner,
   entity: FencedEntity,
@@ -58,8 +64,8 @@ function compare(
       continue;
     const isOwn = isLastWriter || isAsWritten(driver, column, ownWrite?.values[index], current[index]);
     if (!isOwn) byOthers.push(index);
-    // The object of an insert holds the values that were written, so it is not stale if the database has only changed
-    // their form.
+    // The snapshot of an inserted object holds the values as the application wrote them. Do not count a column as
+    // changed if the database only returns the same value in another form.
     if (!isOwn || ownWrite?.values !== values) all.push(index);
   }
   return { all, byOthers };

@@ -12,29 +12,37 @@ import type { AttemptedWrite, Violations } from '../policy/violations.js';
 import { changedColumns } from './changed-columns.js';
 import { type Exposure, hasColumn, type WrittenValues } from './stale-values.js';
 
-/** The option `readBeforeLock`, or the strict set whose default applies. */
+/**
+ * The rule for reads before a lock: the value of the option `readBeforeLock`, or the `strict` version whose default
+ * rule applies.
+ */
 export type EarlyReadRule = 'warn' | 'refuse' | StrictVersion;
 
 /** The settings in which the rules for reads before a lock differ. */
 export interface RuleParameters {
   /**
-   * True: a write is rejected only if the stored row has changed since the read. False: a write that nothing protects
-   * is rejected without reading the row.
+   * True if a write after a read from before the lock is rejected only if the stored row has changed since that read.
+   * If false, a write that neither a compare-and-set nor a read under the lock protects counts as stale without
+   * querying the row.
    */
   readonly comparesFirst: boolean;
   /**
-   * Which reads count. `latest`: the latest read of each column, wherever the request or job has made it. `every`: all
-   * reads until they are superseded, but only those of the same entity class and async context can reject a write.
+   * Which reads before the lock are checked.
+   * - `latest`: the latest read of each column, wherever the request or job has made it.
+   * - `every`: each read, until the request has loaded and written the row again under one lock. Only a read through
+   * the same entity class and in the same async context can cause a rejection.
    */
   readonly reads: 'latest' | 'every';
   /**
-   * Which unprotected writes are rejected after a change of any column, even one that they do not set. `direct`
-   * excludes those with {@link WriteDetails.isIndirect}.
+   * Which writes are rejected when any column has changed since the read, even a column that they do not set. Exempt
+   * are a compare-and-set, and a write whose row was read again under the lock. `direct` also exempts writes with
+   * {@link WriteDetails.isIndirect}.
    */
   readonly anyColumn: 'none' | 'direct' | 'all';
   /**
-   * The response to a changed column, if the criteria or a read under the lock protect only other columns of the write.
-   * A proven copy is rejected in both cases.
+   * What happens when a write overwrites a column that has changed since the read, but the write is a compare-and-set
+   * on other columns, or other columns were read again under the lock. A write that is provably a copy of the stale
+   * read is rejected with either setting.
    */
   readonly partlyProtected: 'reject' | 'warn';
 }
@@ -47,11 +55,14 @@ export const RULE_PARAMETERS: Readonly<Record<EarlyReadRule, RuleParameters>> = 
   '0.7': { comparesFirst: true, reads: 'latest', anyColumn: 'none', partlyProtected: 'reject' },
 };
 
-/** What the caller knows of a write, besides its values and criteria. */
+/** Extra facts about a write that the stale-read check needs, besides its values and criteria. */
 export interface WriteDetails {
   /** Resolves with false if the criteria of the statement match no row, so that it writes nothing. */
   readonly matchesRow?: (runner: QueryRunner) => Promise<boolean>;
-  /** True if the row was found by a pattern in SQL text, or if `save()` sends no UPDATE for it. */
+  /**
+   * True if the write is only indirectly tied to its row: the row was identified by pattern matching on the SQL text,
+   * or `save()` sends no UPDATE for it.
+   */
   readonly isIndirect?: boolean;
 }
 
@@ -67,8 +78,8 @@ export interface WriteAfterRead extends WriteDetails {
   /** The values of the reads under the lock. */
   readonly rereads: readonly RowSnapshot['values'][];
   /**
-   * True if the values are an entity object that another query has loaded. It then counts as a copy of these reads only
-   * if it shares a `Date` or JSON object with them.
+   * True if `values` is an entity object that was itself loaded by a query. The write is then checked against a read in
+   * `early` only if both contain the same `Date` or JSON instance, which shows that values were copied from that read.
    */
   readonly isLoadedObject: boolean;
 }
@@ -82,16 +93,21 @@ interface ReadCheck {
 }
 
 /**
- * For each read, the columns that its own request has written since. Only the rules with `reads: 'every'` need them.
+ * For each read, the indexes of the columns that the same request has written since that read. Only the rules with
+ * `reads: 'every'` need this.
  */
 const ownColumns = new WeakMap<RowSnapshot, ReadonlySet<number>>();
 
-/** For each read, the locks under which a compare-and-set write to its row has already passed. */
+/**
+ * For each read from before a lock, the leases under which a compare-and-set write to its row has passed the stale-read
+ * check. Later writes under those leases are checked only for the columns that they overwrite.
+ */
 const comparedUnder = new WeakMap<RowSnapshot, readonly Lease[]>();
 
 /**
- * Rejects or reports writes that may use a read from before their lock. Comparing such a read with the row needs a
- * query, so it is queued on the current write call, which runs it before its first write is sent.
+ * Rejects or reports writes that may be based on a read from before their lock. Comparing such a read with the stored
+ * row needs a query. That query is queued on the current call, such as `save()`, and runs before the call's first write
+ * is sent.
  */
 export class EarlyReads {
   readonly #parameters: RuleParameters;
@@ -134,8 +150,8 @@ export class EarlyReads {
   }
 
   /**
-   * Checks a write of plain values, such as a copy, a DTO or constants. Returns whether it may use one of the reads
-   * from before the lock.
+   * Checks a write of plain values, such as a copy, a DTO or constants. Returns true if the write may be based on one
+   * of the reads from before the lock.
    *
    * @throws {UnfencedWriteError}
    */
@@ -159,7 +175,10 @@ export class EarlyReads {
     return checks.some((check) => this.#mayUse(attempt, check));
   }
 
-  /** Whether the write may use this read. If it does not, and follows a read under the lock, it supersedes the read. */
+  /**
+   * True if the write may be based on this read from before the lock. If it is based on no such read, and the row was
+   * read again under the lock, `ReadTracker` assumes that later writes use the newer read too.
+   */
   #mayUse({ written, rereads }: WriteAfterRead, { read, exposure }: ReadCheck): boolean {
     if (this.#onlyWarnsOf(exposure)) return !written.isCompareAndSet && written.reverts(read, rereads);
     return exposure.isSuspect || (exposure.mayUseRead && exposure.columns.length > 0);
@@ -175,14 +194,16 @@ export class EarlyReads {
   }
 
   /**
-   * One check for each read before the lock. A read that the write has copied comes first, so that a report names it.
+   * Builds one check for each read before the lock. A read that the write has copied comes first, so that a violation
+   * names that read.
    */
   #checksOf(attempt: WriteAfterRead): readonly ReadCheck[] {
     const { written, early, rereads, isLoadedObject } = attempt;
     const checks = early.flatMap((read, position) => {
       const sharesObject = written.sharesObjectWith(read);
       if (isLoadedObject && !sharesObject) return [];
-      // With `refuse`, a write that only looks like a stale copy also counts as one.
+      // The write counts as a copy of the read if both contain the same `Date` or JSON instance. With `readBeforeLock:
+      // 'refuse'`, so does a write that sets columns back to the read's values.
       const isCopy =
         sharesObject || (this.rule === 'refuse' && !read.mayBeForeign && written.reverts(read, rereads));
       const exposure = written.exposureTo(read, rereads, isCopy);
@@ -205,15 +226,15 @@ export class EarlyReads {
   ): readonly number[] {
     const { leases, written } = attempt;
     const { reads } = this.#parameters;
-    // Skip a read that the write does not seem to use. This includes a replayed result: the original call has already
-    // used it, and may have changed its row.
+    // Check no columns if the write does not seem to be based on this read. With `reads: 'latest'`, this applies only
+    // to a row from a replayed idempotent result: the original call has already used that row, and may have changed it.
     if (!mayUseRead && (reads === 'every' || read.isReplayed)) return [];
     const own = ownColumns.get(read);
     const isReloaded = (index: number): boolean =>
       !isCopy && hasColumn(newer, index) && (reads === 'latest' || own?.has(index) === true);
     const overwritten = columns.filter((index) => !isReloaded(index));
-    // After a compare-and-set write, a rejection would leave the method half done. So from then on, only the columns
-    // that the write would overwrite count.
+    // If a compare-and-set write has already passed under these locks, rejecting a later write would leave the method
+    // half done. So from then on, check only the columns that the write would overwrite.
     const hasBegun = leases.every((lease) => comparedUnder.get(read)?.includes(lease));
     if (!this.#countsAnyColumn(attempt) || !isUnprotected || hasBegun) return overwritten;
     const untouched = [...read.values.keys()].filter(
@@ -223,8 +244,8 @@ export class EarlyReads {
   }
 
   /**
-   * Whether this read may cause the write to be rejected. False if the read may be another job's, or if the rule only
-   * warns of such reads.
+   * True if this read can cause the write to be rejected, and not just reported. False if the read may belong to
+   * another job, or if the configured rule only warns about such reads.
    */
   #mayReject({ reads }: WriteAfterRead, { read, exposure }: ReadCheck): boolean {
     if (this.rule === 'warn') return false;
@@ -233,7 +254,11 @@ export class EarlyReads {
     return isOwn && reads.ofContext.includes(read) && !read.isOfBaseClass;
   }
 
-  /** False if the write has related rows that may come from the read, because a comparison does not show their changes. */
+  /**
+   * True if comparing the read with the stored row can show whether the write is stale. False if the rule makes no
+   * comparisons, or if the write also saves related rows that may come from the read, because their changes are not
+   * compared.
+   */
   #canCompare(attempt: WriteAfterRead, { read, exposure }: ReadCheck): boolean {
     const { comparesFirst, reads } = this.#parameters;
     const mayBeCopied =
@@ -244,8 +269,8 @@ export class EarlyReads {
   #needsComparison({ written, rereads }: WriteAfterRead, { read, exposure, columns }: ReadCheck): boolean {
     if (columns.length > 0) return true;
     const { comparesFirst, reads } = this.#parameters;
-    // A write such as increment() is safe, but compare the row before it anyway. Otherwise a later write under this
-    // lock would mistake its change for another owner's.
+    // A write such as increment() cannot be stale, but still compare the row before that write changes it. The result
+    // is cached. Without it, a later write under this lock would mistake the increment for another owner's change.
     return (
       comparesFirst &&
       (reads === 'latest' || exposure.mayUseRead) &&
@@ -258,7 +283,8 @@ export class EarlyReads {
     const reads = checks.map(({ read }) => read);
     const changes = await changedColumns(runner, write.entity, reads, leases);
     for (const { read, exposure, columns } of checks) {
-      // For a copy of the read, the request's own later writes count as changes too, because the copy would undo them.
+      // If the write is a copy of the read's values, also count what this request has itself changed since that read,
+      // because the copy would undo those changes.
       const changed = changes.get(read)?.[exposure.isCopy ? 'all' : 'byOthers'] ?? [];
       const conflicts = changed.filter((index) => columns.includes(index));
       if (conflicts.length === 0 || (await matchesRow?.(runner)) === false) continue;

@@ -35,7 +35,10 @@ export type ReadBeforeLock = 'warn' | 'refuse';
 
 interface LatestQuery {
   readonly sent?: ReadPoint;
-  /** A snapshot without values, shared by the rows of this query whose values are not remembered. */
+  /**
+   * Records when this query ran, without any column values. Rows whose values are not needed for the stale-read check
+   * all share this object.
+   */
   readonly read: RowSnapshot;
   /**
    * True if TypeORM has sent the query itself during a write: to load the rows that `save()` compares, or generated
@@ -65,14 +68,23 @@ const intercepted = new WeakSet<object>();
  * The fence cannot see this, because the token is the newest one. Loaded objects are tracked by identity, copies by primary key.
  */
 export class ReadTracker {
-  /** Distinguishes the rows of different DataSources. */
+  /**
+   * A unique number for this DataSource. It prefixes row ids, so that equal rows of different DataSources are tracked
+   * separately.
+   */
   readonly #source = nextSequenceNumber();
-  /** The most recent query, cached so that all its rows share one `Reading`. */
+  /**
+   * The most recent query. It is cached so that all its rows share one record of when, and under which locks, they were
+   * read.
+   */
   #latest: LatestQuery = { read: { reading: readingAt(0), values: NO_VALUES }, isOfTypeOrm: false };
   readonly #earlyReads: EarlyReads;
   /** True if a write after a read from before the lock is rejected only if the row has changed since. */
   readonly comparesEarlyReads: boolean;
-  /** True if the rule considers only the latest read of each column, wherever the request or job has made it. */
+  /**
+   * True if the stale-read check uses only the latest read of each column, wherever the request or job has made that
+   * read.
+   */
   readonly judgesLatestRead: boolean;
   /** How many subscribers the DataSource had when they were last searched for `afterLoad()`. */
   #subscriberCount = -1;
@@ -90,12 +102,15 @@ export class ReadTracker {
     this.judgesLatestRead = RULE_PARAMETERS[rule].reads === 'latest';
   }
 
-  /** Runs a query of the application that loads fenced rows. It is not async, because `trackQuery()` marks its caller's context. */
+  /**
+   * Runs a query of the application that loads fenced rows, and tracks it as a read. This method must not be async,
+   * because `trackQuery()` stores state in the caller's async context.
+   */
   track(entity: string, builder: ReadBuilder, query: () => Promise<LoadedRows>): Promise<LoadedRows> {
     if (!this.comparesEarlyReads) return trackQuery(entity, query);
     this.#watchLoadHooks();
-    // A join condition can hide a foreign key, which then has to be restored. A join to a soft-deletable entity has a
-    // condition, too.
+    // A join condition can leave a relation null although its foreign key is set. The snapshot then needs the foreign
+    // key from the raw rows. TypeORM also adds a condition to a join with a soft-deletable entity.
     if (!builder.expressionMap.joinAttributes.some(({ condition }) => condition))
       return trackQuery(entity, query);
     return trackQuery(entity, async () => {
@@ -113,13 +128,17 @@ export class ReadTracker {
     const { subscribers } = this.dataSource;
     if (subscribers.length === this.#subscriberCount) return;
     this.#subscriberCount = subscribers.length;
-    // The guard has one subscriber for each fenced entity, so any further ones are the application's.
+    // Detect `afterLoad` subscribers of the application. The guard has one for each fenced entity, so any further ones
+    // are the application's.
     const hasOthers = subscribers.filter((one) => 'afterLoad' in one).length > this.entities.length;
     for (const entity of this.entities)
       if (hasOthers || entity.metadata.afterLoadListeners.length > 0) ignoreLoadHooks(entity);
   }
 
-  /** Puts the stored foreign key into the snapshots of this query, where a join's condition has left the relation null. */
+  /**
+   * Corrects the recorded values of this query's rows. Where a join condition has left a relation null, it fills in the
+   * real foreign key from the raw result.
+   */
   #restoreForeignKeys(builder: ReadBuilder, { raw }: LoadedRows): void {
     const keys = filteredForeignKeys(this.dataSource, this.entities, builder, raw);
     for (const { entity, row, column, value } of keys) {
@@ -131,8 +150,8 @@ export class ReadTracker {
   }
 
   /**
-   * Records, before each statement, how old its rows will be: as old as the statement, or as the transaction's snapshot
-   * if that has only one.
+   * Called before each statement. Records the point in time that the rows it returns will reflect: now, or the time of
+   * the transaction's snapshot if the isolation level uses one snapshot for all reads.
    */
   beforeStatement({ runner, connection }: Statement): void {
     const { transaction } = connection;
@@ -145,7 +164,10 @@ export class ReadTracker {
     readings.set(row, this.#latestQuery(runner).read);
   }
 
-  /** `row` has just been inserted through `runner`. Its values are kept, because it may be saved again under a later lock. */
+  /**
+   * Records that `row` has just been inserted through `runner`. Its values are kept for the stale-read check, because
+   * the same object may be saved again under a later lock.
+   */
   inserted(entity: FencedEntity, row: object, runner: QueryRunner): void {
     const { read } = this.#latestQuery(runner);
     const rowId = this.comparesEarlyReads ? this.#idOf(entity, row) : undefined;
@@ -163,27 +185,32 @@ export class ReadTracker {
     });
   }
 
-  /** `row` has just been loaded through `runner`. If the application has loaded it, its values are remembered. */
+  /**
+   * Records that `row` has just been loaded through `runner`. Its values are kept for the stale-read check, unless
+   * TypeORM has loaded the row internally during a write.
+   */
   loaded(entity: FencedEntity, row: object, runner: QueryRunner): void {
     const { read, isOfTypeOrm } = this.#latestQuery(runner);
     if (isOfTypeOrm) return void readings.set(row, read);
-    // A row that is loaded through its base class may be written through its own class.
+    // Also record the read for the row's subclass, because a row that is loaded through its base class may later be
+    // written through the subclass.
     const subclass = row.constructor === entity.target ? undefined : this.#subclassOf(entity, row);
     if (subclass) this.#remember(subclass, row, { reading: read.reading, isOfBaseClass: true });
     this.#remember(entity, row, read);
   }
 
   /**
-   * Records a row from a replayed idempotent result. It is as old as the original call, so it counts as read before any
-   * lock, and as already used by that call.
+   * Records a row from a replayed idempotent result. Its values date from the original call, so it counts as read
+   * before any lock. That call has already used the row, so `isSuperseded` is set: later writes are presumed not to be
+   * based on this read.
    */
   replayed(entity: FencedEntity, row: object): void {
     this.#remember(entity, row, { reading: BEFORE_ANY_LOCK, isReplayed: true, isSuperseded: true });
   }
 
   /**
-   * The fenced subclass of a row that was loaded through its base class. Undefined if the query has named that
-   * subclass, whose own subscriber then reports the row.
+   * The fenced subclass of a row that was loaded through its base class. Undefined if the query was for the subclass
+   * itself, because the subclass's subscriber then records the read.
    */
   #subclassOf({ metadata }: FencedEntity, row: object): FencedEntity | undefined {
     if (metadata.childEntityMetadatas.length === 0) return undefined;
@@ -266,7 +293,8 @@ export class ReadTracker {
     const read = readings.get(row);
     const leases = leasesOf(tokens);
     if (!read?.entity || leases.length === 0 || this.#isFresh(read.reading, leases)) return;
-    // An object that has been given another id is a new row.
+    // Skip an object whose primary key was changed after the read, because it no longer stands for the row that was
+    // read.
     if (read.rowId === this.#idOf(read.entity, row))
       await this.#earlyReads.requireUnchanged(runner, write, leases, read);
   }
@@ -325,8 +353,8 @@ export class ReadTracker {
 }
 
 /**
- * Records what a request writes to a row that it has loaded under the same lock, so that under a later lock this is not
- * mistaken for another owner's change.
+ * Records the values that a request writes to a row that it has loaded under the same lock. A stale-read check under a
+ * later lock then does not mistake them for another owner's change.
  */
 function noteOwnWrite(
   { metadata }: FencedEntity,
@@ -345,7 +373,7 @@ function noteOwnWrite(
   }
 }
 
-/** True while TypeORM runs a write. What it loads meanwhile is not a read of the application. */
+/** True while TypeORM runs a write. Rows that TypeORM loads during a write do not count as reads by the application. */
 function isInsideWrite(): boolean {
   return (
     currentPersistCall() !== undefined ||
@@ -371,17 +399,21 @@ function readingAt(at: number): Reading {
 }
 
 /**
- * False if the row was read under an earlier lock on the same key. That owner may have continued after losing its lock,
- * so its read can come after the new lock was acquired and still before the new owner's write.
+ * False if the row was read under an earlier lease on the same key as `lease`. The time of such a read does not prove
+ * that it is fresh: the old owner may have kept running after losing its lock, and read the row after the new
+ * acquisition but before the new owner's write.
  */
 function isOwn({ atWork }: Reading, lease: Lease): boolean {
-  // The innermost lock is the reader's own. An outer one may belong to another call, in whose async context a queue has
-  // started the reader.
+  // Take the innermost lease on this key as the one under which the row was read. An outer lease may belong to another
+  // call, if a queue started the reading code in that call's async context.
   const reader = leasesOn(atWork, lease.key).find(({ qualifiedKey }) => qualifiedKey === lease.qualifiedKey);
   return !reader || !isEarlier(reader, lease);
 }
 
-/** True if another call has used this retained lock since the read. It ran in the same transaction, and may have changed the row. */
+/**
+ * True if the lock is retained by a transaction, and another call of that transaction has used the lock since the read.
+ * That call may have changed the row, so the read is not fresh.
+ */
 function isOvertaken({ at, loadedAt = at, atWork }: Reading, { hold }: Lease): boolean {
   if (!hold.resumption) return false;
   const ownCalls = atWork.some((reader) => reader.hold === hold) ? 1 : 0;
@@ -393,8 +425,8 @@ function isEarlier({ qualifiedKey, hold }: Lease, lease: Lease): boolean {
 }
 
 /**
- * True when all reads of the transaction use one snapshot. If the level was not read from the server, the options
- * decide.
+ * True if all reads of the transaction use one snapshot, as under REPEATABLE READ. If the isolation level was not read
+ * from the server, it is taken from the transaction, the DataSource's options or the database's default.
  *
  * Always false on SQLite, where statements of other calls may use the same connection.
  */

@@ -1,5 +1,5 @@
-// Takes the values of a loaded row as the database returned them, whatever listeners, subscribers or joins make of them.
-// `ReadTracker` stores them, and compares them with the row later.
+// Captures the column values of a loaded row as the database returned them, unaffected by entity listeners, subscribers
+// or join conditions. `ReadTracker` stores them, and later compares them with the stored row.
 
 import type { DataSource, ObjectLiteral } from 'typeorm';
 
@@ -10,19 +10,25 @@ import type { ReadBuilder } from '../hooks/typeorm-hooks.js';
 import { isObject, textOf } from './value-comparison.js';
 
 /**
- * The text of each object value at the moment when TypeORM assigned it to a watched column, before a listener could
- * edit it.
+ * Maps each loaded date, array or JSON value to its serialized text at the moment when TypeORM assigned it to the
+ * entity, before an `afterLoad` hook could modify it in place.
  */
 const assignedTexts = new WeakMap<object, string | undefined>();
 
-/** From now on, the snapshots of this entity ignore what listeners and subscribers do to a loaded row. */
+/**
+ * Starts recording this entity's date, array and JSON values as TypeORM assigns them. The stale-read check then
+ * compares the values from the database, even if an `afterLoad` hook modifies them.
+ */
 export function ignoreLoadHooks({ metadata }: FencedEntity): void {
   watchAllColumns(metadata, (column, value) => {
     if (isObject(value)) assignedTexts.set(value, textOf(column, value));
   });
 }
 
-/** Keeps the dates, arrays and JSON values of a loaded row as text. Undefined if it has none. */
+/**
+ * Serializes the dates, arrays and JSON values of a loaded row, so that later in-place edits do not affect its
+ * snapshot. Undefined if the row has no such values.
+ */
 export function textsOf({ metadata }: FencedEntity, values: RowSnapshot['values']): RowSnapshot['texts'] {
   if (!values.some(isObject)) return undefined;
   return metadata.columns.map((column, index) => {

@@ -1,5 +1,5 @@
-// Finds the columns in which a write could overwrite a change that came after an early read. `EarlyReads` uses it for
-// writes of copies and partial objects. See ADR 29.
+// Finds the columns in which a write could overwrite a change that was made after a read from before the lock.
+// `EarlyReads` uses it for writes of copies and partial objects. See ADR 29.
 
 import { isDeepStrictEqual } from 'node:util';
 
@@ -8,13 +8,13 @@ import type { RowSnapshot } from '../calls/request-reads.js';
 import { columnValue, operatorOf } from '../hooks/row-identity.js';
 
 /**
- * How many values of an earlier read a write must repeat to look like a copy of it. One may reappear by coincidence, as
- * when a status is set back.
+ * A write looks like a copy of an earlier read if it repeats at least this many of that read's values. A single value
+ * may repeat by coincidence, as when a status is set back.
  */
 const VALUES_THAT_SHOW_A_COPY = 2;
 /**
- * Lower bounds in the criteria do not prevent a stale write: `balance >= amount` may still match after a concurrent
- * change.
+ * Matches the TypeORM operators that set a lower bound. In a write's criteria they do not prevent a lost update:
+ * `balance >= amount` may still match after a concurrent change.
  */
 const LOWER_BOUND = /^(?:moreThan|between)/;
 
@@ -27,20 +27,32 @@ interface WrittenColumn {
   readonly value: unknown;
 }
 
-/** How far a write risks a lost update, given one read that came before its lock. */
+/** Describes the risk that a write loses an update because it is based on a given read from before its lock. */
 export interface Exposure {
-  /** The columns that the read has and the write sets, unless the criteria or a read under the lock protect them. */
+  /**
+   * The indexes of the columns that were read before the lock and that the write sets, except those that the criteria
+   * compare or that were read again under the lock.
+   */
   readonly columns: readonly number[];
-  /** True if the write contains a `Date` or JSON object of that read, which proves that it is a copy. */
+  /**
+   * True if the write contains the same `Date` or JSON instance as the read from before the lock, which proves that its
+   * values were copied from that read.
+   */
   readonly isCopy: boolean;
   /**
-   * False if the request has since loaded and written the row under one lock, and this write does not repeat the values
-   * of the old read.
+   * True if the write may be based on the read from before the lock. False only if the request has since loaded and
+   * written the row under one lock, and this write does not repeat the values of the old read.
    */
   readonly mayUseRead: boolean;
-  /** True if the write may use the read, and neither its criteria nor a read under the lock protect any column. */
+  /**
+   * True if the write may be based on the read from before the lock, and has no protection against a lost update: it is
+   * no compare-and-set, and no read under the lock has refreshed its values.
+   */
   readonly isUnprotected: boolean;
-  /** True if the write looks as if it used the read. That is enough for a warning. */
+  /**
+   * True if the write appears to be based on the read from before the lock. That is enough for a warning, even if the
+   * write is not rejected.
+   */
   readonly isSuspect: boolean;
 }
 
@@ -51,7 +63,8 @@ export class WrittenValues {
   /** The columns whose values the application has computed. */
   readonly #given: readonly WrittenColumn[];
   /**
-   * The columns of {@link #given} that the criteria do not compare. Empty if the criteria compare the version column.
+   * The columns that the application sets to a value, except those that also occur in the write's WHERE criteria. Empty
+   * if the criteria compare the version column, which protects all columns.
    */
   readonly #unchecked: readonly WrittenColumn[];
   /**
@@ -73,7 +86,8 @@ export class WrittenValues {
       return value !== undefined && !LOWER_BOUND.test(operatorOf(value) ?? '');
     };
     this.columns = written.map(({ index }) => index);
-    // A function is SQL, which the database evaluates on the current row.
+    // Leave out function values. TypeORM treats them as raw SQL, which the database evaluates on the current row, so
+    // they cannot be stale.
     this.#given = written.filter(({ value }) => value !== undefined && typeof value !== 'function');
     this.#unchecked =
       versionColumn && isCompared(versionColumn)
@@ -97,8 +111,8 @@ export class WrittenValues {
   }
 
   /**
-   * True if the write undoes a change between the early read and a read under the lock, and also changes another
-   * column. A stale copy does that, but so does a legitimate refund.
+   * True if the write looks like a stale copy: it sets a column back to its value from before the lock, although a read
+   * under the lock has shown a newer value, and it also changes another column. A legitimate refund can look the same.
    */
   reverts({ values: early, isSuperseded }: RowSnapshot, rereads: readonly RowValues[]): boolean {
     const current = (index: number): unknown => rereads.find((row) => row[index] !== undefined)?.[index];
@@ -112,7 +126,7 @@ export class WrittenValues {
   }
 
   /**
-   * How far this write risks a lost update because of `read`.
+   * Computes how far this write risks a lost update because of `read`, a read from before the lock.
    *
    * @param rereads the reads of the row under the lock
    *

@@ -10,7 +10,10 @@ import type { ColumnMetadata } from '../../fence/index.js';
 /** Dates closer than this count as equal, because a column without fractional seconds rounds or truncates them. */
 const DATE_PRECISION_MS = 1_000;
 
-/** The content of a date, array or JSON value as it is now. Undefined for a primitive, a buffer, or a value without JSON form. */
+/**
+ * Serializes the current content of a date, array or JSON value, for a later comparison. Undefined for a primitive, a
+ * buffer, or a value that has no JSON form.
+ */
 export function textOf({ transformer }: ColumnMetadata, value: unknown): string | undefined {
   if (!isObject(value) || ArrayBuffer.isView(value)) return undefined;
   if (isDate(value)) return String(value.getTime());

@@ -53,7 +53,10 @@ export interface ResumeOptions {
 }
 
 export class DataSourceResumeRules implements ResumeRules {
-  /** Undefined with `resume: 'explicit'`. */
+  /**
+   * The heuristics that guess which transaction a call belongs to. Undefined with `resume: 'explicit'`, which does not
+   * guess.
+   */
   readonly guesses: ResumeGuesses | undefined;
   readonly take: ResumeRules['take'];
   readonly #hasOneConnection: boolean;
@@ -69,8 +72,11 @@ export class DataSourceResumeRules implements ResumeRules {
   }
 
   /**
-   * On SQLite all calls share one query runner, so the async context decides which statements belong to its transaction. That does not
-   * show one that a helper function began after an `await`. A passed manager does.
+   * On SQLite, returns a wrapper that runs a call in the async context of the transaction whose manager it has passed.
+   * Otherwise undefined.
+   *
+   * All calls share one query runner there, so the async context decides which statements belong to the transaction.
+   * That context does not show a transaction that a helper function began after an `await`.
    */
   contextFor(
     hint: unknown,
@@ -78,9 +84,11 @@ export class DataSourceResumeRules implements ResumeRules {
   ): ReturnType<NonNullable<ResumeRules['contextFor']>> {
     const { transactions } = this;
     const passed = this.#hasOneConnection ? transactions.passedIn(hint) : undefined;
-    // An implicit one belongs to the `save()` of another call.
+    // Ignore an implicit transaction, because TypeORM began it for the `save()` of another call.
     if (!passed || passed.implicit || transactions.enclosing().includes(passed)) return undefined;
-    // Such a transaction has never retained a lock without a fence. Released programs take it again without the manager.
+    // With `resume: 'guess'`, enter the passed transaction's async context only if one of the keys has a fence.
+    // Otherwise the transaction would retain an unfenced lock, and block existing applications that take that lock
+    // again without passing the manager.
     if (this.guesses && !keys().some((key) => this.#isFenced(key))) return undefined;
     return <T>(call: () => Promise<T>) => transactions.runInside(passed.runner, call);
   }
@@ -93,9 +101,12 @@ export class DataSourceResumeRules implements ResumeRules {
     const current = passed ? undefined : this.#currentTransaction();
     if (this.guesses) return this.guesses.candidates(passed, current);
     if (passed) return [{ locks: passed.end.locks, evidence: 'passed' }];
-    // The guard does not see which statements belong to a lease of acquire(), so it could not verify the call.
+    // The transaction from `currentManager` is only presumed to be this call's, until the call sends a statement in it.
+    // So use it only for locks that the library releases: after acquire(), the guard cannot tell which statements
+    // belong to the lease.
     if (current && releasedBy === 'library') return [{ locks: current.end.locks, evidence: 'provisional' }];
-    // If it rolls back while this call waits, the call's writes on its runner must not commit by themselves.
+    // The call may not resume a lock, but its enclosing transaction is still tracked. If that transaction rolls back
+    // while the call waits for the lock, the call's writes on the same query runner must not autocommit.
     const enclosing = this.transactions.current();
     return enclosing ? [{ locks: enclosing.end.locks, evidence: 'none' }] : [];
   }

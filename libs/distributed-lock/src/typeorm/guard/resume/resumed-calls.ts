@@ -36,7 +36,8 @@ const OVERWRITES: Hazard = {
 };
 
 /**
- * The longest wait for a retaining transaction. That transaction may itself be awaiting the call, and then never ends.
+ * The longest time that a statement waits for a lock-retaining transaction to end. A limit is needed because the
+ * transaction may itself be awaiting the statement's call, and would then never end.
  */
 const LONGEST_WAIT_MS = 60_000;
 
@@ -53,9 +54,15 @@ export interface Retaining {
 
 interface Dependencies {
   readonly policy: GuardPolicy;
-  /** Undefined with `resume: 'explicit'`. */
+  /**
+   * The heuristics that guess which transaction a call belongs to. Undefined with `resume: 'explicit'`, which does not
+   * guess.
+   */
   readonly guesses: ResumeGuesses | undefined;
-  /** Undefined for a transaction of another DataSource. */
+  /**
+   * Finds the retaining transaction that owns this set of locks. Undefined if the transaction belongs to another
+   * DataSource.
+   */
   retainingOf(locks: object): Retaining | undefined;
   hasOneSnapshot(transaction: Transaction): Promise<boolean>;
 }
@@ -128,10 +135,12 @@ export class ResumedCalls {
   }
 
   /**
-   * Waits for the retaining transaction, which ends by itself if a queue or an event started the call. If it does not
-   * end, the statement is rejected. There is one exception outside explicit mode: if the transaction has no guarded
-   * writes, one of its own calls may bypass it on purpose. Such code worked before locks were retained, so it is only
-   * reported.
+   * Delays a statement that bypasses the retaining transaction until that transaction has ended. The transaction can
+   * end only if it does not await the statement's call, as when a queue or an event started that call. If the
+   * transaction does not end in time, the statement is rejected.
+   *
+   * There is one exception, unless `resume` is `'explicit'`: if the transaction has no guarded writes, one of its own
+   * calls may bypass it on purpose. For compatibility, such a statement is only reported.
    */
   async #awaitEnd(
     other: Retaining,
@@ -155,8 +164,9 @@ export class ResumedCalls {
   }
 
   /**
-   * Waits a limited time for the transaction to end. A call that is probably unrelated to it waits as long as it would
-   * have for the lock, but stops once a call of the transaction needs that lock.
+   * Waits a limited time for the transaction to end. If the waiting call is probably unrelated to the transaction, it
+   * waits as long as it would have waited for the lock. It stops early if a call inside the transaction requests that
+   * lock.
    */
   async #waitForEnd(transaction: Transaction, hold: Hold, isUnrelated: boolean): Promise<void> {
     const unrelatedWaitMs = isUnrelated ? Math.min(hold.resumption?.waitMs ?? 0, LONGEST_WAIT_MS) : 0;

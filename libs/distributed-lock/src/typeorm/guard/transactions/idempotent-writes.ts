@@ -26,7 +26,7 @@ export class IdempotentWrites {
    */
   requireInside(statement: Statement): void {
     const { runner, sql } = statement;
-    // Most statements have nothing to do with an idempotent call.
+    // A fast path for the common case, in which no idempotent call is involved with this statement or its connection.
     if (!this.transactions.hasContext && !statement.connection.lastIdempotent) return;
     this.#trackOuter(statement);
     noteWrite(() =>
@@ -64,8 +64,8 @@ export class IdempotentWrites {
   }
 
   /**
-   * If an idempotent call may write in a transaction that began before it, makes the call's record wait for the end of
-   * that transaction.
+   * If the statement may be a write of an idempotent call in a transaction that began before that call, defers
+   * completing the call's record until that transaction has ended.
    */
   #trackOuter({ transaction, classified, isUnfenced }: Statement): void {
     const calls = transaction ? this.transactions.callsInside(transaction) : [];
@@ -76,8 +76,8 @@ export class IdempotentWrites {
   }
 
   /**
-   * Warns once of a write under its own lock or transaction inside a transactional call. It may be intended, but a
-   * mistake here can cost money.
+   * Warns once if a transactional idempotent call writes under a separate lock or in a separate transaction. Such a
+   * write does not roll back with the call. That may be intended, but a mistake here can cost money.
    */
   #warnOnce(statement: Statement): void {
     const [write] = this.#warned.isDue('apart') ? statement.writes : [];

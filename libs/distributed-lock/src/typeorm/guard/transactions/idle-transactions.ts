@@ -27,14 +27,19 @@ import type { GuardPolicy } from '../policy/guard-policy.js';
 import { representativesOf } from '../policy/multi-key-writes.js';
 import type { Transaction, Transactions } from './transactions.js';
 
-/** The idle limit under a lock that has no TTL. Undefined: no limit. */
+/**
+ * How long a transaction may be idle under a lock that has no TTL, before the server ends it. Undefined means no limit.
+ */
 export function usualIdleLimitMs(limits: IdleLimits | undefined): number | undefined {
   return limits ? limits.usualMs : USUAL_IDLE_LIMIT_MS;
 }
 
 /**
- * The owner of an idle transaction was probably paused or disconnected, and its row locks would block the next owners.
- * A live owner sends heartbeats, unless its transaction has locked a fence row or the application has set the limit.
+ * Sets server-side idle timeouts on transactions under a lock. The owner of an idle transaction was probably paused or
+ * disconnected, and its row locks would block the next owners.
+ *
+ * A live owner sends heartbeat queries, so it does not reach the timeout. It sends none if its transaction has locked a
+ * fence row, or if the application has set `idleLimitMs`.
  *
  * | database              | which transactions have a limit                                           |
  * | --------------------- | ------------------------------------------------------------------------- |
@@ -65,12 +70,18 @@ export class IdleLimits {
     checkLimit(limitMs);
   }
 
-  /** The idle limit of an owner whose lock has no TTL. Undefined: no limit. */
+  /**
+   * How long a transaction may be idle under a lock that has no TTL, before the server ends it. Undefined means no
+   * limit.
+   */
   get usualMs(): number | undefined {
     return idleLimitFor(this.limitMs, USUAL_IDLE_LIMIT_MS);
   }
 
-  /** True when the process id that a connection reports is not that of its session on the server. */
+  /**
+   * True if the connections go through a pooler such as PgBouncer. The sign is that the process id which a connection
+   * reports differs from that of its session on the server.
+   */
   get behindPooler(): boolean {
     return this.#pooled.length > 0;
   }
@@ -83,7 +94,10 @@ export class IdleLimits {
     return this.#isDirect;
   }
 
-  /** Called before the first lock. Finds out how limits can be set here, and warns where they cannot. */
+  /**
+   * Called before the first lock. Finds out how idle timeouts can be set on this database server, and warns if they
+   * cannot.
+   */
   async detectSupport(dataSource: DataSource): Promise<void> {
     if (this.dialect === 'sqlite') return;
     const runner = dataSource.createQueryRunner('master');
@@ -95,7 +109,10 @@ export class IdleLimits {
     }
   }
 
-  /** Adds the limits to a BEGIN behind a pooler: `BEGIN; SET LOCAL …`. Such a limit ends with its transaction. */
+  /**
+   * Behind a connection pooler, appends the idle timeouts to a BEGIN: `BEGIN; SET LOCAL …`. `SET LOCAL` lasts only
+   * until the transaction ends.
+   */
   beginning(sql: string): string {
     if (!this.behindPooler) return sql;
     const limitMs = this.#limitOf(undefined);
@@ -111,7 +128,8 @@ export class IdleLimits {
   }
 
   /**
-   * On MariaDB and MySQL and behind a pooler, limits the transaction that the statement is in. Undefined when there is nothing to wait for.
+   * Sets the idle timeout of the transaction that the statement runs in, on MariaDB, on MySQL and behind a pooler.
+   * Returns a promise only if the statement has to wait for that.
    *
    * @throws {LockConfigInvalidError} the statement makes a prepared transaction under a lock, which no limit would end
    */
@@ -124,15 +142,16 @@ export class IdleLimits {
     this.#noteActivity(transaction, limitMs);
     const isShorter = this.#keepAlive(transaction, limitMs / 3);
     if (this.dialect === 'mysql') return this.#limitOnMysql(runner, transaction, limitMs);
-    // BEGIN has set the limit only for the locks that were held then. A lock that was taken later needs it to be set
-    // now.
+    // BEGIN has set the idle timeout only for the locks that were held at that time. If a lock that was acquired later
+    // needs a shorter timeout, set it now.
     const isLate = isShorter && contextLeases().some(({ hold }) => hold.takenAt > transaction.begunAt);
     return isLate ? driverQuery(runner, this.#pooledLimits(limitMs)) : undefined;
   }
 
   /**
-   * Sets an idle limit on a transaction whose session mark (in `application_name`) gets overwritten. Without the mark,
-   * the next owner cannot prove that it is stale and terminate it. Undefined when there is nothing to wait for.
+   * Sets an idle timeout on a transaction if something overwrites its session mark, the tag in `application_name` that
+   * names its locks. Without the mark, the next owner cannot prove that the session is stale and terminate it. Returns
+   * a promise only if a statement is sent.
    */
   limitIfUnmarked(transaction: Transaction): Promise<unknown> | undefined {
     const limitMs = transaction.mark.isOverwritten ? this.#limitOf(transaction) : undefined;
@@ -159,7 +178,10 @@ export class IdleLimits {
     this.watch(transaction);
   }
 
-  /** Starts heartbeats at this interval. Returns false, and does nothing, if the transaction has them at least as often. */
+  /**
+   * Starts sending a no-op query every `everyMs`, so that the transaction does not reach its idle timeout. Returns
+   * false, and does nothing, if such heartbeats are already sent at least as often.
+   */
   #keepAlive(transaction: Transaction, everyMs: number): boolean {
     if (transaction.heartbeatMs <= everyMs) return false;
     transaction.heartbeatMs = everyMs;
@@ -177,18 +199,22 @@ export class IdleLimits {
 
   #needsHeartbeat({ owners, isActive, maxIdleMs: pinnedMs, mark }: Transaction): boolean {
     if (!isActive || pinnedMs !== Infinity || ![...owners].every(({ state }) => isLive(state))) return false;
-    // If the limit exists only because a tracing agent overwrites the mark, always send heartbeats, so that only a
-    // frozen or stale owner reaches the limit.
+    // Always send heartbeats if a tracing agent overwrites the lock tag in `application_name`. The transaction then has
+    // an idle timeout only as a substitute for that tag, and only a frozen or stale owner should reach it.
     return mark.isOverwritten === true || (owners.size > 0 && this.limitMs === undefined);
   }
 
-  /** Sets the idle limit of a transaction that locks its fence row, because that row lock blocks the next owner. */
+  /**
+   * Sets the idle timeout of a transaction that takes a row lock on its fence row. That row lock blocks the next owner,
+   * so the transaction must not stay idle indefinitely.
+   */
   async pinned(runner: QueryRunner, idleMs: number, session: SqlSession): Promise<void> {
     const transaction = this.transactions.of(runner);
     if (!transaction) return;
     transaction.maxIdleMs = Math.min(transaction.maxIdleMs, idleMs);
     if (this.dialect !== 'postgres') return;
-    // The same statement reads the isolation level, which may be a default of the server, the database or the user.
+    // Read the isolation level in the statement that sets the timeout. The level may come from a default of the server,
+    // the database or the user.
     const level = ", current_setting('transaction_isolation') AS level";
     const limitMs = this.#limitOf(transaction);
     if (limitMs !== undefined) this.#noteActivity(transaction, limitMs);
@@ -241,8 +267,8 @@ function leasesOf(transaction: Transaction | undefined): readonly Lease[] {
 }
 
 /**
- * The idle limit that is set on trial at boot, to see whether MySQL applies it. It is below the default of most
- * servers, and too long for the trial to reach.
+ * The idle timeout that is set briefly at boot, to test whether MySQL applies it. It is below the default of most
+ * servers, so the change is visible, and long enough not to expire during the test.
  */
 const TRIAL_MS = 60_000;
 

@@ -6,9 +6,9 @@ import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, TransientSet } from '../.
 import { MethodLayer, override } from '../../database/index.js';
 import type { Transaction, Transactions } from './transactions.js';
 
-/** The default of pg and mysql2. */
+/** The default pool size of pg and mysql2. */
 const DRIVER_POOL_SIZE = 10;
-/** A statement is rejected when the pool has made no progress for this long. */
+/** How long the connection pool must appear deadlocked before a statement that waits for a connection is rejected. */
 const TIMEOUT_MS = 500;
 
 /** A statement that waits for a connection, while the code that sent it runs in open transactions with other connections. */
@@ -40,7 +40,10 @@ export class PoolWaits {
     connect: (runner, original: () => Promise<unknown>) =>
       this.transactions.connectionOf(runner).poolWait ?? this.#connect(runner, original),
   });
-  /** The timer that rejects the newest statement. It runs while all connections seem to be in a deadlock. */
+  /**
+   * The timer that breaks the deadlock by rejecting the statement that began to wait last. It runs while every pooled
+   * connection is held by a transaction that waits for a second one.
+   */
   #suspicion: NodeJS.Timeout | undefined;
   #rejectedAtMs = -Infinity;
 
@@ -91,8 +94,8 @@ export class PoolWaits {
       this.#suspicion = undefined;
       return;
     }
-    // Right after a rejection, reject again without delay: the freed connection may have gone to another transaction
-    // with the same mistake.
+    // If a statement was rejected just now and the pool is deadlocked again, skip the usual delay. The freed connection
+    // may have gone to another transaction that also waits for a second connection.
     const isKnown = performance.now() - this.#rejectedAtMs < TIMEOUT_MS;
     const { policy } = this.transactions;
     const isStuck = (): boolean => blocking.every(({ over }) => !over);

@@ -1,7 +1,9 @@
-// Reads what PostgreSQL responds to COMMIT and to a session mark. `RunnerGuard` installs it on each query runner.
+// Reads PostgreSQL's responses to COMMIT and to a session mark, the statement that tags `application_name` with a
+// transaction's locks. `RunnerGuard` installs it on each query runner.
 //
-// TypeORM drops both from its result. It shows them to `afterQuery` subscribers, but early versions of 0.3 have no such
-// event. So they are read at the client of the driver. A pipelined transaction gets its statements there, too.
+// TypeORM drops both responses from its result. It shows them to `afterQuery` subscribers, but early versions of 0.3
+// have no such event. So this file intercepts the `pg` client. The extra statements of a pipelined transaction are
+// added at that client, too.
 
 import type { QueryRunner } from 'typeorm';
 
@@ -29,7 +31,8 @@ export class PostgresResponses {
       const connection = this.transactions.connectionOf(runner);
       if (connection.isObserved || !connection.transaction) return connecting;
       connection.isObserved = true;
-      // This callback is registered first, so it runs before BEGIN is sent.
+      // Start observing the client once it is connected. This callback is registered before the caller's, so it runs
+      // before BEGIN is sent.
       connecting.then(
         (client) => this.#observe(client, runner),
         () => undefined,
@@ -78,7 +81,7 @@ export class PostgresResponses {
 
 type Tagged = { readonly command?: unknown } | undefined;
 
-/** A text of several statements has a response for each. */
+/** The response to the first statement. For SQL with several statements, `pg` returns an array of responses. */
 function firstOf(response: unknown): Tagged {
   return (Array.isArray(response) ? response[0] : response) as Tagged;
 }

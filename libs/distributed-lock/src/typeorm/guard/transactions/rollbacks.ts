@@ -9,13 +9,16 @@ const PROBLEM = 'follows the ROLLBACK of its transaction, so it would commit by 
 const FIX =
   'Before the transaction ends, wait for all branches with Promise.allSettled(), and then throw the first error.';
 
-/** When one branch of a `Promise.all()` fails a transaction, the others go on. Their writes must not autocommit on its connection. */
+/**
+ * Rejects writes that arrive after their transaction has rolled back. When one branch of a `Promise.all()` fails a
+ * transaction, the other branches keep running, and their writes would autocommit on the same connection.
+ */
 export class Rollbacks {
   constructor(private readonly policy: GuardPolicy) {}
 
-  /** If `statement` rolls a transaction back, remembers that on its connection and returns the entry. */
+  /** If `statement` is a ROLLBACK, stores it as the connection's `lastRollback` and returns that record. */
   begin({ connection, control, dialect, transaction, leases }: Statement): Rollback | undefined {
-    // On SQLite, the runner does not show which transaction a write was meant for.
+    // Skip SQLite: all calls share one query runner there, so it does not show which transaction a write was meant for.
     if (control !== 'rollback' || !transaction || dialect === 'sqlite') return undefined;
     return (connection.lastRollback = { transaction, under: leases, hasReturned: false });
   }

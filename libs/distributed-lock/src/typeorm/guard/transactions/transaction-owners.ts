@@ -32,7 +32,10 @@ export class TransactionOwners {
     private readonly observing: boolean,
   ) {}
 
-  /** Appends the SQL that marks the session with its locks to BEGIN, where it costs no round trip. */
+  /**
+   * Returns the BEGIN statement with SQL appended that tags the session with its locks. Sending both together saves a
+   * round trip.
+   */
   beginning(transaction: Transaction, sql: string, leases: readonly Lease[]): string {
     this.#track(transaction, leases);
     if (transaction.mark.isCurrent || !this.sessions.enabled || transaction.pipeline) return sql;
@@ -42,8 +45,9 @@ export class TransactionOwners {
   }
 
   /**
-   * Call it after the response to a session mark. If the session's real `application_name` differed from the assumed
-   * one, this marks it again with the real name. Otherwise it returns undefined.
+   * Call this after the session's `application_name` has been tagged with its locks. The tag is built from an assumed
+   * original name. If the server's response shows a different original name, this tags the session again with that
+   * name. Otherwise it returns undefined.
    */
   restoreName(transaction: Transaction): Promise<unknown> | undefined {
     const { runner, mark, over } = transaction;
@@ -54,15 +58,16 @@ export class TransactionOwners {
     return driverQuery(runner, sql)
       .catch(() => undefined) // ignored: the application's next statement will fail with the same cause
       .finally(() => {
-        // The previous statement has set a mark. If this one did not find it, something overwrites `application_name`.
+        // This is the second statement in a row that tags `application_name` with the locks. If it did not find the
+        // first tag there, other code is overwriting `application_name`.
         if (mark.replaced?.hadMark === false) mark.isOverwritten = true;
         mark.replaced = undefined;
       });
   }
 
   /**
-   * Marks the session with its locks, or sets an idle limit if something overwrites the mark. Undefined when there is
-   * nothing to wait for.
+   * Tags the session's `application_name` with its locks, and sets an idle timeout if other code overwrites that tag.
+   * Returns a promise only if the statement has to wait for either.
    */
   beforeStatement(
     transaction: Transaction,
@@ -70,8 +75,8 @@ export class TransactionOwners {
     leases: readonly Lease[],
   ): Promise<unknown> | undefined {
     this.#track(transaction, leases);
-    // Mark only before a statement that can lock rows. Marking may send a SELECT, after which `SET TRANSACTION` would
-    // fail.
+    // Tag the session with its locks only before a statement that can lock rows. Tagging may send a SELECT, after which
+    // `SET TRANSACTION` would fail.
     if (!usesData || verb === 'set') return undefined;
     const marking = transaction.mark.isCurrent ? undefined : this.#mark(transaction);
     return marking
@@ -97,7 +102,8 @@ export class TransactionOwners {
   }
 
   #track(transaction: Transaction, leases: readonly Lease[]): void {
-    // A loop of save() calls has a transaction for each row. Tracking all keys in each would be quadratic.
+    // In the transaction that save() opens by itself, track only the first few keys of a multi-key lock. A loop of
+    // save() calls has a transaction for each row, so tracking all keys in each would be quadratic.
     const tracked = transaction.implicit ? representativesOf(leases) : leases;
     if (tracked !== transaction.mark.lastTracked) this.#add(transaction, tracked);
     transaction.mark.lastTracked = tracked;
@@ -123,7 +129,7 @@ export class TransactionOwners {
     if (isLive(state) || !transaction.isActive) return;
     if (state.kind === 'released') {
       // The transaction outlives the lock, perhaps because a queue started it in the lock's async context. Remove the
-      // lock from its mark, so that it is not taken for a stale owner.
+      // lock from the session's mark, so that the next owner does not terminate the session as stale.
       transaction.owners.delete(lease);
       void this.#mark(transaction);
     } else if (state.kind === 'lease-lost') {

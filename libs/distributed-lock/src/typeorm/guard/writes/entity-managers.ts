@@ -69,8 +69,9 @@ export class EntityManagers {
   }
 
   /**
-   * Marks the code that runs in a transaction, so that a write that bypasses the transaction by mistake can be
-   * rejected. The caller stops waiting for that code if the session ends.
+   * Wraps `transaction()`. It runs the callback in an async context that identifies the transaction, so that a write
+   * that bypasses the transaction by mistake can be rejected. If the database session ends, the caller stops waiting
+   * for the callback.
    */
   #transaction(original: AnyMethod, args: unknown[]): Promise<unknown> {
     const { transactions } = this.shared;
@@ -82,7 +83,8 @@ export class EntityManagers {
         const result = transactions.runInside(runner, () => work(inner));
         return transactions.unlessSessionEnds(runner, result);
       };
-    // The work is not always the last argument: `DataSource.transaction(work)` passes `undefined` after it.
+    // Wrap whichever argument is the callback. It is not always the last: `DataSource.transaction(work)` passes
+    // `undefined` after it.
     const wrapped = args.map((arg) => (typeof arg === 'function' ? wrap(arg as Work) : arg));
     return this.turns.take(() => transactions.runApart(() => original(...wrapped)));
   }

@@ -1,5 +1,5 @@
-// Checks the rows of a `save()` that get no UPDATE, and so no guard: they already have these values, or are inserted.
-// `EntityManagers` calls it around each `save()`.
+// Checks the rows for which `save()` sends no UPDATE, and therefore no guarded UPDATE: rows that already have the saved
+// values, and rows that are inserted. `EntityManagers` calls it around each `save()`.
 
 import type { DataSource, EntityManager, EntityMetadata, EntityTarget, QueryRunner } from 'typeorm';
 
@@ -13,7 +13,7 @@ import type { GuardDependencies } from './guard-dependencies.js';
 /** One call of `save()`. */
 export interface Save {
   readonly manager: EntityManager;
-  /** The entity, if the application has named it. */
+  /** The entity argument of `save(Invoice, rows)`, if the application has passed one. */
   readonly target: unknown;
   readonly call: WriteCall;
   readonly persist: PersistCall;
@@ -29,9 +29,10 @@ export class SavesWithoutUpdate {
   constructor(private readonly shared: GuardDependencies) {}
 
   /**
-   * Schedules a check of the objects that were read before their lock, including those that get no UPDATE. If two
-   * owners withdraw the same amount based on the same old read, the second `save()` finds nothing to change. The check
-   * runs before the call's first write, whichever row that is for, or else in {@link after}.
+   * Schedules a stale-read check of the objects that were read before their lock. It includes objects that get no
+   * UPDATE: if two owners withdraw the same amount based on the same old read, the second `save()` finds nothing to
+   * change, and its withdrawal would be lost. The check runs before the first write of this `save()`, or in {@link
+   * after} if there is none.
    */
   before({ target, call, persist }: Save): void {
     const { readings } = this.shared;
@@ -80,10 +81,12 @@ export class SavesWithoutUpdate {
   }
 
   /**
-   * Checks the fence of the unchanged rows in a separate statement, so that a stale owner always gets an error. Without a
-   * lock the call passes, because it has written nothing.
+   * Called after `save()`. Unchanged rows get no UPDATE, and so no fence check. This checks their fences in a separate
+   * statement, so that a stale owner always gets an error. Rows whose lock is not held are skipped, because nothing was
+   * written to them.
    *
    * @throws {FencedOutError} the lock of a row has a newer owner
+   *
    * @throws {UnfencedWriteError} a row has changed since it was read before its lock
    */
   async after({ manager, target, call, persist }: Save): Promise<void> {
@@ -120,7 +123,7 @@ export class SavesWithoutUpdate {
   }
 }
 
-/** Adds the objects that `save(row)` updates through cascades, at any depth. */
+/** Collects in `found` the related objects that `save(row)` updates through cascades, at any depth. */
 function addCascades(
   metadata: EntityMetadata | undefined,
   row: object,

@@ -1,5 +1,6 @@
-// Decides what entitles a write, the lock of its row or the transaction that inserted the row, and returns the guard
-// that enforces it. `WriteGuard`, `BuilderGuards` and `JunctionGuard` call it.
+// Decides whether a write is permitted, either by holding the lock of its row or by running in the transaction that
+// inserted the row. Returns the SQL guard expression that enforces this. `WriteGuard`, `BuilderGuards` and
+// `JunctionGuard` call it.
 
 import type { QueryRunner } from 'typeorm';
 
@@ -17,7 +18,7 @@ import { WriteProbes } from './write-probes.js';
 /** Limits the probes (extra queries that look for violations) per statement, so a bulk insert is only sampled. */
 const MOST_PROBES = 20;
 
-/** The value of the token column. */
+/** The value that a write assigns to the token column. */
 export interface TokenValue {
   /** The guard: a SQL expression that yields the token, or NULL for a stale write. */
   readonly sql: string;
@@ -25,11 +26,14 @@ export interface TokenValue {
   readonly token: number | null;
 }
 
-/** The tokens and the newly inserted rows that permit a write which selects its rows by criteria. */
+/**
+ * What permits a write that selects its rows by criteria: the fencing tokens that the call holds, and the rows that its
+ * transaction has inserted.
+ */
 interface Entitlement {
   readonly tokens: readonly WriteToken[];
   readonly newRows: readonly NewRow[];
-  /** The lock keys of its rows, if the criteria determine them. */
+  /** The lock keys of the rows that the write selects. Undefined if they cannot be derived from the criteria. */
   readonly keys: readonly string[] | undefined;
 }
 
@@ -46,7 +50,10 @@ export class WriteAccess {
     this.probes = new WriteProbes(shared);
   }
 
-  /** As {@link FencedEntity.keyOf}. Null also for an invalid key that the policy tolerates. */
+  /**
+   * The lock key of `row`, as {@link FencedEntity.keyOf} returns it. An invalid key throws if the guard enforces its
+   * rules for this write, and otherwise gives null.
+   */
   keyOf(entity: FencedEntity, row: object): string | null {
     try {
       return entity.keyOf(row);
@@ -62,9 +69,10 @@ export class WriteAccess {
   }
 
   /**
-   * The tokens for a write to one known row. Empty for a row that this transaction inserted. Null if it may pass without a token.
+   * Returns the fencing tokens that a write to one known row must carry. Empty if this transaction has inserted the
+   * row. Null if the write is allowed to run without a fence check.
    *
-   * @param given the object that the application passed, if any
+   * @param given the object that the application passed, if any. It is checked for a stale read
    */
   toRow(
     write: AttemptedWrite,
@@ -86,7 +94,9 @@ export class WriteAccess {
     return tokens;
   }
 
-  /** The guard for an UPDATE of one known row, with the tokens of {@link toRow}. */
+  /**
+   * Builds the SQL expression that checks the fence in an UPDATE of one known row. `tokens` comes from {@link toRow}.
+   */
   forRow(write: AttemptedWrite, tokens: readonly WriteToken[], row: object, changes: object): TokenValue {
     const { expressions, policy } = this.shared;
     const { entity } = write;
@@ -103,7 +113,10 @@ export class WriteAccess {
     return { sql: expressions.forUpdate(entity, needed), token };
   }
 
-  /** The guard for a statement that selects its rows by criteria. Null if it may pass without one. */
+  /**
+   * Builds the SQL expression that checks the fence in a statement that selects its rows by criteria. Null if the
+   * statement is allowed to run without a fence check.
+   */
   forCriteria(write: AttemptedWrite, statement: WriteStatement, changes: object = {}): string | null {
     const { writeTokens, violations, readings, transactions, expressions } = this.shared;
     const { entity } = write;
@@ -132,12 +145,16 @@ export class WriteAccess {
     const inSql = !rows && readings.comparesEarlyReads ? criteriaInSql(entity, statement.builder) : undefined;
     for (const row of rows ?? (inSql ? [inSql] : []))
       readings.requireFreshValues(row, changes, named, write, { matchesRow, isIndirect: !rows });
-    // The guard may accept a new row without reading the fence, so this statement cannot count as the transaction's check.
+    // A transaction normally checks each fence only once. This statement must not count as that check if it covers
+    // newly inserted rows, because the guard may accept those without reading the fence.
     const needed = newRows.length > 0 ? tokens : this.#oncePerTransaction(tokens);
     return this.#guardOf(entity, statement, { tokens: needed, newRows, keys });
   }
 
-  /** The guard for a new row. Called when TypeORM builds the statement: until then, a cascade may add parts of the key. */
+  /**
+   * Builds the token column's value for an INSERT, a SQL expression that checks the fence. It is called only when
+   * TypeORM builds the statement, because until then a cascade may still set columns of the lock key.
+   */
   forInsert(entity: FencedEntity, values: object): TokenValue {
     const { writeTokens, expressions, policy, readings } = this.shared;
     const key = this.keyOf(entity, values);
@@ -161,8 +178,9 @@ export class WriteAccess {
   }
 
   /**
-   * The guard for the UPDATE part of an upsert whose inserted row has no token, because the database generates its key
-   * or this transaction inserted it. Null if no lock or new row permits that update.
+   * The guard expression for the UPDATE branch of an upsert, when the row to insert carries no token. That happens if
+   * the database generates the row's key, or if this transaction has already inserted the row. Null if neither a held
+   * lock nor such an earlier insert permits the update.
    */
   forConflict(
     entity: FencedEntity,
@@ -222,8 +240,8 @@ export class WriteAccess {
     if (policy.observing) return expressions.unchanged(entity);
     const { tokens, newRows, keys } = entitlement;
     statement.tokens = tokens;
-    // With `warn` or `allow`, rows without a held lock may be written, unless this call has lost a lock that may
-    // protect them.
+    // If writes without a lock are set to `warn` or `allow`, rows without a held lock may be written. The exception is
+    // a call that has lost a lock that may protect those rows.
     const lost = action === 'refuse' ? [] : this.shared.writeTokens.lostFor(entity, keys);
     return expressions.forUpdate(entity, tokens, {
       newRows: listed(entity, newRows),
@@ -238,8 +256,8 @@ export class WriteAccess {
   ): void {
     const { policy } = this.shared;
     const covered = [...tokens, ...newRows].map(({ key }) => key);
-    // Do not query which rows the criteria reach if the statement has a common table expression, which may write and
-    // must not run twice.
+    // Finding the rows that the criteria match takes an extra query. Skip it if the statement has a common table
+    // expression, which may write and must not run twice.
     const known = keys ?? (builder.expressionMap.commonTableExpressions.length > 0 ? covered : undefined);
     probe(async (runner) => {
       const reached = known ?? (await this.probes.keysReached(runner, entity, builder, covered.length + 1));
@@ -259,7 +277,10 @@ export class WriteAccess {
   }
 }
 
-/** True if the criteria name each column of the lock key. It only chooses the advice of an error. */
+/**
+ * True if the WHERE clause mentions each column of the lock key. The result is used only to choose the advice in an
+ * error message.
+ */
 function mentionsKey({ keyColumns }: FencedEntity, { builder }: WriteStatement): boolean {
   const words = new Set(whereOf(builder).split(/\W+/));
   return keyColumns.every(
@@ -288,8 +309,8 @@ function keysOf(entity: FencedEntity, rows: readonly object[] | undefined): read
 }
 
 /**
- * Under a multi-key lock, only the first guard of a call checks and share-locks the fences of all keys. Repeating that
- * for each row would be quadratic.
+ * Under a multi-key lock, lets only the first row of a write call check and share-lock the fences of all keys. Later
+ * rows check only their own key, because checking all keys for each row would be quadratic.
  */
 function onceForAllKeys(tokens: readonly WriteToken[]): readonly WriteToken[] {
   const checked = currentWriteCall()?.checkedLocks;

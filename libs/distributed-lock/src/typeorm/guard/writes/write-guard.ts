@@ -24,8 +24,8 @@ import type { RowStamps } from './row-stamps.js';
 import type { TokenValue, WriteAccess } from './write-access.js';
 
 /**
- * INSERT and UPDATE get the guard as the value of their token column. DELETE has no values, so a guarded UPDATE of the
- * token (a stamp) is sent before it.
+ * Adds the fence check to the writes of one entity. INSERT and UPDATE get the guard expression as the value of their
+ * token column. DELETE has no values, so a guarded UPDATE of the token column (a stamp) is sent before it.
  */
 export class WriteGuard implements EntitySubscriberInterface {
   constructor(
@@ -102,8 +102,9 @@ export class WriteGuard implements EntitySubscriberInterface {
   }
 
   /**
-   * Plans a guarded UPDATE of the row's token before the row is removed or recovered. That needs the entity object and
-   * a transaction. Without them, as for `delete()` and orphans, the statement itself gets the guard.
+   * Schedules an UPDATE of the row's token column, which checks the fence before the row is removed or recovered. That
+   * needs the entity object and a transaction. Without them, as for `delete()` and orphaned rows, the fence check is
+   * added to the statement itself.
    */
   #stampRow(
     { metadata, entity: row, databaseEntity, queryRunner }: RowEvent,
@@ -126,8 +127,9 @@ export class WriteGuard implements EntitySubscriberInterface {
 }
 
 /**
- * Removes the token column from `updatedColumns`, where TypeORM lists it because it holds the guard. All subscribers
- * get the same array, so this one must come before those of the application, such as an audit log.
+ * A subscriber that removes the token column from the `updatedColumns` of update events. TypeORM lists the column there
+ * only because it holds the guard expression. All subscribers get the same array, so this subscriber must run before
+ * the application's, such as an audit log.
  */
 export function tokenChangeFilter(entityOf: GuardDependencies['entityOf']): EntitySubscriberInterface {
   return {
@@ -151,25 +153,31 @@ type MakeTokenValue = (values: object) => TokenValue;
 
 interface Pending {
   readonly make: MakeTokenValue;
-  /** The entity, or the values of an insert or update. */
+  /** The object that is being written: the entity, or the values object of an insert or update. */
   readonly subject: object;
 }
 
 /** A column value that is a function. TypeORM inserts its result into the statement as raw SQL. */
 type SqlFunction = (() => string) & { [PENDING]?: Pending };
 
-/** Marks the functions that write a guard. A property is much cheaper than an entry in a `WeakMap`. */
+/**
+ * The property that marks a function as producing a guard expression. A property is much cheaper than an entry in a
+ * `WeakMap`.
+ */
 const PENDING = Symbol('pending guard');
 
 /**
- * Gives the token column its value in the statements that TypeORM builds.
+ * Supplies the value of the token column in the statements that TypeORM builds.
  *
  * TypeORM reads each value with `column.getEntityValue(entity)`. This class replaces that method of the token column,
- * and stores nothing on the entity. So it does not matter what user code has put there, and a call that fails leaves
- * nothing behind.
+ * and stores nothing on the entity. So any token that user code has set on the entity is ignored, and a failed call
+ * leaves the entity unchanged.
  */
 export class TokenValues {
-  /** The guards that TypeORM has not yet put into a statement, by entity or by the values of an insert. */
+  /**
+   * The fence-check expressions that TypeORM has not yet put into a statement. The key is the entity object, or the
+   * values object of an insert.
+   */
   readonly #waiting = new WeakMap<object, SqlFunction>();
   /** The token that was last written for each entity. */
   readonly #written = new WeakMap<object, number>();
@@ -183,13 +191,16 @@ export class TokenValues {
     const ownValue = tokenColumn.getEntityValue.bind(tokenColumn);
     tokenColumn.getEntityValue = (values: object | null | undefined, transform?: boolean): unknown => {
       if (values == null) return values;
-      // save() puts the function that it got for the entity among the values of its statement, and then reads it again.
+      // save() calls this method twice: for the entity, and then for the statement's values, into which it has copied
+      // the guard function from the first call. The next line detects the second case.
       const added = pendingOf(ownValue(values, transform));
       return added ? () => this.#make(added, values) : this.#waiting.get(values);
     };
   }
 
-  /** Registers the guard for the next statement of `subject`, in a `save()` or an insert. */
+  /**
+   * Registers `make` to build the token column's value when TypeORM next writes `subject`, in a `save()` or an insert.
+   */
   set(subject: object, make: MakeTokenValue): void {
     this.#waiting.set(subject, this.#sqlFunction({ make, subject }));
   }
@@ -199,14 +210,15 @@ export class TokenValues {
   }
 
   /**
-   * Adds the guard to the values of an `update()`, where TypeORM looks only at the columns that the values name.
-   * `values` must be a copy: see {@link copyUpdatedValues}.
+   * Sets the token column in the values of an `update()` to the fence-check expression. It must be stored there,
+   * because `update()` writes only the columns that the values name. `values` must be a copy: see {@link
+   * copyUpdatedValues}.
    */
   addTo(values: object, { tokenColumn }: FencedEntity, make: MakeTokenValue): void {
     tokenColumn.setEntityValue(values, this.#sqlFunction({ make, subject: values }));
   }
 
-  /** True when `save()` has already put a guard among these values. */
+  /** True if `save()` has already set the token column in `values` to a fence-check expression. */
   isIn(values: ObjectLiteral, { tokenColumn }: FencedEntity): boolean {
     return pendingOf(values[tokenColumn.propertyName]) !== undefined;
   }
@@ -216,7 +228,10 @@ export class TokenValues {
     if (tokenColumn.propertyName in values) tokenColumn.setEntityValue(values, undefined);
   }
 
-  /** Called after the statement. If the entity was loaded with its token, it gets the new one. */
+  /**
+   * Called after the write. Sets the entity's token property to the token that was written, unless the entity was
+   * loaded without that column.
+   */
   showToken({ tokenColumn }: FencedEntity, subject: object): void {
     const token = this.#written.get(subject);
     const shown = (subject as Record<string, unknown>)[tokenColumn.propertyName];
