@@ -1,4 +1,4 @@
-// The business code that the contenders of this library share with their baselines.
+// The business code that all benchmarked implementations share, with or without this library.
 import { randomUUID } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -11,7 +11,7 @@ import { ConflictException } from '@nestjs/common';
 const PROVIDER_MS = 50;
 const POLL_MS = 5_000;
 
-/** Each request must have one effect, and a retry none. */
+/** Counts the side effects of the business code, to check that each request causes exactly one and a retry none. */
 export const effects = { count: 0 };
 
 /** @param {import('typeorm').DataSource} database @param {string} id @returns {Promise<object>} */
@@ -27,7 +27,12 @@ export async function order(item, _requestId, { lines }) {
   return { id: randomUUID(), item, lines };
 }
 
-/** The payment provider is a timer. @param {object} _input @param {string} key @returns {Promise<{ id: string }>} */
+/**
+ * Simulates the call to the payment provider with a timer.
+ * @param {object} _input
+ * @param {string} key
+ * @returns {Promise<{ id: string }>}
+ */
 export async function chargeCard(_input, key) {
   effects.count += 1;
   await sleep(PROVIDER_MS);
@@ -43,8 +48,8 @@ export async function reserve(manager, id) {
 }
 
 /**
- * Sends the statements of `PaymentFlow.start()` in the demo, for a provider that responds with the result. The caller
- * holds the lock of the invoice.
+ * Reserves and books like `PaymentFlow.start()` in the demo, for a provider that responds with the result. It omits
+ * that module's search for earlier tries and its protection from frozen replicas. The caller holds the invoice's lock.
  *
  * @param {import('typeorm').DataSource} database @param {string} invoiceId @param {string} requestId @param {Body} body
  * @returns {Promise<{ chargeId: string }>}
