@@ -163,7 +163,7 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'counter',
     unit: 's',
     labels: LOCK,
-    help: 'Seconds in which at least one call waited for a held lock. If it is high, the key may be too wide.',
+    help: 'Seconds in which any call waited, summed over the keys. If it is high, the key may be too wide.',
     from: { awaited: ({ awaitedMs }) => lasted(awaitedMs) },
     known: [{}],
   },
