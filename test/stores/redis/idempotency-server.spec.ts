@@ -132,22 +132,26 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
 
   it('sends one command per key if the server rejects several keys, as a cluster does', async () => {
     const keyCounts: number[] = [];
-    const send = (digest: string, keys: number, ...more: string[]): Promise<unknown> => {
-      keyCounts.push(keys);
-      if (keys === 1) return raw.evalsha(digest, keys, ...more);
-      return Promise.reject(new Error("CROSSSLOT Keys in request don't hash to the same slot"));
-    };
+    const sharded =
+      (command: 'eval' | 'evalsha') =>
+      (script: string, keys: number, ...more: string[]): Promise<unknown> => {
+        keyCounts.push(keys);
+        if (keys === 1) return raw[command](script, keys, ...more);
+        return Promise.reject(new Error("CROSSSLOT Keys in request don't hash to the same slot"));
+      };
     const client: RedisClient = {
-      evalsha: send,
-      eval: (text, keys, ...more) => raw.eval(text, keys, ...more),
+      eval: sharded('eval'),
+      evalsha: sharded('evalsha'),
       info: () => raw.info(),
     };
-    const calls = new IdempotencyService({ store: redisIdempotencyStore({ client }) });
-    await calls.runOnce('warm', {}, () => 1);
-    const runs = (): Promise<number[]> =>
-      Promise.all(['a', 'b', 'c'].map((key, i) => calls.runOnce(key, {}, () => i)));
-    expect(await runs()).toEqual([0, 1, 2]);
-    expect(await runs()).toEqual([0, 1, 2]);
+    const own = redisIdempotencyStore({ client });
+    for (let round = 0; round < 2; round += 1) {
+      // The completions begin together. In whole calls, that would depend on when each claim's response arrives.
+      const claims = [claimOn(newId()), claimOn(newId()), claimOn(newId())];
+      await Promise.all(claims.map((claim) => take(own, claim)));
+      await Promise.all(claims.map((claim, i) => settle(own, claim, done(`result ${i}`))));
+      for (const [i, { id }] of claims.entries()) await assertDone(store, id, `result ${i}`);
+    }
     expect(keyCounts.filter((keys) => keys > 1)).toEqual([2, 2]); // once for claims, and once for completions
   });
 
