@@ -1,3 +1,5 @@
+import type { Lease } from 'nestjs-distributed-lock';
+
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice } from '../../support/invoices.js';
 import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
@@ -54,5 +56,53 @@ describeOnEachDatabase('A lock that was taken from its holder', (start) => {
     await hanging.locks.close();
     expect(failed).toMatchObject({ code: 'LEASE_LOST', reason: 'released-by-hand' });
     expect(await status('2')).toBe('NEXT');
+  });
+});
+
+// Raising the fence ends the holder's transaction, so the holder can release its lock before the operator does.
+describeOnEachDatabase('A holder that releases its lock during a forced release', (start) => {
+  let owners: Owners;
+  beforeAll(async () => void (owners = await Owners.on(await start())));
+  afterAll(() => owners.stop());
+
+  /** Force-releases the key. The holder releases it right after the operator has read who holds it. */
+  async function race(operator: Owner, key: string, afterRelease: () => unknown = () => undefined) {
+    const lease = await owners.hold(await owners.add(), key);
+    const look = owners.store.look!.bind(owners.store);
+    jest.spyOn(owners.store, 'look').mockImplementationOnce(async (...args) => {
+      const holder = await look(...args);
+      await owners.store.release({ key, ownerId: lease.ownerId, keepForMs: 0 }, 1_000);
+      await afterRelease();
+      return holder;
+    });
+    const result = await operator.locks.forceRelease(key, { token: lease.token, reason: 'it hangs' });
+    return {
+      result,
+      token: lease.token,
+      audit: operator.events.filter(({ type }) => type === 'released-by-hand'),
+    };
+  }
+
+  it('counts as force-released, and the reason is recorded', async () => {
+    const { result, token, audit } = await race(await owners.add(), 'invoice:1');
+    expect(result).toMatchObject({ released: true, holder: { token } });
+    expect(audit).toMatchObject([{ token, reason: 'it hangs' }]);
+  });
+
+  it('counts as force-released if later owners have raised the fence, and the newest keeps its lock', async () => {
+    const [operator, successor] = [await owners.add(), await owners.add()];
+    let next!: Lease;
+    const { result, token, audit } = await race(operator, 'invoice:2', async () => {
+      await (await owners.hold(successor, 'invoice:2')).release();
+      next = await owners.hold(successor, 'invoice:2');
+    });
+    expect(result).toMatchObject({ released: true, holder: { token } });
+    expect(audit).toMatchObject([{ token, reason: 'it hangs' }]);
+    expect((await operator.locks.show('invoice:2')).holder).toMatchObject({ token: next.token });
+  });
+
+  it('does not count as force-released without a fence, because nothing was changed', async () => {
+    const { result, audit } = await race(await owners.add({ plain: true }), 'invoice:3');
+    expect([result, audit]).toEqual([{ released: false, holder: null }, []]);
   });
 });

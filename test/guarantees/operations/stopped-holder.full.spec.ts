@@ -114,6 +114,20 @@ describeOnDatabases(
       await eventually(async () => expect(await database.source.query(openTransactions)).toEqual([]));
     });
 
+    it('succeeds if a later owner raises the fence at the same moment', async () => {
+      const { database, status, release } = await stoppedHolder(start());
+      const later = database.source.createQueryRunner();
+      cleanups.push(() => later.release());
+      await later.startTransaction();
+      await later.query(`UPDATE lock_fence SET token = token + 5 WHERE key = 'shop:invoice:43'`);
+      const releasing = release(database.url, 'invoice:43');
+      const waiting = `SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'`;
+      await eventually(async () => expect(await database.source.query(waiting)).toHaveLength(1));
+      await later.commitTransaction();
+      expect(await releasing).toMatchObject({ code: 0, complained: '' });
+      expect((await status('invoice:43')).holder).toBeNull();
+    });
+
     it('releases nothing as another database user, and asks for that of the application', async () => {
       const { database, status, release } = await stoppedHolder(start());
       const url = new URL(database.url);

@@ -98,7 +98,7 @@ export interface ForcedRelease extends LockLocation {
 
 /** The result of `forceRelease()`. */
 export interface ForcedReleaseAnswer {
-  /** False if the lock had another holder by then, or none. In that case it was not released. */
+  /** False if the lock had another holder by then, or none. In that case nothing was changed. */
   readonly released: boolean;
   /** The holder that lost the lock, or the current holder if it was not released. */
   readonly holder: LockHolder | null;

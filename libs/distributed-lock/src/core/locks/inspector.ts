@@ -28,6 +28,7 @@ import { labelledKey, type KeyInput } from '../keys/keys.js';
 import type { StoreName } from '../options/options.js';
 import type { Clock } from '../runtime/clock.js';
 import {
+  hasCode,
   isLockError,
   LockConfigInvalidError,
   StoreUnavailableError,
@@ -176,20 +177,29 @@ export class Inspector {
     const { qualifiedKey } = subject;
     const look = (): Promise<Holder | null> =>
       this.#send(subject, (timeoutMs) => readHolder(store, timeoutMs, qualifiedKey));
+    const withToken = (holder: Holder | null): Holder | undefined =>
+      ownersIn(holder).find((one) => one.token === token);
     const first = await look();
-    const found = ownersIn(first).find((one) => one.token === token);
+    const found = withToken(first);
     if (!found) return { released: false, holder: first && holderFrom(first) };
     const { ownerId, permits } = found;
     const storeId = `${store.kind}:${subject.store}`;
     const fence = { ...subject, storeId, token: token + 1, tokenOrder: store.tokenOrder };
-    const isFenced = permits !== undefined || (await this.service.fences.evict(fence));
+    // Raising a fence ends the holder's transactions. The holder may then release the lock before we do, and later
+    // owners may raise the fence further. The forced release has taken effect all the same.
+    const raisesFence = permits === undefined && this.service.fences.any;
+    const passIfReplaced = async (error: unknown): Promise<true> => {
+      if (hasCode(error, 'FENCED_OUT') && !withToken(await look())) return true;
+      throw error;
+    };
+    const isFenced = !raisesFence || (await this.service.fences.evict(fence).catch(passIfReplaced));
     const request = { key: qualifiedKey, ownerId, keepForMs: 0, permits };
     const response = await this.#send(
       subject,
       (timeoutMs) => store.release(request, timeoutMs),
       'The command may have taken effect. Check the lock again.',
     );
-    if (response === 'not-owner') {
+    if (response === 'not-owner' && !raisesFence) {
       const next = await look();
       return { released: false, holder: next && holderFrom(next) };
     }

@@ -98,7 +98,9 @@ export class ForceReleaseFence implements OwnFence {
       const isRaised = await this.#own.run(limitMs, (session, leftMs) =>
         staleSessions.unblockFence(session, next, 0, () => this.#rows.raiseWithin(session, next, leftMs)),
       );
-      if (!isRaised) throw notRaised(token, new Error('another owner came at the same moment'));
+      // A later owner may have raised the fence meanwhile, which rejects the holder's writes too.
+      if (isRaised || requireKnown(token, await read()).token >= token.token) return;
+      throw notRaised(token, new Error('its row changed at the same moment'));
     };
     return evictHolder({ staleSessions, next, limitMs, raise, read });
   }
