@@ -46,6 +46,7 @@ export function escapeValue(text: string): string {
 }
 
 export function unescapeValue(escaped: string): string | null {
+  if (!escaped.includes('%')) return escaped;
   try {
     return decodeURIComponent(escaped);
   } catch {

@@ -128,7 +128,11 @@ function classesOf(owner: Owner): readonly [number, number] {
   return [hash.readUInt32BE(0), hash.readUInt32BE(4)];
 }
 
+const hashes = new WeakMap<Owner, string>();
+
 /** Hashes the lock key together with the store's name, because tokens of two stores cannot be compared. */
-function hashOf({ store, qualifiedKey }: Owner): string {
-  return sha256(`${store}\n${qualifiedKey}`);
+function hashOf(owner: Owner): string {
+  let hash = hashes.get(owner);
+  if (!hash) hashes.set(owner, (hash = sha256(`${owner.store}\n${owner.qualifiedKey}`)));
+  return hash;
 }

@@ -25,6 +25,7 @@ import { FencedOutError, isLive } from '../../core/index.js';
 import { type DriverQuery, isMissingTable, textOf, withResetAdvice, withText } from '../../sql/index.js';
 import type { StaleSessions } from '../../sql/fence/index.js';
 import { MethodLayer, type SqliteConnection } from '../database/index.js';
+import type { ConnectionState } from './connection/connection-state.js';
 import { Statement } from './connection/statement.js';
 import { bypassesQueue, bypassQueue } from './connection/statement-queue.js';
 import { isAboutToken, isLaxSession, isNotNullViolation } from './expression/guard-expression.js';
@@ -104,11 +105,7 @@ export class RunnerGuard {
     connection.isGuarded = true;
     const around = this.shared.transactions.current();
     if (around && !around.hasBegun) connection.createdBeside = around;
-    this.#interceptors.putOn(runner);
-    if (!this.options.sqlite) this.#poolWaits.intercept(runner);
-    this.options.prepared?.intercept(runner);
-    this.#responses?.intercept(runner);
-    return runner;
+    return this.#interceptors.putOn(runner);
   }
 
   #statement(runner: QueryRunner, query: DriverQuery): Statement {
@@ -302,10 +299,20 @@ export class RunnerGuard {
     );
   }
 
+  /** TypeORM calls `connect()` for each statement. It resolves with the driver's client. */
   #connect(runner: QueryRunner, original: () => Promise<unknown>): Promise<unknown> {
+    const { sqlite, prepared } = this.options;
+    const connection = this.shared.transactions.connectionOf(runner);
+    const connect = connection.hasConnected ? original : () => this.#connectFirst(connection, original);
+    let connecting = sqlite ? connect() : this.#poolWaits.connect(connection, connect);
+    if (prepared) connecting = prepared.intercept(runner, connecting);
+    this.#responses?.intercept(connection, connecting);
+    return connecting;
+  }
+
+  #connectFirst(connection: ConnectionState, original: () => Promise<unknown>): Promise<unknown> {
     const { transactions, fence } = this.shared;
-    const connection = transactions.connectionOf(runner);
-    if (connection.hasConnected) return original();
+    const { runner } = connection;
     connection.hasConnected = true;
     // If the application itself connects the runner, it may be about to begin a transaction on it, so record the runner
     // in the caller's async context. Runners that TypeORM connects are skipped: it connects them from within their

@@ -1,4 +1,4 @@
-// Implements the option `preparedStatements` on PostgreSQL. `RunnerGuard` installs it on each query runner, and
+// Implements the option `preparedStatements` on PostgreSQL. `RunnerGuard` calls it when a query runner connects, and
 // `GuardExpressions` marks the statements that may be prepared.
 
 import { randomBytes } from 'node:crypto';
@@ -6,7 +6,7 @@ import { randomBytes } from 'node:crypto';
 import type { QueryRunner } from 'typeorm';
 
 import { driverCode } from '../../../sql/index.js';
-import { MethodLayer, override } from '../../database/index.js';
+import { override } from '../../database/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 
 /** A client of `pg`. It lets the server parse a statement with a name only once for each connection. */
@@ -45,14 +45,6 @@ export class PreparedStatements {
   /** The runner that currently uses each client. */
   readonly #runners = new WeakMap<object, QueryRunner>();
   #count = 0;
-  readonly #interceptors = new MethodLayer<QueryRunner>({
-    connect: async (runner, connect: () => Promise<PostgresClient>) => {
-      const client = await connect();
-      if (!this.#runners.has(client)) this.#interceptClient(client);
-      this.#runners.set(client, runner);
-      return client;
-    },
-  });
 
   /**
    * @param isDirect false behind a pooler, which may send each statement to another connection
@@ -63,8 +55,12 @@ export class PreparedStatements {
     private readonly isInTransaction: (runner: QueryRunner) => boolean,
   ) {}
 
-  intercept(runner: QueryRunner): void {
-    this.#interceptors.putOn(runner);
+  /** Resolves with the client of `connecting`, once that client names the statements of `runner`. */
+  async intercept(runner: QueryRunner, connecting: Promise<unknown>): Promise<unknown> {
+    const client = (await connecting) as PostgresClient;
+    if (!this.#runners.has(client)) this.#interceptClient(client);
+    this.#runners.set(client, runner);
+    return client;
   }
 
   #interceptClient(client: PostgresClient): void {

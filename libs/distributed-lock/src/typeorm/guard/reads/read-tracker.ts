@@ -315,6 +315,7 @@ export class ReadTracker {
     const id = leases.length > 0 ? this.#idOf(write.entity, criteria) : undefined;
     if (!id) return;
     const reads = readsOf(id);
+    if (reads.all.length === 0) return;
     const early = reads.all.filter(({ reading }) => !this.#isFresh(reading, leases)).reverse();
     const later = early.flatMap((read) => leases.flatMap((lease) => read.rereads?.get(lease) ?? []));
     const fresh = [...later, ...reads.all].filter(({ reading }) => this.#isFresh(reading, leases));
@@ -383,8 +384,8 @@ function isInsideWrite(): boolean {
 
 /** The leases of these tokens. Empty if a token came from another process, because it is unknown when that lock was acquired. */
 function leasesOf(tokens: readonly WriteToken[]): readonly Lease[] {
-  const leases = tokens.flatMap(({ lease }) => lease ?? []);
-  return leases.length < tokens.length ? [] : leases;
+  const leases = tokens.map(({ lease }) => lease);
+  return leases.every((lease) => lease !== null) ? leases : [];
 }
 
 function readingAt(at: number): Reading {

@@ -1,9 +1,10 @@
-// Detects and ends a deadlock of the connection pool. `RunnerGuard` installs it on each query runner, except on SQLite.
+// Detects and ends a deadlock of the connection pool. `RunnerGuard` connects each runner through it, except on SQLite.
 
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, TransientSet } from '../../../core/index.js';
-import { MethodLayer, override } from '../../database/index.js';
+import { override } from '../../database/index.js';
+import type { ConnectionState } from '../connection/connection-state.js';
 import type { Transaction, Transactions } from './transactions.js';
 
 /** The default pool size of pg and mysql2. */
@@ -36,10 +37,6 @@ export class PoolWaits {
   readonly #waits = new TransientSet<Wait>();
   readonly #poolSize: number;
   readonly #hasReplicas: boolean;
-  readonly #interceptors = new MethodLayer<QueryRunner>({
-    connect: (runner, original: () => Promise<unknown>) =>
-      this.transactions.connectionOf(runner).poolWait ?? this.#connect(runner, original),
-  });
   /**
    * The timer that breaks the deadlock by rejecting the statement that began to wait last. It runs while every pooled
    * connection is held by a transaction that waits for a second one.
@@ -55,14 +52,13 @@ export class PoolWaits {
     this.#hasReplicas = 'replication' in dataSource.options && dataSource.options.replication !== undefined;
   }
 
-  intercept(runner: QueryRunner): void {
-    // A read replica's runner uses a different connection pool.
-    if (this.#hasReplicas && runner.getReplicationMode() === 'slave') return;
-    this.#interceptors.putOn(runner);
-  }
-
-  #connect(runner: QueryRunner, connect: () => Promise<unknown>): Promise<unknown> {
+  /** Calls `connect`, and watches its wait for the pool if the caller is inside another runner's transaction. */
+  connect(connection: ConnectionState, connect: () => Promise<unknown>): Promise<unknown> {
+    const { runner, poolWait } = connection;
+    if (poolWait) return poolWait;
     if (!this.transactions.hasContext) return connect();
+    // A read replica's runner uses a different connection pool.
+    if (this.#hasReplicas && runner.getReplicationMode() === 'slave') return connect();
     const beside = this.transactions.surrounding(runner).filter((each) => each.runner !== runner);
     if (beside.length === 0) return connect();
     const connecting = connect();
@@ -82,7 +78,7 @@ export class PoolWaits {
       };
       connecting.finally(ended).then(resolve, reject);
     });
-    this.transactions.connectionOf(runner).poolWait = waiting;
+    connection.poolWait = waiting;
     return waiting;
   }
 

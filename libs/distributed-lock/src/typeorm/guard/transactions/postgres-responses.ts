@@ -1,5 +1,5 @@
 // Reads PostgreSQL's responses to COMMIT and to a session mark, the statement that tags `application_name` with a
-// transaction's locks. `RunnerGuard` installs it on each query runner.
+// transaction's locks. `RunnerGuard` calls it when a query runner connects.
 //
 // TypeORM drops both responses from its result. It shows them to `afterQuery` subscribers, but early versions of 0.3
 // have no such event. So this file intercepts the `pg` client. The extra statements of a pipelined transaction are
@@ -15,7 +15,8 @@ import {
   type PipelineClient,
   textOf,
 } from '../../../sql/index.js';
-import { MethodLayer, override } from '../../database/index.js';
+import { override } from '../../database/index.js';
+import type { ConnectionState } from '../connection/connection-state.js';
 import type { Transaction, Transactions } from './transactions.js';
 
 interface PostgresClient extends PipelineClient {
@@ -25,26 +26,18 @@ interface PostgresClient extends PipelineClient {
 export class PostgresResponses {
   /** The runner that currently uses each client. */
   readonly #runners = new WeakMap<PostgresClient, QueryRunner>();
-  readonly #interceptors = new MethodLayer<QueryRunner>({
-    connect: (runner, connect: () => Promise<PostgresClient>) => {
-      const connecting = connect();
-      const connection = this.transactions.connectionOf(runner);
-      if (connection.isObserved || !connection.transaction) return connecting;
-      connection.isObserved = true;
-      // Start observing the client once it is connected. This callback is registered before the caller's, so it runs
-      // before BEGIN is sent.
-      connecting.then(
-        (client) => this.#observe(client, runner),
-        () => undefined,
-      ); // the caller gets a connection error through `connecting`
-      return connecting;
-    },
-  });
 
   constructor(private readonly transactions: Transactions) {}
 
-  intercept(runner: QueryRunner): void {
-    this.#interceptors.putOn(runner);
+  /** Intercepts the client that `connecting` resolves with, once the runner has a transaction. */
+  intercept(connection: ConnectionState, connecting: Promise<unknown>): void {
+    if (connection.isObserved || !connection.transaction) return;
+    connection.isObserved = true;
+    // This callback is registered before the caller's, so it runs before BEGIN is sent.
+    connecting.then(
+      (client) => this.#observe(client as PostgresClient, connection.runner),
+      () => undefined, // the caller gets a connection error through `connecting`
+    );
   }
 
   #observe(client: PostgresClient, runner: QueryRunner): void {
