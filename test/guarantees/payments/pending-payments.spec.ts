@@ -112,13 +112,25 @@ it('lists money that moves after its release, and lets an operator book it once'
   expect([await cents(), await problems()]).toEqual([700, []]);
 });
 
-it('keeps the URL of a pending payment if a look-up omits it', async () => {
+it('does not let an operator release a paid row whose confirm() throws', async () => {
+  const { withdraw, transfers, flow, cents } = await start();
+  const { id } = await withdraw();
+  transfers.set(id, 'SUCCEEDED');
+  flow.confirm = () => Promise.reject(new Error('a bug'));
+  await expect(flow.resolve(id, 'FAILED')).rejects.toThrow('has reported SUCCEEDED');
+  expect([(await flow.read(id)).status, await cents()]).toEqual(['PENDING', 700]);
+});
+
+it('keeps the URL of a pending payment if a look-up omits it, and removes it for an empty one', async () => {
   const { withdraw, bank, after } = await start();
   bank.send.mockResolvedValueOnce({ status: 'PENDING', detail: 'https://pay.example' } as never);
   bank.find.mockResolvedValue({ status: 'PENDING' });
   await withdraw();
   await after(MINUTE);
   expect((await withdraw()).detail).toBe('https://pay.example');
+  bank.find.mockResolvedValue({ status: 'PENDING', detail: '' } as never);
+  await after(MINUTE);
+  expect((await withdraw()).detail).toBe('');
 });
 
 it('logs a request that the provider has not taken, even if it is not listed', async () => {
@@ -341,6 +353,20 @@ describe('a hosted checkout whose response was lost', () => {
     expect(await withdraw()).toMatchObject(PAGE);
     await after(20 * MINUTE);
     expect(await cents()).toBe(700);
+  });
+
+  it('is not listed again after a retry, when its page appears and expires', async () => {
+    const { withdraw, bank, skip, flow, id, problems } = await lose();
+    flow.callerRetries = false;
+    skip(5_000);
+    await flow.settle(id);
+    expect(await problems()).toEqual(['not-received']);
+    await withdraw('retry');
+    for (const report of [PAGE, { status: 'FAILED' }]) {
+      bank.find.mockResolvedValue(report);
+      await flow.settle(id);
+      expect(await problems()).toEqual([]);
+    }
   });
 
   it('is given up after five seconds, and shows no URL if its page appears later', async () => {

@@ -28,6 +28,7 @@ type Change<Row> = (manager: EntityManager, row: Row) => Promise<void>;
 const HOUR = 3_600_000;
 const HOSTED_VISIBLE_AFTER_MS = 5_000;
 const STATUSES: unknown[] = ['PENDING', 'SUCCEEDED', 'FAILED', 'NOT_RECEIVED'];
+const isFinal = (status: string | null): boolean => status === 'SUCCEEDED' || status === 'FAILED';
 
 /** The base class of a payment flow. Extend it once per entity. Call its methods outside locks and transactions. */
 export abstract class PaymentFlow<Row extends PendingPayment> {
@@ -48,6 +49,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   protected readonly callerRetries: boolean = false;
 
   #recentRequests = 0;
+  readonly #now = (): number => this.locks.clock.wallMs();
 
   /** Returns the lock key of the subject (the invoice or account). It must match the entity's `@FencedBy`. */
   protected abstract lockOf(subjectId: string): KeyInput;
@@ -119,9 +121,13 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     }
     const found = await this.read(id);
     if (!found) return null;
-    await this.settle(id).catch((error: unknown) => this.#log('warn', found, error));
+    const warn = (error: unknown): void => this.#log('warn', found, error);
+    // If a hook throws, settle() stores no report. The operator must not contradict the provider then either.
+    const report = await this.find(found).catch(warn);
+    const settled = report !== undefined && (await this.settle(id).catch(warn));
+    const unbooked = !settled && report && isFinal(report.status) ? report.status : undefined;
     const decide: Change<Row> = async (manager, row) => {
-      const { status, providerStatus } = row;
+      const [status, providerStatus] = [row.status, unbooked ?? row.providerStatus];
       if (decision === 'DISMISSED') {
         if (status === 'PENDING') throw new ConflictException('A pending payment needs a result.');
       } else if (isFinal(providerStatus) && providerStatus !== decision) {
@@ -239,7 +245,9 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     // A finished row stores no checkout URL, because the customer could pay there without a reservation.
     if (isPending || status !== 'PENDING') row.detail = detail ?? (isNews ? null : row.detail);
     if (isPending && overdueAfterMs) row.overdueAtMs = row.createdAtMs + overdueAfterMs;
-    if (isPending || isNews) row.problem = this.#problemOf(row); // otherwise a dismissed problem would return
+    // A dismissed or solved problem must not return. Only a conflict is news about a finished row without one.
+    const problem = this.#problemOf(row);
+    if (isPending || (isNews && (row.problem || problem === 'conflict'))) row.problem = problem;
   }
 
   #storeUnknown(row: Row, report: string, providerId?: string): void {
@@ -311,10 +319,6 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return this.locks.withLock(this.lockOf(subjectId), work);
   }
 
-  #now(): number {
-    return this.locks.clock.wallMs();
-  }
-
   #rows(manager = this.db.manager) {
     return manager.getRepository<PendingPayment>(this.entity);
   }
@@ -322,8 +326,4 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   #log(level: 'log' | 'warn', { id, subjectId }: PendingPayment, message: unknown): void {
     Logger[level](`Payment ${id} for ${subjectId}: ${String(message)}`, this.constructor.name);
   }
-}
-
-function isFinal(status: string | null): boolean {
-  return status === 'SUCCEEDED' || status === 'FAILED';
 }
