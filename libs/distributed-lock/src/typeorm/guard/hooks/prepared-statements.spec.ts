@@ -16,13 +16,11 @@ async function failingOnce(code: string) {
       return 'done';
     },
   };
-  const runner = { connect: () => Promise.resolve(client) } as unknown as QueryRunner;
   const statements = new PreparedStatements(
     () => true,
     () => state.inTransaction,
   );
-  statements.intercept(runner);
-  await runner.connect();
+  await statements.intercept({} as QueryRunner, Promise.resolve(client));
   const send = (what: string): Promise<string> => client.query(`${what} ${statements.mark}`);
   return { state, sent, send };
 }
