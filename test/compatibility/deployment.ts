@@ -1,6 +1,7 @@
 import { Redis } from 'ioredis';
 
 import { databases } from '../support/databases.js';
+import { until } from '../support/eventually.js';
 import { describeWithServers, startRedis } from '../support/servers/index.js';
 import type { Replica } from './releases.js';
 
@@ -32,6 +33,12 @@ export async function deploy(store: Store) {
     },
     /** The owners are not notified. */
     async loseLocks() {
+      if (store === 'sqlite') {
+        // Without its row, a key's next token comes from the clock alone, and SQLite's clock counts milliseconds. A
+        // successor in the same millisecond would get the same token, and the fence would reject it.
+        const [{ newest }] = await sql.query('SELECT max(token) AS newest FROM lock_lease');
+        await until('the clock has passed the newest token', () => Date.now() * 1000 > Number(newest));
+      }
       if (redis) await redis.del(await redis.keys('*:owner'));
       else await sql.query('DELETE FROM lock_lease');
     },
