@@ -89,6 +89,14 @@ describe('a saved card', () => {
     expect([await status(), mock.charges, await payments.problems()]).toEqual(['PAID', [500], []]);
   });
 
+  it('loses the URL of a passed challenge while the payment is still processing', async () => {
+    const { mock, pay, payments } = await start();
+    const { id, providerId, detail } = await pay('pm_3ds');
+    expect(detail).toBe('https://challenge.example');
+    Object.assign(mock.get(providerId), { status: 'processing', next_action: null });
+    expect(await payments.settle(id)).toMatchObject({ status: 'PENDING', detail: '' });
+  });
+
   it.each([400, 401, 403, 429] as const)('is not declined by a %d, and can be tried again', async (code) => {
     const { mock, pay } = await start();
     mock.faults.push(code);
