@@ -2,7 +2,7 @@
 // these tests on a real pool.
 import timers from 'node:timers';
 
-import type { LockOptions, LockService, Timer } from 'nestjs-distributed-lock';
+import { type LockOptions, type LockService, memoryStore, type Timer } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { type DatabaseKind, describeOnDatabases } from '../support/databases.js';
@@ -11,6 +11,12 @@ import { Bank, gate } from './bank.js';
 import type { Library } from './libraries.js';
 
 export const POOL_SIZE = 2;
+
+/** A clock that never advances, and a lock store on it. A short lease then outlasts any pause of the test process. */
+export function frozenTime() {
+  const clock = new ManualClock();
+  return { clock, store: memoryStore({ clock }) };
+}
 
 /** An application whose fence protects `account:<id>`. */
 export interface Application {
@@ -27,7 +33,9 @@ export function adapterUnderSaturation(name: string, library: Library): void {
     // pool.
     describe('on a busy pool', () =>
       raisesUnderSaturation(kind, async () => {
-        const { locks, db } = await bank.replica({ poolSize: POOL_SIZE });
+        const { clock, store } = frozenTime();
+        const service = { clock, stores: { default: store } };
+        const { locks, db } = await bank.replica({ poolSize: POOL_SIZE, service });
         return { locks, transaction: (work) => db.transaction(work), query: (sql) => bank.admin.query(sql) };
       }));
   });
@@ -60,8 +68,8 @@ export function raisesUnderSaturation(kind: DatabaseKind, start: () => Promise<A
     await until('the pool is full again', () => begunCount === 2 * POOL_SIZE);
 
     const clock = new ManualClock();
-    // Mock only `node:timers`, which the delay of a fence raise uses. The drivers and the library's timeouts use the
-    // global timers, so they are not affected.
+    // Mock only `node:timers`, which the delay of a fence raise uses. The drivers and the library's timeouts use other
+    // timers, so they are not affected.
     jest
       .spyOn(timers, 'setTimeout')
       .mockImplementation((run, delayMs = 0) => clock.schedule(delayMs, run) as never);
