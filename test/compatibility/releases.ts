@@ -12,6 +12,7 @@ const COMMITS = {
   '0.4': '70c22d40',
   '0.5': '3acafec3',
   '0.6': '570b068d',
+  '0.7': 'b1f9b0bf',
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];
