@@ -54,7 +54,7 @@ function libraryModule(store, idempotency) {
   return DistributedLockModule.forRoot({
     store,
     namespace: `shop-${process.pid}`,
-    strict: '0.7',
+    strict: '0.8',
     idempotency,
   });
 }

@@ -148,7 +148,7 @@ const MODULES = `
   DistributedLockModule.forRoot({
     store: process.env.REDIS_URL,
     namespace: 'shop',
-    strict: '0.7',
+    strict: '0.8',
     idempotency: { caller: 'anybody', store: process.env.DATABASE_URL },
   }),
   DistributedLockTypeOrmModule.forRoot(),`;

@@ -29,7 +29,7 @@ async function shopOfPage() {
   const { app, db, report } = await boot({
     entities: [Invoice],
     seed: (seeded) => seeded.manager.insert(Invoice, { id: '1' }),
-    lockOptions: { strict: '0.7', namespace: 'shop' },
+    lockOptions: { strict: '0.8', namespace: 'shop' },
     providers: [Billing, { provide: Provider, useValue: { charge } }],
   });
   const pay = (requestId: string, card: string) => told(app.get(Billing).pay('1', requestId, card));

@@ -28,7 +28,7 @@ async function start(sdk: object = {}, code = recipe) {
   const { app, db, report } = await boot({
     entities: [Invoice, Payment, Refund],
     seed: ({ manager }) => manager.insert(Invoice, { id: '1', amount: 500 }),
-    lockOptions: { strict: '0.7' },
+    lockOptions: { strict: '0.8' },
     controllers: [StripeWebhook],
     providers: [Payments, Refunds, { provide: Stripe, useValue: stripe }],
   });

@@ -45,7 +45,7 @@ explainMissingModule();
  *
  * @example
  * // in the imports of your root module
- * DistributedLockModule.forRoot({ store: process.env.LOCK_STORE, strict: '0.7' });
+ * DistributedLockModule.forRoot({ store: process.env.LOCK_STORE, strict: '0.8' });
  */
 @Module({ imports: [FilterOrderModule] })
 export class DistributedLockModule {

@@ -7,7 +7,7 @@ import { WarnOnce } from '../warnings/warn-once.js';
 import { raise, warningText, type Warning, type WarningCode } from '../warnings/index.js';
 
 /** A value of the option `strict`: the release that introduced a set of rules. */
-export type StrictVersion = '0.5' | '0.6' | '0.7';
+export type StrictVersion = '0.5' | '0.6' | '0.7' | '0.8';
 
 const RULES_OF_0_5: readonly WarningCode[] = [
   'BUSINESS_KEY_SHARED',
@@ -39,20 +39,23 @@ const RULES_OF_0_6: readonly WarningCode[] = [
   'WRITE_IN_WRONG_TRANSACTION',
 ];
 
+const RULES_OF_0_7: readonly WarningCode[] = [
+  ...RULES_OF_0_6,
+  'COMMIT_UNCHECKED',
+  'JOB_NOT_ARMED',
+  'QUEUE_HOOK_MISSING',
+  'SCHEDULE_UNREADABLE',
+  'TYPEORM_HOOK_MISSING',
+];
+
 /** The warning codes that each value of `strict` turns into errors. A released set never changes: add a new one. */
 export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>> = {
   '0.5': RULES_OF_0_5,
   '0.6': RULES_OF_0_6,
-  '0.7': [
-    ...RULES_OF_0_6,
-    'COMMIT_UNCHECKED',
-    'JOB_NOT_ARMED',
-    'QUEUE_HOOK_MISSING',
-    'SCHEDULE_UNREADABLE',
-    'TYPEORM_HOOK_MISSING',
-  ],
+  '0.7': RULES_OF_0_7,
+  '0.8': [...RULES_OF_0_7],
 };
-export const NEWEST_STRICT: StrictVersion = '0.7';
+export const NEWEST_STRICT: StrictVersion = '0.8';
 
 /**
  * The maximum number of key templates that get a warning about a mistake in their keys. It bounds memory and log

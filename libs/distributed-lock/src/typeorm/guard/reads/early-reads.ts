@@ -53,6 +53,7 @@ export const RULE_PARAMETERS: Readonly<Record<EarlyReadRule, RuleParameters>> = 
   '0.5': { comparesFirst: true, reads: 'every', anyColumn: 'direct', partlyProtected: 'warn' },
   '0.6': { comparesFirst: true, reads: 'every', anyColumn: 'all', partlyProtected: 'reject' },
   '0.7': { comparesFirst: true, reads: 'latest', anyColumn: 'none', partlyProtected: 'reject' },
+  '0.8': { comparesFirst: true, reads: 'latest', anyColumn: 'none', partlyProtected: 'reject' },
 };
 
 /** Extra facts about a write that the stale-read check needs, besides its values and criteria. */
