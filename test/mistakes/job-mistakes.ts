@@ -29,7 +29,7 @@ export const JOB_MISTAKES = [
   {
     name: 'the repeated hour gives a daily job a second tick',
     ...JOBS,
-    file: 'nest/boot/planned-runs.ts',
+    file: 'nest/jobs/planned-runs.ts',
     instead: 'isSkipped ? firstMs : dateMs',
     write: 'dateMs',
     test: 'goes back, after the run',

@@ -1,8 +1,8 @@
 export { AUDIT, type LockAudit } from './diagnostics/audit.js';
 export { escapingLogger } from './framework/loggers.js';
 export { DecoratedProviders, type KnownLock } from './boot/providers.js';
-export type { JobStatus } from './boot/job-list.js';
-export { ScheduledJobs, type ScheduledJobOptions } from './boot/scheduled-jobs.js';
+export type { JobStatus } from './jobs/job-list.js';
+export { ScheduledJobs, type ScheduledJobOptions } from './jobs/scheduled-jobs.js';
 export {
   AcceptFencingToken,
   waiveTokenHeader,

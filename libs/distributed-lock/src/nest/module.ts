@@ -12,7 +12,7 @@ import {
 import { LockConfigInvalidError, LockService, readStrict, type Strictness } from '../core/index.js';
 import { Campaigns } from './boot/campaigns.js';
 import { DecoratedProviders } from './boot/providers.js';
-import { ScheduledJobs } from './boot/scheduled-jobs.js';
+import { ScheduledJobs } from './jobs/scheduled-jobs.js';
 import { AUDIT } from './diagnostics/audit.js';
 import { warnOfDefaults } from './diagnostics/likely-mistakes.js';
 import { UnguardedEntities } from './diagnostics/unguarded-entities.js';

@@ -1,4 +1,4 @@
-// Reads the past ticks of a job: which were missed, and how the others ended. `Job` (nest/boot/job.ts) calls it at
+// Reads the past ticks of a job: which were missed, and how the others ended. `Job` (nest/jobs/job.ts) calls it at
 // boot, and for `ScheduledJobs.list()`. The proofs are in docs/adr/0023-scheduled-ticks-and-leader-terms.md.
 
 import type { LockService } from '../locks/lock-service.js';

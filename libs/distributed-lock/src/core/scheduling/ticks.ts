@@ -1,4 +1,4 @@
-// Runs each tick of a scheduled job once across all replicas. The Nest integration (nest/boot/job.ts) calls it when a
+// Runs each tick of a scheduled job once across all replicas. The Nest integration (nest/jobs/job.ts) calls it when a
 // timer fires, and at boot to recover unfinished ticks.
 //
 // Every replica has the same schedule. The tick's lock admits one of them, and the others stand by to take over.

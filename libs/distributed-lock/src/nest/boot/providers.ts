@@ -44,9 +44,9 @@ import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { wrapFieldResolvers } from '../transports/field-resolvers.js';
 import { registerObjectTypes } from '../transports/graphql.js';
 import { wrapHandlers } from '../transports/request-context.js';
-import { oncePerTick, requireCronForCatchUp } from './schedules.js';
+import { oncePerTick, requireCronForCatchUp } from '../jobs/schedules.js';
 import { transactionLibrariesOf } from './transaction-libraries.js';
-import { unarmedJobs } from './unarmed-jobs.js';
+import { unarmedJobs } from '../jobs/unarmed-jobs.js';
 
 type ClassLike = { readonly name: string; readonly prototype: unknown };
 type Factory = (...dependencies: unknown[]) => unknown;

@@ -1,5 +1,5 @@
 // Looks up decorated methods and reads their syntax trees, for the other checks in this folder and for
-// boot/schedules.ts.
+// jobs/schedules.ts.
 
 import type { AnyNode, ArrowFunctionExpression, CallExpression, Expression, Super } from 'acorn';
 

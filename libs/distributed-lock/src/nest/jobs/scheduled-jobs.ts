@@ -25,13 +25,13 @@ import {
   warn,
   WarnOnce,
 } from '../../core/index.js';
+import { AUDIT } from '../diagnostics/audit.js';
 import { withCode } from '../errors/error-log.js';
 import { logger } from '../framework/loggers.js';
 import { activeCronJobs } from '../framework/nest-internals.js';
-import { CATCH_UP_RULE } from '../locked/locked-call.js';
+import { CATCH_UP_RULE, type LockedMethod } from '../locked/locked-call.js';
 import { addIntervalJob, JobList, type JobStatus } from './job-list.js';
 import { Job, type CronJob } from './job.js';
-import { DecoratedProviders } from './providers.js';
 import { warnOfDynamicJob } from './schedules.js';
 
 /** Options of {@link ScheduledJobs.oncePerTick}. */
@@ -77,7 +77,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
   constructor(
     @Inject(LockService) private readonly locks: LockService,
     @Inject(ModulesContainer) modules: ModulesContainer,
-    @Inject(DecoratedProviders) providers: DecoratedProviders,
+    @Inject(AUDIT) providers: { readonly lockedMethods: readonly LockedMethod[] },
   ) {
     this.locks = locks.self;
     this.recovery = new Recovery(this.locks, modules, (callback) =>
