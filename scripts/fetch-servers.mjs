@@ -1,10 +1,12 @@
 // Fetches the servers that the tests need and the machine lacks, on Debian and its descendants, into a private folder:
-// packages are downloaded and unpacked, nothing is installed, and neither apt's nor dpkg's state is touched.
+// packages are downloaded and unpacked, nothing is installed, and neither apt's nor dpkg's state is touched. A server that
+// Debian lacks comes from conda-forge, if micromamba is on the PATH.
 import { existsSync, mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
 import {
   adviceFor,
   isComplete,
+  isFromCondaForge,
   launch,
   locate,
   needsOwnLibraries,
@@ -23,10 +25,53 @@ import { run } from './run.mjs';
 
 /**
  * @param {(line: string) => void} say
+ * @param {readonly ServerKind[]} [kinds] the servers that are needed. Default: all
  * @returns {void} what could not be fetched was said; its tests are then skipped, or fail, with what to install
  */
-export function fetchMissingServers(say) {
-  const missing = SERVER_KINDS.filter((kind) => locate(kind) === null);
+export function fetchMissingServers(say, kinds = SERVER_KINDS) {
+  const missing = kinds.filter((kind) => locate(kind) === null);
+  fetchFromDebian(
+    missing.filter((kind) => !isFromCondaForge(kind)),
+    say,
+  );
+  for (const kind of missing.filter(isFromCondaForge))
+    attempt(kind, say, () => fetchFromCondaForge(kind, say));
+}
+
+/**
+ * An environment of conda cannot be moved, so it is created in its final place.
+ *
+ * @param {ServerKind} kind
+ * @param {(line: string) => void} say
+ */
+function fetchFromCondaForge(kind, say) {
+  if (!onPath('micromamba')) return say(`${adviceFor(kind)}.`);
+  const target = join(cacheFolder(), kind);
+  say(`Fetching ${kind} for the tests from conda-forge into ${target}`);
+  rmSync(target, { recursive: true, force: true });
+  try {
+    run('micromamba', [
+      'create',
+      '-qy',
+      '-p',
+      target,
+      '--override-channels',
+      '-c',
+      'conda-forge',
+      ...packagesOf(kind),
+    ]);
+    tryOut(kind);
+  } catch (error) {
+    rmSync(target, { recursive: true, force: true });
+    throw error;
+  }
+}
+
+/**
+ * @param {readonly ServerKind[]} missing
+ * @param {(line: string) => void} say
+ */
+function fetchFromDebian(missing, say) {
   if (missing.length === 0) return;
   if (!onPath('apt-get') || !onPath('dpkg')) return missing.forEach((kind) => say(`${adviceFor(kind)}.`));
   const startedMs = performance.now();

@@ -6,7 +6,7 @@ import { cacheFolder } from './cache-folder.mjs';
 /**
  * Chromium is no server, and is found and fetched like one.
  *
- * @typedef {'redis' | 'valkey' | 'netty' | 'postgres' | 'mariadb' | 'mysql' | 'etcd' | 'zookeeper' | 'consul' | 'rabbitmq' | 'chromium' | 'prometheus' | 'pgbouncer' | 'nats' | 'kcat'} ServerKind
+ * @typedef {'redis' | 'valkey' | 'netty' | 'postgres' | 'mariadb' | 'mysql' | 'mongodb' | 'etcd' | 'zookeeper' | 'consul' | 'rabbitmq' | 'chromium' | 'prometheus' | 'pgbouncer' | 'nats' | 'kcat'} ServerKind
  */
 
 /**
@@ -28,6 +28,7 @@ export const SERVER_KINDS = [
   'postgres',
   'mariadb',
   'mysql',
+  'mongodb',
   'etcd',
   'zookeeper',
   'consul',
@@ -45,6 +46,7 @@ export const SERVER_KINDS = [
  * @property {string} [beside] what else it needs, as seen from the folder of its programs
  * @property {readonly string[]} [jars] of a server that a program of the system runs; only these are ever fetched
  * @property {readonly string[]} packages
+ * @property {boolean} [fromCondaForge] the packages are those of conda-forge, because Debian has none
  * @property {string} [otherSuite] of Debian, that has the packages where the machine's own has not
  * @property {boolean} [ownLibraries] the packages of the other suite need its libraries, too, down to the C library
  * @property {string} [imposter] the program of another server, to which a link of this name may lead
@@ -108,6 +110,13 @@ const SERVERS = {
     ownLibraries: true,
     imposter: 'mariadbd',
     advice: 'no mysqld of MySQL was found: install MySQL 8.0 or later (Debian unstable: mysql-server-core)',
+  },
+  mongodb: {
+    programs: ['mongod'],
+    packages: ['mongodb'],
+    fromCondaForge: true,
+    advice:
+      'no mongod was found: install MongoDB, or install micromamba, with which npm run test:full fetches it from conda-forge',
   },
   etcd: {
     programs: ['etcd'],
@@ -259,6 +268,9 @@ export const otherSuiteOf = (kind) => SERVERS[kind].otherSuite;
 export const needsOwnLibraries = (kind) => SERVERS[kind].ownLibraries === true;
 
 /** @param {ServerKind} kind */
+export const isFromCondaForge = (kind) => SERVERS[kind].fromCondaForge === true;
+
+/** @param {ServerKind} kind */
 export const packagesOf = (kind) => SERVERS[kind].packages;
 
 /**
@@ -279,6 +291,7 @@ function locateJava(kind, names) {
 function locateCached(kind) {
   const root = join(cacheFolder(), kind);
   const folders = [
+    join(root, 'bin'),
     join(root, 'usr/bin'),
     join(root, 'usr/sbin'),
     join(root, 'usr/lib/chromium'),

@@ -9,6 +9,7 @@ export { describeWithServers } from './describe-with-servers.js';
 export { startEtcd, startEtcdCluster, type EtcdServer } from './etcd-server.js';
 export { startKafkaMock } from './kafka-mock.js';
 export { startMariaDb } from './mariadb-server.js';
+export { startMongoDb, startMongoReplicaSet, type MongoReplicaSet } from './mongodb-server.js';
 export { startMySql } from './mysql-server.js';
 export { describeOnMySqlKin, mySqlKin, type MySqlKin } from './mysql-kin.js';
 export { startNats } from './nats-server.js';
