@@ -179,6 +179,16 @@ export interface ProcessRegistry {
   /** Replaces the previous report of the process. The report expires after `keepForMs`. */
   post(report: ProcessReport, timeoutMs: number): Promise<void>;
   read(timeoutMs: number): Promise<readonly PostedReport[]>;
+  /**
+   * @internal Reads a note: a text that all processes share, such as the history of a job. Null if there is none. An
+   * expired note may be returned until it is deleted. {@link read} never returns notes.
+   */
+  readNote?(id: string, timeoutMs: number): Promise<string | null>;
+  /**
+   * @internal Writes a note atomically, if {@link readNote} would return `before`. Otherwise it does nothing. The caller
+   * reads the note again to learn which happened.
+   */
+  swapNote?(note: ProcessReport, before: string | null, timeoutMs: number): Promise<void>;
 }
 
 /** One process's report of the locks that it holds and waits for, as it is written to a {@link ProcessRegistry}. */

@@ -71,7 +71,17 @@ class MemoryStore implements LockStore {
       const all = [...this.#reports.values()];
       return Promise.resolve(all.map(({ text, postedAtMs }) => ({ text, ageMs: nowMs - postedAtMs })));
     },
+    readNote: (id) => Promise.resolve(this.#notes.get(id)?.text ?? null),
+    swapNote: ({ id, text, keepForMs }, before) => {
+      const nowMs = this.clock.monotonicMs();
+      if ((this.#notes.get(id)?.text ?? null) === before)
+        this.#notes.set(id, { text, endsAtMs: nowMs + keepForMs });
+      if (before === null)
+        for (const [other, { endsAtMs }] of this.#notes) if (endsAtMs <= nowMs) this.#notes.delete(other);
+      return Promise.resolve();
+    },
   };
+  readonly #notes = new Map<string, { text: string; endsAtMs: number }>();
   readonly #reports = new Map<string, { text: string; postedAtMs: number; endsAtMs: number }>();
   /** The holders of each key, oldest first. */
   readonly #held = new Map<string, readonly Held[]>();

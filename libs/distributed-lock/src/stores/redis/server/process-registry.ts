@@ -32,7 +32,15 @@ const READ = script(`${MILLIS}
   return replies
 `);
 
-/** One hash for all processes: `lock:processes`. It expires with its last report. */
+const READ_NOTE = script(`return redis.call('GET', KEYS[1]) or ''`);
+
+/** KEYS: the note. ARGV: the expected text, the new text, retention in ms. */
+const SWAP_NOTE = script(`
+  if (redis.call('GET', KEYS[1]) or '') == ARGV[1] then redis.call('SET', KEYS[1], ARGV[2], 'PX', ARGV[3]) end
+  return 'compared'
+`);
+
+/** One hash for all processes, `lock:processes`, which expires with its last report. Each note has a key of its own. */
 export class RedisProcessRegistry implements ProcessRegistry {
   readonly #scripts: ScriptRunner;
   readonly #key: string;
@@ -52,5 +60,26 @@ export class RedisProcessRegistry implements ProcessRegistry {
     for (let i = 0; i < replies.length; i += 2)
       reports.push({ ageMs: Number(replies[i]), text: String(replies[i + 1]) });
     return reports;
+  }
+
+  async readNote(id: string, timeoutMs: number): Promise<string | null> {
+    return String(await this.#scripts.run(READ_NOTE, [this.#noteKey(id)], [], timeoutMs)) || null;
+  }
+
+  async swapNote(
+    { id, text, keepForMs }: ProcessReport,
+    before: string | null,
+    timeoutMs: number,
+  ): Promise<void> {
+    await this.#scripts.run(
+      SWAP_NOTE,
+      [this.#noteKey(id)],
+      [before ?? '', text, wholeMs(keepForMs)],
+      timeoutMs,
+    );
+  }
+
+  #noteKey(id: string): string {
+    return `${this.#key}:note:{${id}}`;
   }
 }

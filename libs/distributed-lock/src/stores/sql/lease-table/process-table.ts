@@ -37,6 +37,13 @@ const MICROS_PER_MS = 1_000;
 /** Each process replaces its own row. After this many reports, it also deletes the expired rows of other processes. */
 const POSTS_PER_PURGE = 60;
 
+const NOTE_PREFIX = 'note:';
+
+/** Releases up to 0.7 read every row as the report of a process. So a note is stored inside an empty report. */
+function asReport(note: string): string {
+  return JSON.stringify({ held: [], waiting: [], note });
+}
+
 export class ProcessTable implements ProcessRegistry {
   readonly #table: string;
   #posts = 0;
@@ -72,12 +79,36 @@ export class ProcessTable implements ProcessRegistry {
 
   async read(timeoutMs: number): Promise<readonly PostedReport[]> {
     const now = NOW_MICROS[this.place.dialect];
-    const sql = `SELECT report, ${now} - posted_us AS age_us FROM ${this.#table} WHERE until_us > ${now}`;
+    const sql = `SELECT report, ${now} - posted_us AS age_us FROM ${this.#table} WHERE until_us > ${now} AND id NOT LIKE '${NOTE_PREFIX}%'`;
     const rows = await this.#run(timeoutMs, (session) => rowsOf(session, sql));
     return rows.map((row) => ({
       text: row['report'] as string,
       ageMs: Math.max(0, Number(row['age_us']) / MICROS_PER_MS),
     }));
+  }
+
+  async readNote(id: string, timeoutMs: number): Promise<string | null> {
+    const sql = withPlaceholders(this.place.dialect, `SELECT report FROM ${this.#table} WHERE id = ?`);
+    const [row] = await this.#run(timeoutMs, (session) => rowsOf(session, sql, [NOTE_PREFIX + id]));
+    return row ? (JSON.parse(row['report'] as string) as { readonly note: string }).note : null;
+  }
+
+  async swapNote(
+    { id, text, keepForMs }: ProcessReport,
+    before: string | null,
+    timeoutMs: number,
+  ): Promise<void> {
+    const { dialect } = this.place;
+    const now = NOW_MICROS[dialect];
+    const unlessPresent =
+      dialect === 'mysql' ? 'ON DUPLICATE KEY UPDATE id = id' : 'ON CONFLICT (id) DO NOTHING';
+    const sql =
+      before === null
+        ? `INSERT INTO ${this.#table} (report, posted_us, until_us, id) VALUES (?, ${now}, ${now} + ?, ?) ${unlessPresent}`
+        : `UPDATE ${this.#table} SET report = ?, until_us = ${now} + ? WHERE id = ? AND report = ?`;
+    const values = [asReport(text), Math.ceil(keepForMs * MICROS_PER_MS), NOTE_PREFIX + id];
+    if (before !== null) values.push(asReport(before));
+    await this.#run(timeoutMs, (session) => session.query(withPlaceholders(dialect, sql), values));
   }
 
   /** @throws {LockConfigInvalidError} there is no such table yet */
