@@ -53,8 +53,13 @@ export interface DistributedLockOptions {
   readonly defaults?: LockDefaults;
   /** Where and how `@Idempotent` stores results. */
   readonly idempotency?: IdempotencyModuleOptions;
-  /** `false` is for scripts: this process runs no `@Leading` method, and recovers no unfinished call. Default true. */
+  /** With `false`, this process runs no `@Leading` method, and recovers no unfinished call. It still runs jobs. Default true. */
   readonly campaign?: boolean;
+  /**
+   * Set it in a migration or another script that boots your application. The process then takes no ticks of locked jobs,
+   * recovers no unfinished calls, and takes no leader roles, whatever `campaign` says. Default false.
+   */
+  readonly script?: boolean;
   /**
    * How long the boot waits for a store that is unavailable. A wrong password or certificate fails at once.
    * Default 30 000.
@@ -138,6 +143,7 @@ export const MODULE_RULES = {
     purgeEveryMs: PURGE_PERIOD_RULE,
   } satisfies OptionRules<IdempotencyModuleOptions>,
   campaign: valueRule('flag', true),
+  script: valueRule('flag', false),
   bootWaitMs: new NumberRule('bootWaitMs', { type: 'duration', default: 30_000, atLeast: 0, infinite: true }),
   shutdownGraceMs: SHUTDOWN_GRACE_RULE.named('shutdownGraceMs'),
   clock: 'any',

@@ -95,11 +95,18 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
       {
         provide: LockService,
         inject: [LOCK_OPTIONS, ModulesContainer, LazyModuleLoader],
-        useFactory: (given: DistributedLockOptions, modules: ModulesContainer, loader: LazyModuleLoader) => {
+        useFactory: async (
+          given: DistributedLockOptions,
+          modules: ModulesContainer,
+          loader: LazyModuleLoader,
+        ) => {
           requireOneRegistration(modules);
           rejectModuleOverride(loader);
           warnOfDefaults(given);
-          return openLocks(given);
+          const locks = await openLocks(given);
+          // Set it before any provider gets the service, because a constructor may start an election.
+          locks.lifecycle.isScript = given.script ?? false;
+          return locks;
         },
       },
       { provide: STRICTNESS, inject: [LockService, LOCK_OPTIONS], useFactory: strictnessOf },

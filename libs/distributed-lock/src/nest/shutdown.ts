@@ -76,7 +76,8 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
     this.#workers = new QueueWorkers(locks.lifecycle);
     this.#consumers = new MessageConsumers(modules, locks.lifecycle);
     admitDisconnects(modules, locks.lifecycle);
-    campaigns.isEnabled = options.campaign ?? MODULE_RULES.campaign.default;
+    locks.lifecycle.isScript = options.script ?? MODULE_RULES.script.default; // a test may have replaced the service
+    campaigns.isEnabled = !options.script && (options.campaign ?? MODULE_RULES.campaign.default);
     this.#pauseRecovery(true);
     locks.events.subscribeToRare((event) => {
       if (event.type === 'own-chain-wait') warn('NESTED_CALL_WAITS', event);

@@ -77,6 +77,8 @@ export class Lifecycle {
    * fetching jobs meanwhile, as in a Nest application. See {@link delay}.
    */
   delaysRejections = false;
+  /** @internal True if this process takes no ticks of scheduled jobs and no leader roles: see the option `script`. */
+  isScript = false;
   #period = new Period();
   #isClosed = false;
   readonly #cleanUps: (() => Promise<unknown> | void)[] = [];

@@ -91,7 +91,7 @@ export class LeaderElection {
 
   /**
    * Campaigns for the role from now on, and runs `work` whenever this process leads. When the work resolves or rejects,
-   * the next campaign begins.
+   * the next campaign begins. With the module option `script`, it does nothing.
    *
    * @returns a function that withdraws from the election, and resolves when other processes may lead
    * @throws {LockConfigInvalidError} this process is already a candidate for the role, or an option is invalid
@@ -106,6 +106,7 @@ export class LeaderElection {
     LEADER_RULES.graceMs.check(graceMs);
     this.locks.checkOptions(lock);
     this.locks.qualify(role, lock.tenant);
+    if (this.locks.lifecycle.isScript) return () => Promise.resolve();
     const candidate = new Candidate(this.locks, role, work, { ...lock, graceMs });
     this.#candidates.set(role, candidate);
     return async () => {

@@ -28,10 +28,7 @@ type Work = (lease: Lease) => Promise<unknown>;
 
 @Injectable()
 export class Campaigns implements OnApplicationBootstrap {
-  /**
-   * Whether this process takes part in leader elections and recoveries. Scripts turn it off with `forRoot({ campaign:
-   * false })`.
-   */
+  /** Whether this process takes part in leader elections and recoveries: see the options `campaign` and `script`. */
   isEnabled = true;
 
   constructor(

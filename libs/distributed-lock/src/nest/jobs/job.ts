@@ -106,7 +106,7 @@ export class Job {
    * caught up or reported as missed.
    */
   async recover({ cronTime }: CronJob): Promise<void> {
-    if (cronTime.realDate) return;
+    if (cronTime.realDate || this.locks.lifecycle.isScript) return;
     const { locks } = this;
     const { catchUpMs } = this.definition;
     const past = this.#pastTicks(cronTime);
@@ -231,6 +231,7 @@ export class Job {
 
   #run(planned: PlannedRun, args: Args, origin: Tick['origin'], cronTime?: CronTime): Promise<void> {
     const { locks, definition } = this;
+    if (locks.lifecycle.isScript) return Promise.resolve();
     return this.#compete(planned, args, { origin, cronTime }, (tick, work) =>
       definition.queues ? this.#queue.run(locks, tick, work) : runOncePerTick(locks, tick, work),
     );
