@@ -13,7 +13,7 @@ import type { Plugin } from 'esbuild';
  * metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease|wait-queue))\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|transaction-handles|untracked-transactions|namespace-watch|wait-queue))\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
@@ -77,7 +77,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   LockService:
     'open acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
     'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join ' +
-    'allStores storeNamed kindOf hasTenants contextFor',
+    'allStores storeNamed kindOf hasTenants contextFor checkTransaction',
   MemoryStore: 'look',
   NodeTimer: 'arm',
   NumberRule: 'named expected',

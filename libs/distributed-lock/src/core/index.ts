@@ -1,4 +1,7 @@
 export type { AmbientSource, AmbientTransactions } from './context/ambient-transactions.js';
+export { markTracked } from './context/transaction-handles.js';
+export type { UntrackedCall } from './acquisition/untracked-transactions.js';
+export { NamespaceWatch, type Signature, type SignatureStore } from './acquisition/namespace-watch.js';
 export { AsyncContext, contextChain, runOutside } from './context/async-context.js';
 export { Backoff, backoffMs, jittered, type BackoffPolicy } from './runtime/backoff.js';
 export {
@@ -110,6 +113,7 @@ export {
   DEFAULT_STORE,
   LOCK_DEFAULT_RULES,
   LOCK_RULES,
+  mustOutlastTransaction,
   SHUTDOWN_GRACE_RULE,
   STORE_RULE,
   type LockDefaults,

@@ -293,6 +293,10 @@ export class IdempotencyService {
     const delay = this.#lifecycle.delay(given.signal);
     if (delay) await delay;
     const call = this.#callOf(key, given);
+    const untracked =
+      given.outerTransaction === 'ignore'
+        ? undefined
+        : this.options.locks?.untracked.check('runOnce()', [], () => call.identity.label);
     const onError = beginCall();
     const startedAtMs = this.#clock.monotonicMs();
     const claimAndRun = (): Promise<T> => claimRunAndSettle(call, procedure);
@@ -321,6 +325,7 @@ export class IdempotencyService {
       onSettled?.();
       this.#running.delete(call.local);
       untrack();
+      untracked?.onEnd();
     }
   }
 

@@ -40,8 +40,21 @@ export interface DistributedLockOptions {
    * process id.
    */
   readonly name?: string;
-  /** A prefix for every key, so that applications can share a server. */
+  /**
+   * A prefix for every lock key and record. Programs that write the same data, such as an API and its worker, need the
+   * same one. Each environment needs its own.
+   */
   readonly namespace?: string;
+  /**
+   * `'ignore'` turns off the warning that another namespace fences the same table. Set it only if each row belongs to
+   * one namespace, as with a namespace per tenant. Default: it warns.
+   */
+  readonly otherNamespaces?: 'ignore' | undefined;
+  /**
+   * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in one
+   * transaction. Elsewhere, prefer the option of a single method. Default: calls are checked.
+   */
+  readonly outerTransaction?: 'ignore' | undefined;
   /**
    * Returns the current tenant, which becomes part of every key. If it returns undefined, the call is
    * rejected.
@@ -129,6 +142,8 @@ export const MODULE_RULES = {
   stores: 'any',
   name: 'any',
   namespace: 'any',
+  otherNamespaces: ['ignore'],
+  outerTransaction: ['ignore'],
   tenant: 'function',
   scope: 'function',
   defaults: LOCK_DEFAULT_RULES,

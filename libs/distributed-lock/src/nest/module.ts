@@ -133,12 +133,13 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
 }
 
 /**
- * Applies the module options `strict` and `idempotency.caller` even if a test has replaced the `LockService`. Returns
- * that service's `Strictness`.
+ * Applies the module options `strict`, `outerTransaction` and `idempotency.caller` even if a test has replaced the
+ * `LockService`. Returns that service's `Strictness`.
  */
 function strictnessOf({ self: locks }: LockService, options: DistributedLockOptions): Strictness {
   const version = readStrict(options.strict);
   locks.strict.inherit(version);
+  if (options.outerTransaction === 'ignore') locks.untracked.isIgnored = true;
   const app = idempotencyOf(locks);
   if (app && version && !hasCaller(app)) Object.assign(app, callerSettings(options.idempotency?.caller));
   return locks.strict;

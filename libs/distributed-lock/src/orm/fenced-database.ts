@@ -313,6 +313,7 @@ export class FencedDatabase<Tx> {
         { cause: sanitizedError(error) },
       );
     }
+    await this.#fence.namespaces.sign();
   }
 
   async #inspect(session: SqlSession, fence: TableIdentity): Promise<void> {

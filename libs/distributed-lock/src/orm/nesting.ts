@@ -8,6 +8,7 @@ import {
   Lease,
   LockInsideTransactionError,
   type LockRequest,
+  markTracked,
   type OuterTransaction,
   OutsideTransactionError,
   type PendingCall,
@@ -61,6 +62,7 @@ export class Nesting<Tx> implements ResumeRules {
       },
     };
     this.#transactions.set(part, transaction);
+    markTracked(transaction.tx);
     this.#scopes.set(Object(transaction.tx) as object, scope).set(scope.end.locks, scope);
     this.#inheritedLocks.set(scope, transaction.inheritedLocks);
     return contextChain.run(part, work);

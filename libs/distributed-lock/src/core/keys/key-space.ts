@@ -7,7 +7,10 @@ import { canonicalText, escapeValue, hasLoneSurrogate, requireKey } from './key-
 import { tenantResolverOf } from './scope.js';
 
 export interface KeySpaceOptions {
-  /** A prefix for every key, so that applications can share a server. */
+  /**
+   * A prefix for every lock key and record. Programs that write the same data, such as an API and its worker, need the
+   * same one. Each environment needs its own.
+   */
   readonly namespace?: string;
   /**
    * Returns the current tenant, which becomes part of every key. If it returns undefined, the call is
@@ -26,7 +29,7 @@ export class KeySpace {
     this.#currentTenant = tenantResolverOf(options)?.bind(options);
     if (options.namespace !== undefined && !isName(options.namespace)) {
       throw new LockConfigInvalidError(
-        'The namespace must be well-formed text that is not empty. Omit it, or name the application.',
+        'The namespace must be well-formed text that is not empty. Omit it, or name the system and its environment, such as shop-staging.',
       );
     }
   }

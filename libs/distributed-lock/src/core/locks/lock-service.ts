@@ -7,6 +7,7 @@ import { StoreLocks } from '../acquisition/acquiring.js';
 import type { AcquireCommand } from '../acquisition/local-key.js';
 import { Fences, foreignStore, type TokenOrigin } from '../acquisition/fence.js';
 import { acquireOrResume, type RunInContext } from '../acquisition/retained-locks.js';
+import { type UntrackedCall, UntrackedTransactions } from '../acquisition/untracked-transactions.js';
 import { sorted } from '../activity/holders.js';
 import type {
   ForcedRelease,
@@ -24,7 +25,7 @@ import { checkNumbersIn } from '../keys/unsafe-numbers.js';
 import { ChainWarnings, type HandedOverToken } from '../leases/context.js';
 import type { HoldOptions } from '../leases/hold-options.js';
 import type { Hold, Lease } from '../leases/lease.js';
-import { requireLeaseOf, whyEnded } from '../leases/passed-leases.js';
+import { requireLeaseOf } from '../leases/passed-leases.js';
 import { leaseFor, leaseForAll } from '../leases/resumed-lease.js';
 import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from '../leases/several-keys.js';
 import { KeySpace, type KeySpaceOptions } from '../keys/key-space.js';
@@ -35,6 +36,7 @@ import {
   DEFAULT_STORE,
   LOCK_DEFAULT_RULES,
   LOCK_RULES,
+  mustOutlastTransaction,
   resolveTiming,
   SHUTDOWN_GRACE_RULE,
   type LockDefaults,
@@ -48,7 +50,6 @@ import {
   hasCode,
   LockConfigInvalidError,
   LockKeyInvalidError,
-  turnTookTooLong,
 } from '../errors/errors.js';
 import { LockEventHub } from '../events/events.js';
 import { newOwnerId } from '../runtime/platform.js';
@@ -59,6 +60,7 @@ import { openStore } from '../store/open-store.js';
 import { ownerName } from '../store/owner-name.js';
 import type { LockStore } from '../store/store.js';
 import { Inspector } from './inspector.js';
+import { runReentrant } from './reentrant-call.js';
 
 /** Options for creating a {@link LockService} outside Nest. */
 export interface LockServiceOptions extends KeySpaceOptions {
@@ -73,6 +75,16 @@ export interface LockServiceOptions extends KeySpaceOptions {
    * changes. An explicit option wins over a rule. Default: none, so that existing programs keep working.
    */
   readonly strict?: StrictVersion | false | undefined;
+  /**
+   * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in one
+   * transaction. Elsewhere, prefer the option of a single method. Default: calls are checked.
+   */
+  readonly outerTransaction?: 'ignore' | undefined;
+  /**
+   * `'ignore'` turns off the warning that another namespace fences the same table. Set it only if each row belongs to
+   * one namespace, as with a namespace per tenant. Default: it warns.
+   */
+  readonly otherNamespaces?: 'ignore' | undefined;
   readonly defaults?: LockDefaults;
   /** The name under which this process appears as a lock holder. Default: host name and process id. */
   readonly name?: string;
@@ -107,11 +119,6 @@ const NO_OPTIONS: WithLockOptions = {};
 const RELEASE_GRACE_MS = 1_000;
 /** The timeout for closing a store. A driver that hangs must not prevent the process from exiting. */
 const STORE_CLOSE_MS = 5_000;
-/**
- * The longest that a reentrant call waits for the other calls that share its lease. Without a limit, a call that was
- * passed the wrong lease could wait for itself for ever.
- */
-const LONGEST_TURN_WAIT_MS = 60_000;
 
 /**
  * Acquires locks, runs work under them, and releases them. There is one for each application: inject it.
@@ -140,6 +147,10 @@ export class LockService {
   readonly lifecycle: Lifecycle;
   /** @internal */
   readonly inspector: Inspector;
+  /** @internal */
+  readonly untracked: UntrackedTransactions;
+  /** @internal For `NamespaceWatch`. Empty without a namespace, and undefined with `otherNamespaces: 'ignore'`. */
+  readonly watchedNamespace: string | undefined;
   readonly #defaults: LockDefaults;
   readonly #keys: KeySpace;
   readonly #locks = new Map<string, StoreLocks>();
@@ -163,6 +174,9 @@ export class LockService {
     this.strict.checkOptions();
     this.#keys = new KeySpace(options);
     const fences = (this.fences = new Fences(clock));
+    this.untracked = new UntrackedTransactions(fences, this.strict);
+    this.untracked.isIgnored = options.outerTransaction === 'ignore';
+    this.watchedNamespace = options.otherNamespaces === 'ignore' ? undefined : process.space;
     this.inspector = new Inspector({
       clock,
       events,
@@ -213,7 +227,9 @@ export class LockService {
     if (runInContext) return runInContext(() => this.withLock(key, written, work));
     const onError = beginCall();
     const onSettled = this.lifecycle.notePending('unprotected');
+    let untracked: UntrackedCall | undefined;
     try {
+      untracked = this.#checkTransaction(key, given);
       const delay = given.lease === undefined ? this.lifecycle.delay(given.signal) : undefined;
       if (delay) await delay;
       if (isList(key)) return await this.#withLocks(key, given, work);
@@ -231,6 +247,7 @@ export class LockService {
       throw error;
     } finally {
       onSettled?.();
+      untracked?.onEnd();
     }
   }
 
@@ -481,6 +498,14 @@ export class LockService {
     };
   }
 
+  #checkTransaction(key: KeysInput, options: WithLockOptions): UntrackedCall | undefined {
+    if (options.lease !== undefined || !mustOutlastTransaction(options)) return undefined;
+    const templates = (): string[] => (isList(key) ? key : [key]).map((one) => labelledKey(one).template);
+    return this.untracked.check('withLock()', [options.transaction], () =>
+      [...new Set(templates())].join(', '),
+    );
+  }
+
   #contextFor(key: KeysInput, { transaction }: WithLockOptions): RunInContext | undefined {
     if (transaction === undefined) return undefined;
     return this.fences.transactions.contextFor(transaction, () =>
@@ -598,27 +623,7 @@ export class LockService {
     work: LockedWork<T>,
   ): Promise<T> {
     const lease = requireLeaseOf(request, passed, this.#locksOf(request.store).store);
-    const { signal } = request;
-    signal?.throwIfAborted();
-    const advice = this.#warnings.beforeJoining(request, lease);
-    // Reentrant calls that share a lease run one at a time, and all work for the same caller, so by default this call
-    // may wait long for its turn. `advice` is set if the call may be waiting for itself, a deadlock. Then the lock's
-    // normal `waitMs` applies.
-    const waitMs = givenWaitMs ?? (advice ? request.timing.waitMs : LONGEST_TURN_WAIT_MS);
-    const timeoutMs = Math.min(waitMs, LONGEST_TURN_WAIT_MS);
-    const own = await lease.join({ timeoutMs, signals: signal ? [signal, lease.signal] : [lease.signal] });
-    if (own === 'timed-out') throw turnTookTooLong(request, timeoutMs, advice);
-    if (own === 'aborted') {
-      signal?.throwIfAborted();
-      throw whyEnded(lease) ?? lease.signal.reason;
-    }
-    try {
-      const ended = whyEnded(own);
-      if (ended) throw ended;
-      return await own.hold.run(own, () => work(own), 'keep');
-    } finally {
-      own.userEnded();
-    }
+    return await runReentrant({ lease, request, givenWaitMs, warnings: this.#warnings }, work);
   }
 
   #locksOf(name: string = DEFAULT_STORE): StoreLocks {

@@ -40,6 +40,11 @@ export interface LockOptions extends LockDefaults {
   readonly tenant?: string | null;
   /** @deprecated Use `tenant: null`. */
   readonly scope?: 'global';
+  /**
+   * `'ignore'` allows the call inside a transaction that this library does not track. The lock is then released before
+   * COMMIT. Default: such a call is reported as `TRANSACTION_UNTRACKED`.
+   */
+  readonly outerTransaction?: 'ignore' | undefined;
   /** Aborts the wait for the lock, but not the work. */
   readonly signal?: AbortSignal;
 }
@@ -78,8 +83,14 @@ export const LOCK_RULES: OptionRules<LockOptions> = {
   store: STORE_RULE,
   tenant: 'any',
   scope: 'any',
+  outerTransaction: ['ignore'],
   signal: 'any',
 };
+
+/** Whether it is a mistake to release this lock before its caller's COMMIT. A permit protects no rows. */
+export function mustOutlastTransaction({ permits, outerTransaction }: LockOptions): boolean {
+  return permits === undefined && outerTransaction !== 'ignore';
+}
 
 /**
  * The names of your stores. Declare them, and a misspelt name does not compile:

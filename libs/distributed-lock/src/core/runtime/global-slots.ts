@@ -14,6 +14,8 @@ const SYMBOLS = {
   knownClasses: Symbol.for('nestjs-distributed-lock/known-classes'),
   /** The databases of each application in which `attempt.transaction()` can run. */
   markerDatabases: Symbol.for('nestjs-distributed-lock/marker-databases'),
+  /** The transaction objects and DataSources that a fence tracks. */
+  trackedTransactions: Symbol.for('nestjs-distributed-lock/tracked-transactions'),
   /** The idempotency service of each application. */
   idempotency: Symbol.for('nestjs-distributed-lock/idempotency-of-app'),
   /** The lock service that `LockTesting.install()` provides for objects that Nest did not create. */

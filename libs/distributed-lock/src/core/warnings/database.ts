@@ -51,6 +51,15 @@ export const DATABASE_WARNINGS = {
     fix: 'Write new DataSource({ ...connectionOptions(url) }), or set its ssl option.',
     process: AS_INVALID_CONFIG,
   },
+  NAMESPACES_DIFFER: {
+    message: ({ ours, theirs, data }: Values<'ours' | 'theirs' | 'data'>) =>
+      `This program has ${ours}, and one with ${theirs} fences the same data: ${data}. Their locks do not exclude each other, so ` +
+      "they can overwrite each other's updates.",
+    fix:
+      'Give all programs that write the same data one namespace and one lock store. A new namespace finds no earlier record, so follow ' +
+      'node_modules/nestjs-distributed-lock/docs/deploying.md#merging-namespaces. If each row belongs to one namespace, as with a ' +
+      "namespace per tenant, write forRoot({ otherNamespaces: 'ignore' }).",
+  },
   READ_BEFORE_LOCK: {
     ...VIOLATION,
   },
@@ -83,6 +92,12 @@ export const DATABASE_WARNINGS = {
     fix: ({ advice }: Values<'advice'>) =>
       `${advice}: locks and records then last until COMMIT. Or begin the transaction inside @Locked and @Idempotent. This is ` +
       'reported once.',
+  },
+  TRANSACTION_UNTRACKED: {
+    message: ({ subject, library, hazard }: Values<'subject' | 'library' | 'hazard'>) =>
+      `${subject} was called inside a transaction of ${library} that this library does not track. ${hazard}`,
+    fix: ({ advice, exception }: Values<'advice' | 'exception'>) =>
+      `${advice} Only if ${exception}, set its option outerTransaction: 'ignore'.`,
   },
   TYPEORM_HOOK_MISSING: {
     title: 'TypeORM does not call a hook of the guard',

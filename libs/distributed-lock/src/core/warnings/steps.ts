@@ -105,7 +105,7 @@ export const STEP_WARNINGS = {
       "This application has steps and no namespace. Another environment with the same store would finish this one's payments in its own database, " +
       'and one with the same provider account would send the same idempotency keys.',
     fix:
-      "Write forRoot({ namespace: 'shop-production' }), with another name in each environment. It changes all lock, record and provider keys: " +
+      "Write forRoot({ namespace: 'shop-production' }), with the same name in all programs that write this data, and another in each environment. It changes all lock, record and provider keys: " +
       'in a running system, first let all calls finish, and stop the old replicas.',
   },
   STEPS_STORE_VOLATILE: {

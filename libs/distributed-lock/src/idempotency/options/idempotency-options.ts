@@ -156,6 +156,11 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    * `@CurrentManager()` or `managerOf(attempt)`. `true` means `{ claim: 'first' }`. Default false.
    */
   readonly transactional?: boolean | TransactionalOptions;
+  /**
+   * `'ignore'` allows the call inside a transaction that this library does not track. The result is then replayed even
+   * after a rollback, so write nothing in that transaction. Default: such a call is reported as `TRANSACTION_UNTRACKED`.
+   */
+  readonly outerTransaction?: 'ignore' | undefined;
   /** Aborts the wait for a concurrent call, but not the work. */
   readonly signal?: AbortSignal;
 }
@@ -282,6 +287,7 @@ const CALL_RULES: OptionRules<RunOnceOptions<unknown>> = {
   onCrash: ON_CRASH_RULE,
   onlyDelegates: 'flag',
   perTick: 'flag',
+  outerTransaction: ['ignore'],
   finalErrors: 'any',
   classes: 'any',
   around: 'any',

@@ -45,6 +45,7 @@ import { wrapFieldResolvers } from '../transports/field-resolvers.js';
 import { registerObjectTypes } from '../transports/graphql.js';
 import { wrapHandlers } from '../transports/request-context.js';
 import { oncePerTick, requireCronForCatchUp } from '../jobs/schedules.js';
+import { ormContextsOf } from './orm-contexts.js';
 import { transactionLibrariesOf } from './transaction-libraries.js';
 import { unarmedJobs } from '../jobs/unarmed-jobs.js';
 
@@ -99,6 +100,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     this.#isInitialized = true;
     this.locks.fences.ambient.rejects = this.strict.has('TRANSACTION_UNPROTECTED');
     for (const library of transactionLibrariesOf(this.modules)) this.locks.fences.ambient.add(library);
+    this.locks.untracked.sources.push(...ormContextsOf(this.modules));
     for (const owner of this.#checked) checkTransactional(owner, this.locks);
     assignStoredNames(providersOf(this.modules));
     requireSamePermits(this.lockedMethods);

@@ -81,7 +81,7 @@ function isGuarded(tx: object): boolean {
  * Returns a module only if the application has loaded it. Loading it here would load TypeORM into applications that do
  * not use it.
  */
-function alreadyLoaded(specifier: string): unknown {
+export function alreadyLoaded(specifier: string): unknown {
   for (const base of [process.argv[1], 'package.json']) {
     try {
       // webpack would rewrite a named import of createRequire, and warn.

@@ -5,8 +5,17 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { isObservable, lastValueFrom } from 'rxjs';
 
-import { isLockError, LockConfigInvalidError, WarnOnce, warn, type LockError } from '../../core/index.js';
 import {
+  hasCode,
+  isLockError,
+  LockConfigInvalidError,
+  WarnOnce,
+  warn,
+  type LockError,
+  type UntrackedCall,
+} from '../../core/index.js';
+import {
+  IdempotencyKeyInvalidError,
   isRetryableBusyLock,
   knownClassesOf,
   ON_CRASH_RULE,
@@ -22,14 +31,14 @@ import { isGraphQlMethod } from '../framework/nest-internals.js';
 import { idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
 import type { BodyRunner, MethodCall } from '../methods/method-plan.js';
 import { readerOf } from '../requests/callers.js';
-import { inspectUploads, mayHaveUploads } from '../requests/http-payload.js';
+import { inspectUploads, mayHaveUploads, type FileHashes } from '../requests/http-payload.js';
 import { splitExchange, type HttpExchange } from '../requests/http-request.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 import { UnparsedBody } from '../requests/unparsed-body.js';
 import { objectTypesOf } from '../transports/graphql.js';
 import type { IncomingCall } from '../transports/transport.js';
 import { pairedLockOf } from './adjacent-lock.js';
-import { CallIdentity } from './call-identity.js';
+import { CallIdentity, type RecordAddress } from './call-identity.js';
 import { finalErrorsOfRoute } from './http-failure.js';
 import { LateResultCodec } from './late-result.js';
 import { stepsOf } from './recoverable.js';
@@ -60,17 +69,27 @@ export class IdempotentMethodCall implements Procedure<unknown> {
   #toStorable: IncomingCall['toStorable'];
   /** Set if the request has a body that has not been parsed, and so is missing from the request's fingerprint. */
   #unparsedBody: UnparsedBody | undefined;
+  /** Set before the first `await`, if the call is inside a transaction that no fence tracks. */
+  #untracked: UntrackedCall | undefined;
 
   constructor(private readonly call: MethodCall<IdempotentMethod>) {
     [this.#args, this.#exchange] = splitExchange(call.method, call.args);
   }
 
-  async run(): Promise<unknown> {
+  run(): Promise<unknown> {
+    const result = this.#claimAndRun();
+    return this.#untracked ? result.finally(this.#untracked.onEnd) : result;
+  }
+
+  async #claimAndRun(): Promise<unknown> {
     const { method, self } = this.call;
     const app = idempotencyFor(method, self);
     const identity = new CallIdentity(method, app, self, this.#args, this.#exchange);
     const { isUnkeyed, failsFast } = identity;
     if (isUnkeyed && !needsAttempt(this.call)) return this.call.proceed(this.#args, WITHOUT_RECORD);
+    const locks = locksFor(method, self);
+    if (!isUnkeyed && method.options.outerTransaction !== 'ignore')
+      this.#untracked = locks.untracked.check('@Idempotent', this.#args, () => method.label);
     // With the option `recover`, `stepsOf()` rejects arguments that cannot be stored. It runs before the fingerprint is
     // computed, because that would read all arguments, however large.
     const steps =
@@ -80,11 +99,11 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     this.#unparsedBody = compared && UnparsedBody.of(compared, method.label);
     this.#unparsedBody?.requireUnread();
     const inspection = compared && inspectUploads(compared, method.label);
-    const { call, isBoundToCredentials, fingerprint, equivalentFingerprints } = identity.address(
+    const { call, isBoundToCredentials, fingerprint, equivalentFingerprints } = this.#addressOf(
+      identity,
       inspection && (await inspection),
     );
     if (isBoundToCredentials) warnOfUnnamedCaller(method);
-    const locks = locksFor(method, self);
     this.#pairedLock = pairedLockOf(this.call, this.#args, locks, app.service);
     this.#toStorable = identity.handled?.toStorable;
     const recorder = (this.#recorder =
@@ -108,6 +127,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
       equivalentFingerprints,
       comparesAllVersions: this.#exchange && mayHaveUploads(method, this.#exchange.request, this.#args),
       pairedLock: this.#pairedLock,
+      outerTransaction: 'ignore', // checked above, with the method's name and arguments
     });
     if (!recorder) return app.service.runProcedure(call, options, this);
     let result: unknown;
@@ -145,6 +165,19 @@ export class IdempotentMethodCall implements Procedure<unknown> {
 
   onSkipped(value: unknown): unknown {
     return this.#recorder ? new Fallback(value) : value;
+  }
+
+  /** A transaction cannot be fingerprinted. The usual advice, to leave it out, would hide the error and lose writes. */
+  #addressOf(identity: CallIdentity, hashes: FileHashes | undefined): RecordAddress {
+    try {
+      return identity.address(hashes);
+    } catch (error) {
+      if (!this.#untracked || !hasCode(error, 'IDEMPOTENCY_KEY_INVALID') || !error.cause) throw error;
+      throw new IdempotencyKeyInvalidError(
+        `These arguments cannot be compared, so the work did not start. Before you change the fingerprint, fix this: ${this.#untracked.explain()}`,
+        { cause: error.cause },
+      );
+    }
   }
 
   /** Runs the method's body, and returns what the record stores for its result. */

@@ -136,6 +136,7 @@ const RULES: OptionRules<IdempotentOptions> = {
   onCrash: ON_CRASH_RULE,
   onlyDelegates: 'flag',
   perTick: 'flag',
+  outerTransaction: ['ignore'],
   finalErrors: 'any',
   classes: 'any',
 };

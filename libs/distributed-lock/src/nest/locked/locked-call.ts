@@ -10,6 +10,7 @@ import {
   labelledKey,
   Lease,
   LockConfigInvalidError,
+  mustOutlastTransaction,
   namedTenant,
   NumberRule,
   parseKeyTemplate,
@@ -84,6 +85,8 @@ export interface LockedMethod extends DecoratedMethod {
   readonly templates: readonly KeyTemplate[];
   readonly kind: ResultKind;
   readonly options: LockOptions;
+  /** Whether calls are checked for an untracked transaction. */
+  readonly checksTransaction: boolean;
   readonly onBusy: OnBusy;
   readonly catchUpMs: number | undefined;
   /** The positions of the parameters that have `@CurrentLease()`. */
@@ -121,7 +124,9 @@ export function lockedMethod(
     keysOf: keysOfMethod(keys, { ...decorated, parameters: source?.parameters }),
     templates: templatesOf(keys),
     kind: returns ?? resultKindOf(decorated, source),
-    options: onBusy === 'skip' ? { waitMs: 0, ...options } : options,
+    // `underLock()` checks for a transaction, with the method's name and arguments. So `withLock()` need not.
+    options: { ...(onBusy === 'skip' && { waitMs: 0 }), ...options, outerTransaction: 'ignore' },
+    checksTransaction: mustOutlastTransaction(options),
     onBusy,
     catchUpMs,
     leaseParameters: positionsOf(decorated.owner, decorated.name, '@CurrentLease'),
@@ -164,6 +169,10 @@ export async function underLock<T>(
   const options = hasNoCallOptions
     ? method.options
     : { lease: passed, ...wait, transaction: args, ...method.options };
+  const untracked =
+    method.checksTransaction && passed === undefined
+      ? locks.untracked.check('@Locked', args, () => method.label)
+      : undefined;
   let hasLock = false;
   try {
     return await locks.withLock(keys, options, (lease) => {
@@ -182,6 +191,8 @@ export async function underLock<T>(
     if (hasLock || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
     if (isTick && method.onBusy !== 'throw') skipCurrentTick();
     return resultOf(busyResult(method, args, locks, keys, error as BusyLock));
+  } finally {
+    untracked?.onEnd();
   }
 }
 

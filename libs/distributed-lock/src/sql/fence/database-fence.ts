@@ -13,6 +13,7 @@ import {
   LockConfigInvalidError,
   type LockService,
   matchKey,
+  NamespaceWatch,
   nextSequenceNumber,
   type TokenCheck,
   NumberRule,
@@ -33,6 +34,7 @@ import { FenceRaises } from './fence-raises.js';
 import { FenceRows } from './fence-rows.js';
 import { type FenceRow, fenceTable, fenceTableSql } from './fence-table.js';
 import type { ReadPoolLoad } from './raise-gathering.js';
+import { SignatureRows } from './signature-rows.js';
 import { STALE_GRACE_MS, type StaleSessions } from './stale-sessions.js';
 import type { TenantKeys } from './tenant-keys.js';
 import { TokenAcceptance } from './token-acceptance.js';
@@ -63,6 +65,8 @@ type CheckedKey = Pick<TokenCheck, 'key' | 'store'>;
 export interface ProtectedData {
   readonly name: string;
   readonly template: KeyTemplate;
+  /** The name of its table, with the schema. Undefined if the fence does not know the tables. */
+  readonly table?: string;
 }
 
 /**
@@ -103,6 +107,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   readonly raisesAtOnce: number;
   readonly database: SqlDatabase;
   readonly own: OwnConnections;
+  readonly namespaces: NamespaceWatch;
   protected readonly rows: FenceRows;
   protected readonly raisedAt = new WeakMap<Lease, number>();
   /** For each lease, the write of its token to the fence that `upFor()` has started and that has not finished yet. */
@@ -120,6 +125,11 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     this.#raises = new FenceRaises(this.database, this.own, this.rows, options.poolLoad);
     this.raisesAtOnce = this.#raises.atOnce;
     this.#acceptance = new TokenAcceptance(this.database.dialect, this.rows);
+    this.namespaces = new NamespaceWatch(
+      options.locks,
+      options.entities,
+      new SignatureRows(this.database, this.own),
+    );
   }
 
   /** Rejects if this database is not set up to reject stale writes. It is called often, so it must cache a success. */
@@ -132,6 +142,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     if (this.#isPrepared) return undefined;
     return this.requireVerified(lease).then(async () => {
       if (this.#options.onAcquire) await this.own.open();
+      await this.namespaces.sign();
       this.#isPrepared = true;
     });
   }
@@ -317,6 +328,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     token,
   }: Pick<Lease, 'key' | 'template' | 'store' | 'token'>): void {
     this.#options.locks.events.emit({ type: 'fence-raised', key, template, store, token });
+    this.namespaces.onRaise();
   }
 
   #raiseAtUse(lease: Lease): Promise<void> {

@@ -9,6 +9,7 @@ import {
   LockConfigInvalidError,
   type LockKey,
   lockKey,
+  markTracked,
 } from '../../core/index.js';
 
 /**
@@ -138,6 +139,7 @@ export function fenceNotes({ target, columns }: EntityMetadata): FenceNotes {
 /** Without this mark, the Nest module reports the fenced entities of `dataSource` as unguarded. */
 export function noteGuarded(dataSource: DataSource): void {
   note(dataSource, HAS_GUARD, true);
+  markTracked(dataSource);
 }
 
 function notesOn(noted: unknown): Readonly<Record<symbol, unknown>> {

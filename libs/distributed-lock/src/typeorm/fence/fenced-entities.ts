@@ -11,6 +11,7 @@ import {
   matchKey,
   renderKey,
 } from '../../core/index.js';
+import { dialectOf } from '../database/index.js';
 import { fenceNotes, type UnfencedWrites } from './fenced-by.js';
 import { changesSample, keepsText } from './key-transformers.js';
 
@@ -36,6 +37,7 @@ export class FencedEntity {
     readonly keyColumns: readonly ColumnMetadata[],
     readonly tokenColumn: ColumnMetadata,
     readonly unfencedWrites: UnfencedWrites,
+    readonly table: string,
   ) {
     this.name = metadata.name;
     this.target = metadata.target;
@@ -107,6 +109,7 @@ export class FencedEntity {
  * @throws {LockConfigInvalidError} the decorators do not fit the entity; says what to write
  */
 function fencedEntityOf(
+  dataSource: DataSource,
   metadata: EntityMetadata,
   unfencedWritesByDefault: UnfencedWrites,
 ): FencedEntity | null {
@@ -128,7 +131,20 @@ function fencedEntityOf(
   const { template, unfencedWrites = unfencedWritesByDefault } = fencedBy;
   const keyColumns = template.placeholders.map(({ source }) => keyColumn(metadata, template, source));
   for (const column of [tokenColumn, ...keyColumns]) requireOneProperty(metadata, column);
-  return new FencedEntity(metadata, template, keyColumns, tokenColumn, unfencedWrites);
+  return new FencedEntity(
+    metadata,
+    template,
+    keyColumns,
+    tokenColumn,
+    unfencedWrites,
+    qualifiedTable(dataSource, metadata),
+  );
+}
+
+/** The name of the table with its schema or MySQL database, whether or not the entity names that. */
+function qualifiedTable(dataSource: DataSource, metadata: EntityMetadata): string {
+  const { database, schema, tableName } = dataSource.driver.parseTableName(metadata);
+  return [dialectOf(dataSource) === 'mysql' ? database : schema, tableName].filter(Boolean).join('.');
 }
 
 /**
@@ -199,7 +215,7 @@ export function fencedEntitiesOf(
   onCascade: (cascade: UnguardedCascade) => void,
 ): readonly FencedEntity[] {
   const entities = dataSource.entityMetadatas.flatMap(
-    (metadata) => fencedEntityOf(metadata, unfencedWrites) ?? [],
+    (metadata) => fencedEntityOf(dataSource, metadata, unfencedWrites) ?? [],
   );
   for (const entity of entities) {
     requireAllOfTable(entity, entities, dataSource.entityMetadatas);

@@ -184,6 +184,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     await this.#selfTest.passed().catch((error: unknown) => {
       throw isMissingTable(error) ? noFenceTable(entity, error) : error;
     });
+    await this.namespaces.sign();
     // With `synchronize`, drop the fence rows of other lock stores, since each start in development may use another
     // store. In production, a change of store needs an explicit migration.
     if (synchronize)

@@ -1,0 +1,144 @@
+// Reports or rejects a locked or idempotent call inside a transaction of an ORM that no fence tracks. The decorators,
+// `withLock()` and `runOnce()` call it. `AmbientTransactions` has the stricter rule for nestjs-cls and typeorm-transactional.
+
+import {
+  collectTransactions,
+  isTracked,
+  type FoundTransaction,
+  type TransactionLibrary,
+} from '../context/transaction-handles.js';
+import { LockInsideTransactionError } from '../errors/errors.js';
+import type { Strictness } from '../validation/strict.js';
+import { raise, warningOf, warningText, type Warning } from '../warnings/index.js';
+import { WarnOnce } from '../warnings/warn-once.js';
+import type { Fences } from './fence.js';
+
+type Api = '@Locked' | 'withLock()' | '@Idempotent' | 'runOnce()';
+
+/** A call that has begun inside an untracked transaction. */
+export interface UntrackedCall {
+  /** The hazard and its fix. */
+  explain(): string;
+  /** Warns, unless the transaction has ended before the call. */
+  readonly onEnd: () => void;
+}
+
+/** Bounds memory and log volume, because key templates may come from data. */
+const MAX_TEMPLATES = 100;
+
+export class UntrackedTransactions {
+  /** The module's `outerTransaction: 'ignore'`. */
+  isIgnored = false;
+  /** Each returns what an ORM keeps in the async context of the calling code. */
+  readonly sources: (() => unknown)[] = [];
+  readonly #warnedMethods = new WarnOnce();
+  readonly #warnedTemplates = new WarnOnce(MAX_TEMPLATES);
+  /** A method with both decorators gets the warning about its record, because that hazard exists in every database. */
+  readonly #idempotentMethods = new Set<string>();
+
+  constructor(
+    private readonly fences: Fences,
+    private readonly strict: Strictness,
+  ) {}
+
+  /**
+   * Call it before the call starts. Undefined if neither `args` nor the async context has such a transaction.
+   *
+   * @param nameOf returns the name of the method, or the template of the key
+   * @throws {LockInsideTransactionError} the transaction is proven to be open, and `strict` forbids that
+   */
+  check(api: Api, args: readonly unknown[], nameOf: () => string): UntrackedCall | undefined {
+    if (this.isIgnored) return undefined;
+    const found = this.#find(args);
+    const [first] = found;
+    if (!first || this.fences.ambient.isInTransaction) return undefined;
+    const name = nameOf();
+    const forbidden = found.find((one) => this.#rejects(api, one));
+    if (forbidden) {
+      const reason = warningText(warningFor(api, name, forbidden));
+      throw new LockInsideTransactionError(
+        `strict: '${this.strict.version}' rejects TRANSACTION_UNTRACKED, so the work did not start. ${reason}`,
+      );
+    }
+    if (api === '@Idempotent') this.#idempotentMethods.add(name);
+    return {
+      explain: () => warningText(warningFor(api, name, first)),
+      onEnd: () => this.#warnIfOpen(api, name, args),
+    };
+  }
+
+  #find(args: readonly unknown[]): readonly FoundTransaction[] {
+    const found: FoundTransaction[] = [];
+    for (const value of args) collectTransactions(value, found);
+    for (const current of this.sources) collectTransactions(current(), found);
+    if (found.length === 0) return found;
+    return found.filter(
+      (one) => !isTracked(one) && !(one.hidesRoot && this.fences.transactions.isInTransaction),
+    );
+  }
+
+  #rejects(api: Api, { library, isProven }: FoundTransaction): boolean {
+    if (!isProven || !this.strict.has('TRANSACTION_UNTRACKED')) return false;
+    // MongoDB aborts the second of two transactions that write one document, so no update is lost.
+    if (library === 'MongoDB' && isLock(api)) return false;
+    // An application's own adapter may pass a wrapper as its `tx`. The ORM's object inside is then tracked, but unmarked.
+    return !this.fences.transactions.isInTransaction;
+  }
+
+  #warnIfOpen(api: Api, name: string, args: readonly unknown[]): void {
+    if (api === '@Locked' && this.#idempotentMethods.has(name)) return;
+    const [warned, subject] = isDecorator(api)
+      ? [this.#warnedMethods, name]
+      : [this.#warnedTemplates, `${api} ${name}`];
+    const [open] = warned.isDue(subject) ? this.#find(args) : [];
+    if (open && warned.isFirst(subject)) raise(warningFor(api, name, open));
+  }
+}
+
+const isLock = (api: Api): boolean => api === '@Locked' || api === 'withLock()';
+const isDecorator = (api: Api): boolean => api.startsWith('@');
+
+const throughAdapter = (adapter: string): string =>
+  `Or begin the transaction through a FencedDatabase with ${adapter}(): db.transaction(work, { requireLock: false }).`;
+
+/** How the transaction can stay outside the call. */
+const TRACKING: Readonly<Partial<Record<TransactionLibrary, string>>> = {
+  TypeORM: 'Or import DistributedLockTypeOrmModule.forRoot() for this DataSource.',
+  Drizzle: throughAdapter('drizzleAdapter'),
+  Knex: throughAdapter('knexAdapter'),
+  Kysely: throughAdapter('kyselyAdapter'),
+  MikroORM: throughAdapter('mikroOrmAdapter'),
+  pg: throughAdapter('pgAdapter'),
+  Prisma: throughAdapter('prismaAdapter'),
+  Sequelize: throughAdapter('sequelizeAdapter'),
+};
+
+function warningFor(api: Api, name: string, { library }: FoundTransaction): Warning {
+  const advice = [
+    isDecorator(api)
+      ? `Move ${api} to the method that begins the transaction.`
+      : `Put ${api} around the whole transaction.`,
+    library === 'MikroORM' &&
+      'Begin it with em.fork().transactional(), because the identity map may have old entities.',
+    TRACKING[library],
+  ];
+  return warningOf('TRANSACTION_UNTRACKED', {
+    subject: isDecorator(api) ? `${api} on ${name}` : `${api} for "${name}"`,
+    library,
+    hazard: hazardOf(api, library),
+    advice: advice.filter(Boolean).join(' '),
+    exception: isLock(api)
+      ? 'the lock need not last until COMMIT'
+      : 'the call writes nothing in that transaction',
+  });
+}
+
+function hazardOf(api: Api, library: TransactionLibrary): string {
+  if (!isLock(api))
+    return 'The result is stored before COMMIT. After a rollback, a retry gets that result, although the writes are gone.';
+  const loss =
+    library === 'MongoDB'
+      ? '. A write conflict stops it only if both write the same document'
+      : ', and overwrite this update';
+  return `The lock is released before COMMIT. So the next owner can read old data${loss}.`;
+}

@@ -1,0 +1,206 @@
+// Recognizes the transaction objects of database libraries, and remembers which of them a fence tracks.
+// `UntrackedTransactions` asks it about each call. It imports and patches no library: it knows only member names.
+
+import { globalSlot } from '../runtime/global-slots.js';
+import { types } from '../runtime/platform.js';
+
+export type TransactionLibrary =
+  | 'Drizzle'
+  | 'Knex'
+  | 'Kysely'
+  | 'MikroORM'
+  | 'MongoDB'
+  | 'pg'
+  | 'postgres.js'
+  | 'Prisma'
+  | 'Sequelize'
+  | 'TypeORM';
+
+/** A transaction that is open, or may be. */
+export interface FoundTransaction {
+  readonly library: TransactionLibrary;
+  /** Whether public members of the library prove that the caller's transaction is open. */
+  readonly isProven: boolean;
+  /** The object that all views and savepoints of this transaction share, as far as they show one. */
+  readonly root: object;
+  /** True if a view or savepoint of this library does not show the transaction that it belongs to. */
+  readonly hidesRoot?: boolean;
+  /** The DataSource of a TypeORM transaction. */
+  readonly dataSource?: unknown;
+}
+
+type Handle = Readonly<Record<PropertyKey, unknown>>;
+type Reader = (handle: Handle) => FoundTransaction | undefined;
+
+const tracked = (globalSlot<WeakSet<object>>('trackedTransactions').value ??= new WeakSet());
+
+/**
+ * Declares that a fence tracks this transaction, with its views and savepoints. Call it while the transaction is open.
+ * For a TypeORM DataSource, it covers all transactions.
+ */
+export function markTracked(handle: unknown): void {
+  if (isObject(handle)) tracked.add(transactionOf(handle)?.root ?? handle);
+}
+
+export function isTracked({ root, dataSource }: FoundTransaction): boolean {
+  return tracked.has(root) || tracked.has(dataSource as object);
+}
+
+/** The names under which an options object or a request commonly carries a transaction. */
+const PROPERTIES = [
+  'transaction',
+  'tx',
+  'trx',
+  'session',
+  'manager',
+  'entityManager',
+  'em',
+  'queryRunner',
+  'client',
+  'db',
+  'prisma',
+];
+
+/** Adds `value` to `found` if it is a transaction, and otherwise those among its {@link PROPERTIES}. */
+export function collectTransactions(value: unknown, found: FoundTransaction[]): void {
+  if (!isObject(value)) return;
+  const direct = transactionOf(value);
+  if (direct) return void found.push(direct);
+  if (typeof value === 'function' || types.isProxy(value)) return;
+  for (const name of PROPERTIES) {
+    const inner = Object.hasOwn(value, name) && transactionOf(own(value, name));
+    if (inner) found.push(inner);
+  }
+}
+
+function transactionOf(value: unknown): FoundTransaction | undefined {
+  if (!isObject(value)) return undefined;
+  try {
+    if (typeof value === 'function') return ofKnex(value) ?? ofPostgresJs(value);
+    const reader = readerOf(Object.getPrototypeOf(value) as object | null);
+    if (reader) return reader(value);
+    return types.isProxy(value) ? ofPrisma(value) : undefined;
+  } catch {
+    return undefined; // A proxy or a stub that throws is no evidence.
+  }
+}
+
+/** A class is identified by members of its prototype, which neither JSON nor an object literal has. */
+const CLASSES: readonly (readonly [members: readonly string[], read: Reader])[] = [
+  [['startTransaction', 'getTable', 'enableSqlMemory'], ofQueryRunner],
+  [['getRepository', 'withRepository', 'findOneBy'], (manager) => transactionOf(own(manager, 'queryRunner'))],
+  [['createQueryBuilder', 'extend', 'findOneBy'], (repository) => transactionOf(own(repository, 'manager'))],
+  [['isInTransaction', 'getTransactionContext', 'getUnitOfWork'], ofMikroOrm],
+  [['inTransaction', 'withTransaction', 'advanceClusterTime'], ofMongoSession],
+  [['afterCommit', 'prepareEnvironment', 'LOCK'], ofSequelize],
+  [['isTransaction', 'selectFrom', 'withoutPlugins'], ofKysely],
+  [['rollback', 'selectDistinct', 'transaction'], ofDrizzle],
+  [['getTransactionStatus', 'escapeLiteral'], ofPgClient],
+];
+
+const readers = new WeakMap<object, Reader | null>();
+
+function readerOf(prototype: object | null): Reader | null {
+  if (prototype === null || prototype === Object.prototype) return null;
+  let reader = readers.get(prototype);
+  if (reader === undefined) {
+    // Object.assign() turns a client's "__proto__" into a prototype, but JSON cannot give that a constructor.
+    const isClass = typeof own(prototype, 'constructor') === 'function';
+    const known = isClass
+      ? CLASSES.find(([members]) => members.every((name) => name in prototype))
+      : undefined;
+    readers.set(prototype, (reader = known?.[1] ?? null));
+  }
+  return reader;
+}
+
+// Where it can, a reader first checks a field that the real constructor sets. So it calls no method of a mocked class.
+
+function ofQueryRunner(runner: Handle): FoundTransaction | undefined {
+  const driver = own(runner, 'driver');
+  if (!driver || runner['isReleased'] !== false || runner['isTransactionActive'] !== true) return undefined;
+  // On SQLite all callers share one runner, so the transaction may be that of another caller.
+  const isProven = own(driver, 'queryRunner') !== runner;
+  return {
+    library: 'TypeORM',
+    isProven,
+    root: runner,
+    dataSource: runner['dataSource'] ?? runner['connection'],
+  };
+}
+
+/** A fork with `keepTransactionContext` reports a transaction even after COMMIT, so its context decides. */
+function ofMikroOrm(em: Handle): FoundTransaction | undefined {
+  if (!own(em, 'config') || call(em, 'isInTransaction') !== true) return undefined;
+  const context = transactionOf(call(em, 'getTransactionContext'));
+  return context && context.library !== 'MongoDB' ? { ...context, library: 'MikroORM' } : context;
+}
+
+function ofMongoSession(session: Handle): FoundTransaction | undefined {
+  if (own(session, 'hasEnded') !== false || call(session, 'inTransaction') !== true) return undefined;
+  return { library: 'MongoDB', isProven: true, root: session };
+}
+
+/** `finished` is missing from Sequelize's types. */
+function ofSequelize(transaction: Handle): FoundTransaction | undefined {
+  const root = outermost(transaction, 'parent');
+  if (typeof own(root, 'id') !== 'string' || root['finished']) return undefined;
+  return { library: 'Sequelize', isProven: false, root };
+}
+
+/** Only the result of `startTransaction()` says whether it has ended. */
+function ofKysely(tx: Handle): FoundTransaction | undefined {
+  if (tx['isTransaction'] !== true || tx['isCommitted'] || tx['isRolledBack']) return undefined;
+  return { library: 'Kysely', isProven: tx['isCommitted'] === false, root: tx, hidesRoot: true };
+}
+
+/** Nothing shows that a transaction of Drizzle has ended. */
+function ofDrizzle(tx: Handle): FoundTransaction | undefined {
+  const session = own(tx, 'session');
+  return isObject(session) ? { library: 'Drizzle', isProven: false, root: session } : undefined;
+}
+
+/** The status lags behind a failed COMMIT, and belongs to whoever has borrowed the client now. */
+function ofPgClient(client: Handle): FoundTransaction | undefined {
+  if (!own(client, 'connection') || call(client, 'getTransactionStatus') !== 'T') return undefined;
+  return { library: 'pg', isProven: false, root: client };
+}
+
+function ofKnex(trx: Handle): FoundTransaction | undefined {
+  if (own(trx, 'isTransaction') !== true || own(trx['client'], 'transacting') !== true) return undefined;
+  if (call(trx, 'isCompleted') !== false) return undefined;
+  return { library: 'Knex', isProven: true, root: outermost(trx, 'parentTransaction')['client'] as object };
+}
+
+function ofPostgresJs(sql: Handle): FoundTransaction | undefined {
+  if (!['savepoint', 'unsafe', 'typed'].every((name) => typeof own(sql, name) === 'function'))
+    return undefined;
+  return { library: 'postgres.js', isProven: false, root: sql, hidesRoot: true };
+}
+
+const PRISMA_SCOPE = Symbol.for('prisma.client.transaction.scope_context');
+
+/** A client without `$connect`. Newer versions have a private scope, which is empty once the transaction has ended. */
+function ofPrisma(tx: Handle): FoundTransaction | undefined {
+  if (!('$executeRawUnsafe' in tx && '_engineConfig' in tx) || '$connect' in tx) return undefined;
+  if (own(own(own(tx[PRISMA_SCOPE], 'scopeState'), 'stack'), 'length') === 0) return undefined;
+  return { library: 'Prisma', isProven: false, root: tx, hidesRoot: true };
+}
+
+function outermost(handle: Handle, parentName: string): Handle {
+  const parent = own(handle, parentName);
+  return isObject(parent) ? outermost(parent, parentName) : handle;
+}
+
+/** Reads a data property, so that no getter of the application runs. */
+function own(object: unknown, name: string): unknown {
+  return isObject(object) ? Object.getOwnPropertyDescriptor(object, name)?.value : undefined;
+}
+
+function call(handle: Handle, method: string): unknown {
+  return (handle[method] as () => unknown)();
+}
+
+function isObject(value: unknown): value is Handle {
+  return typeof value === 'object' ? value !== null : typeof value === 'function';
+}

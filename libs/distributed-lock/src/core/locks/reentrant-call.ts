@@ -1,0 +1,47 @@
+// Runs a call under the lease that its caller has passed. `LockService` calls it.
+
+import type { LockRequest } from '../acquisition/acquire-policy.js';
+import { turnTookTooLong } from '../errors/errors.js';
+import type { ChainWarnings } from '../leases/context.js';
+import type { Lease } from '../leases/lease.js';
+import { whyEnded } from '../leases/passed-leases.js';
+
+/**
+ * The longest that a reentrant call waits for the other calls that share its lease. Without a limit, a call that was
+ * passed the wrong lease could wait for itself for ever.
+ */
+const LONGEST_TURN_WAIT_MS = 60_000;
+
+interface ReentrantCall {
+  readonly lease: Lease;
+  readonly request: LockRequest;
+  readonly givenWaitMs: number | undefined;
+  readonly warnings: ChainWarnings;
+}
+
+export async function runReentrant<T>(
+  { lease, request, givenWaitMs, warnings }: ReentrantCall,
+  work: (lease: Lease) => Promise<T> | T,
+): Promise<T> {
+  const { signal } = request;
+  signal?.throwIfAborted();
+  const advice = warnings.beforeJoining(request, lease);
+  // Reentrant calls that share a lease run one at a time, and all work for the same caller, so by default this call
+  // may wait long for its turn. `advice` is set if the call may be waiting for itself, a deadlock. Then the lock's
+  // normal `waitMs` applies.
+  const waitMs = givenWaitMs ?? (advice ? request.timing.waitMs : LONGEST_TURN_WAIT_MS);
+  const timeoutMs = Math.min(waitMs, LONGEST_TURN_WAIT_MS);
+  const own = await lease.join({ timeoutMs, signals: signal ? [signal, lease.signal] : [lease.signal] });
+  if (own === 'timed-out') throw turnTookTooLong(request, timeoutMs, advice);
+  if (own === 'aborted') {
+    signal?.throwIfAborted();
+    throw whyEnded(lease) ?? lease.signal.reason;
+  }
+  try {
+    const ended = whyEnded(own);
+    if (ended) throw ended;
+    return await own.hold.run(own, () => work(own), 'keep');
+  } finally {
+    own.userEnded();
+  }
+}

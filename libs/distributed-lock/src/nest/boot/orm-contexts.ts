@@ -1,0 +1,68 @@
+// Finds the ORMs that can keep a transaction in the async context: MikroORM, Sequelize and Mongoose. providers.ts hands
+// them to `UntrackedTransactions`. It imports and patches none of them.
+
+import type { ModulesContainer } from '@nestjs/core';
+
+import { providersOf } from '../framework/nest-internals.js';
+import { unlessItThrows } from '../framework/unless-it-throws.js';
+import { alreadyLoaded } from './transaction-libraries.js';
+
+/** Set by `Sequelize.useCLS()`. */
+interface SequelizeClass {
+  readonly _cls?: { get(name: string): unknown };
+}
+
+/** Set by the option `transactionAsyncLocalStorage`. */
+interface Mongoose {
+  readonly transactionAsyncLocalStorage?: { getStore(): { readonly session?: unknown } | undefined };
+}
+
+interface MikroOrmPackage {
+  readonly TransactionContext: { getEntityManager(): unknown };
+}
+
+/**
+ * Returns functions that read the current transaction of each ORM. An ORM is found among the providers, which also works
+ * in a bundle, or among the loaded packages.
+ */
+export function ormContextsOf(modules: ModulesContainer): readonly (() => unknown)[] {
+  const instances = providersOf(modules).map(({ instance }): unknown => instance);
+  const withMembers = (...names: string[]): object[] => instances.filter((one) => hasMembers(one, names));
+  // The global EntityManager stands for that of the current context. A fork may belong to another caller.
+  const managers = [
+    ...withMembers('discoverEntity', 'isConnected').map((orm) => fieldOf(orm, 'em')),
+    ...withMembers('isInTransaction', 'getUnitOfWork').filter((em) => fieldOf(em, 'global') === true),
+  ];
+  const mikroOrms = managers.length > 0 ? [] : [alreadyLoaded('@mikro-orm/core')];
+  const sequelizes = [
+    ...withMembers('authenticate', 'getQueryInterface').map(
+      (one) => (Object.getPrototypeOf(one) as object).constructor,
+    ),
+    alreadyLoaded('sequelize'),
+  ];
+  const mongooses = [
+    ...withMembers('openUri', 'startSession').map((connection) => fieldOf(connection, 'base')),
+    ...withMembers('createConnection', 'startSession'),
+    alreadyLoaded('mongoose'),
+  ];
+  return [
+    ...readersOf(managers, (em) => em),
+    ...readersOf(mikroOrms, (one) => (one as MikroOrmPackage).TransactionContext.getEntityManager()),
+    ...readersOf(sequelizes, (one) => (one as SequelizeClass)._cls?.get('transaction')),
+    ...readersOf(mongooses, (one) => (one as Mongoose).transactionAsyncLocalStorage?.getStore()?.session),
+  ];
+}
+
+function readersOf(hosts: readonly unknown[], read: (host: unknown) => unknown): (() => unknown)[] {
+  return [...new Set(hosts)].filter(Boolean).map((host) => () => unlessItThrows(() => read(host)));
+}
+
+/** Inspects the prototype, because a proxy provider may throw when a property is read outside its request. */
+function hasMembers(instance: unknown, names: readonly string[]): instance is object {
+  const prototype = Object(Object.getPrototypeOf(Object(instance))) as object;
+  return names.every((name) => name in prototype);
+}
+
+function fieldOf(instance: object, name: string): unknown {
+  return Object.getOwnPropertyDescriptor(instance, name)?.value;
+}
