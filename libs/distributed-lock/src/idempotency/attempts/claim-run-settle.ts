@@ -15,6 +15,7 @@ import {
   warnOnce,
   type OuterTransaction,
 } from '../../core/index.js';
+import { flushedAfter } from '../store/deferred-writes.js';
 import { AttemptBody } from '../claims/attempt-body.js';
 import type { Claim, Procedure } from '../claims/claimed-attempt.js';
 import { Claiming, readRecord } from '../claims/claiming.js';
@@ -216,7 +217,7 @@ class ClaimedWork<T> implements Claim<T> {
     let value!: T;
     const settlement = await transactions.settleWithin(this.record, isolation, async (manager) => {
       this.record.manager = manager;
-      value = await runWork();
+      value = await flushedAfter(manager, runWork());
       const ending = await doneWith(this.call, value);
       this.#mayBeCommitted = true;
       return ending;

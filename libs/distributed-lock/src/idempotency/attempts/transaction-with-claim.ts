@@ -11,6 +11,7 @@ import {
   withinTime,
   type LossReason,
 } from '../../core/index.js';
+import { flushedAfter } from '../store/deferred-writes.js';
 import { AttemptBody } from '../claims/attempt-body.js';
 import { ClaimedAttempt, type Claim, type Procedure } from '../claims/claimed-attempt.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
@@ -242,7 +243,7 @@ class UnleasedAttempt<T> extends ClaimedAttempt {
       return abandoned(this.call);
     }
     this.#hasBegun = verdict === 'rerun';
-    this.value = verdict === 'rerun' ? await work(this) : verdict.completed;
+    this.value = verdict === 'rerun' ? await flushedAfter(this.manager, work(this)) : verdict.completed;
     const ending = await doneWith(this.call, this.value);
     this.mayBeCommitted = true;
     return ending;

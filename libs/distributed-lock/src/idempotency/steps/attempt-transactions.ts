@@ -2,6 +2,7 @@
 // rerun that finds the marker returns that result instead of running the transaction again.
 
 import { contextLeases, newOwnerId } from '../../core/index.js';
+import { flushedAfter } from '../store/deferred-writes.js';
 import { unfinished } from '../outcomes/idempotency-errors.js';
 import type { ClaimAnswer, RecordEnding } from '../store/idempotency-store.js';
 import { NO_FINGERPRINT } from '../records/record-identity.js';
@@ -156,7 +157,7 @@ export class AttemptTransactions {
         // because a newer attempt finished the call so long ago that the marker has expired. In that case this
         // attempt's lease has expired too, and the check throws.
         progress.requireOwner();
-        value = await given.work(manager);
+        value = await flushedAfter(manager, given.work(manager));
         const ending = await this.#endingWith(id, value);
         this.#unconfirmed.add(id);
         this.#inDoubt.add(name);
