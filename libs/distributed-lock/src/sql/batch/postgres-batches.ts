@@ -36,9 +36,15 @@ interface Group {
 
 /** SKIP LOCKED cannot see an uncommitted insert. A batch waits this long for one, and is then rolled back. */
 const INSERT_WAIT_MS = 25;
-/** A commit that notifies waits for other such commits. */
+/**
+ * The `lock_timeout` for a batch's commit. PostgreSQL commits transactions that have sent NOTIFY one at a time, under a
+ * lock, and `INSERT_WAIT_MS` would be too short for that wait.
+ */
 const COMMIT_WAIT_MS = 1_000;
-/** SQLSTATE classes of a failed statement. Errors of the connection or the server may come after the commit. */
+/**
+ * The SQLSTATEs that prove that a batch was rolled back, because its statement failed. Any other error, such as a broken
+ * connection or a server shutdown, may have come after the commit.
+ */
 const ROLLED_BACK = /^(?:(?:0A|2\w|42|44|54|55|P0)\w{3}|40001|40P01|57014)$/;
 
 /** Puts all operations of a batch in one statement, as data-modifying CTEs. */

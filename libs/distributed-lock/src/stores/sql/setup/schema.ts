@@ -67,7 +67,10 @@ export function dropLockTablesSql(
   ].map((table) => `DROP TABLE IF EXISTS ${tableIn({ dialect, schema }, table)}`);
 }
 
-/** Rejects a misspelt value, with which a migration's `down()` would drop all other tables. */
+/**
+ * True if the options select only the journal's table. Any other value of `only` throws. If a typo counted as "no
+ * selection", the `down()` of the journal's migration would drop the lock and record tables instead.
+ */
 export function isJournalOnly({ only, recordTable }: LockTablesSqlOptions): boolean {
   if (only === 'journal') return true;
   if (only === undefined && recordTable === undefined) return false;

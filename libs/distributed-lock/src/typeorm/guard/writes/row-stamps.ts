@@ -75,7 +75,10 @@ export class RowStamps {
       const owner = { ...writeToken, ownerId: writeToken.ownerId ?? undefined };
       if (await fence.tryPin(runner, owner)) return reject(violations.stale(entity, writeToken));
     }
-    // Otherwise the owner of another key may create a row with this primary key at any time.
+    // If the lock key is made of the primary key, only an owner of this lock can create the row, and the pinned fence
+    // keeps a successor out. With a key such as `order:<orderId>`, the owner of another order could create a row with
+    // this primary key at any time. Then reject a statement on the row's own table. After a statement on another table,
+    // check the row again.
     if (tokens.length === 1 && entity.keyColumns.every(({ isPrimary }) => isPrimary)) return;
     const statement = currentStatement();
     if (!statement || table === entity.metadata.tablePath)
