@@ -120,6 +120,8 @@ export default defineConfig({
         items: [
           page('Quick start', '/start'),
           page('Guide', '/guide'),
+          page('Replace a hand-made lock', '/patterns'),
+          page('Data layers', '/data-layers'),
           page('Payment guide', '/payment-guide'),
           page('Choosing a tool', '/choose'),
         ],
@@ -132,6 +134,7 @@ export default defineConfig({
           page('Idempotent routes', '/http'),
           page('Idempotency', '/idempotency'),
           page('Fencing with TypeORM', '/fencing-tokens'),
+          page('Reads before the lock', '/early-reads'),
           page('Fencing with other ORMs', '/fenced-transactions'),
           page('Transactions', '/transactions'),
           page('Payments with steps', '/steps'),

@@ -21,7 +21,8 @@ const README = readFileSync(join(REPOSITORY, 'README.md'), 'utf8');
 const [LOCKED, SCHEDULED, IDEMPOTENT] = [...README.matchAll(/^```typescript\n(.*?)^```$/gms)].map(
   ([, code]) => code,
 );
-const [IMPORT, ...FOR_ROOT] = README.match(/(?<=^\+).*/gm) ?? [];
+const IMPORTS = README.match(/(?<=^\+)import .*/gm) ?? [];
+const FOR_ROOT = README.match(/(?<=^\+) .*/gm) ?? [];
 
 /**
  * Generates a source file that boots the application, runs the code in `body`, and prints its result and all logged
@@ -135,8 +136,11 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
 
     beforeAll(() => {
       project = new NewProject(made().tools, versions);
-      project.install([from === 'git' ? `git+${pathToFileURL(REPOSITORY).href}` : made().tarball]);
-      addToModule(project, IMPORT ?? '', 'imports', FOR_ROOT.join('\n'));
+      project.install([
+        from === 'git' ? `git+${pathToFileURL(REPOSITORY).href}` : made().tarball,
+        `@nestjs/schedule@${nest === 12 ? 12 : 6}`,
+      ]);
+      addToModule(project, IMPORTS.join('\n'), 'imports', FOR_ROOT.join('\n'));
       addMember(project, 'src/app.service.ts', `import { Locked } from 'nestjs-distributed-lock';`, LOCKED);
     });
 
@@ -152,7 +156,6 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
     describe('and with the rest of the README', () => {
       beforeAll(() => {
         project.install([
-          `@nestjs/schedule@${nest === 12 ? 12 : 6}`,
           `@nestjs/typeorm@${nest}`,
           `typeorm@${typeorm}`,
           'better-sqlite3',
@@ -167,13 +170,11 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
         );
         addToModule(
           project,
-          `import { ScheduleModule } from '@nestjs/schedule';
-           import { TypeOrmModule } from '@nestjs/typeorm';
+          `import { TypeOrmModule } from '@nestjs/typeorm';
            import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
            import { Invoice } from './invoice.entity.js';`,
           'imports',
-          `ScheduleModule.forRoot(),
-           TypeOrmModule.forRoot({ type: 'better-sqlite3', database: 'app.db', entities: [Invoice], synchronize: true }),
+          `TypeOrmModule.forRoot({ type: 'better-sqlite3', database: 'app.db', entities: [Invoice], synchronize: true }),
            DistributedLockTypeOrmModule.forRoot(),`,
         );
         addToModule(
