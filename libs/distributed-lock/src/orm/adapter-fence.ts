@@ -25,6 +25,7 @@ import {
 import { isBehindPooler, requireUsableTable, type SqlDatabase, type SqlSession } from '../sql/index.js';
 import { SessionWatch } from '../sql/transaction/index.js';
 import type { Nesting } from './nesting.js';
+import type { Owners } from './owners.js';
 import { PoolMeter } from './pool-meter.js';
 import { identify, type TableIdentity } from './same-database.js';
 
@@ -43,27 +44,6 @@ interface AdapterFenceOptions {
   readonly isOpen: () => boolean;
   readonly verify: () => Promise<void>;
   readonly nesting: Nesting<unknown>;
-}
-
-export interface Owners {
-  readonly owners: readonly PinOwner[];
-  /**
-   * The locks of enclosing calls, which might not await this call. The transaction fails if one of them is lost, but
-   * not if it is released normally.
-   */
-  readonly outer?: readonly PinOwner[];
-  /**
-   * The locks in the async context. Set only for a transaction that needs no lock. The transaction does not begin if
-   * any of these locks was lost. A lock that is also in `owners` stays held until the transaction ends.
-   */
-  readonly inherited?: readonly Lease[];
-}
-
-/**
- * The holds (acquisitions) of all keys that were locked together with `lease`. Only its own hold for a single-key lock.
- */
-function lockedWith(lease: Lease | undefined): readonly Lease['hold'][] {
-  return lease ? (lease.hold.together?.leases ?? [lease]).map(({ hold }) => hold) : [];
 }
 
 export class AdapterFence extends DatabaseFence {
@@ -94,23 +74,6 @@ export class AdapterFence extends DatabaseFence {
     };
     this.#tenantKeys = tenantKeys;
     this.#limits = limits;
-  }
-
-  /**
-   * The locks of the current call, and the fencing tokens that it has received from its caller. The innermost lock is
-   * included even if it was released, so that work that outlives its lock fails.
-   */
-  ownersInContext(): Owners {
-    const all = contextLeases();
-    const innermost = lockedWith(all[0]);
-    const leases = all.filter(
-      (lease) => (innermost.includes(lease.hold) || lease.state.kind !== 'released') && this.concerns(lease),
-    );
-    const own = lockedWith(leases[0]);
-    return {
-      owners: [...leases, ...this.receivedTokens()],
-      outer: leases.filter(({ hold }) => !own.includes(hold)),
-    };
   }
 
   /**

@@ -27,10 +27,11 @@ import {
 import type { SqlSession } from '../sql/index.js';
 import { isSessionError, type WatchedConnection } from '../sql/transaction/index.js';
 import type { AdapterQuery, TransactionAdapter } from './adapter.js';
-import type { AdapterFence, Owners } from './adapter-fence.js';
+import type { AdapterFence } from './adapter-fence.js';
 import { Branches } from './branches.js';
 import { InnerCalls, retainedElsewhere } from './inner-calls.js';
 import type { Nesting } from './nesting.js';
+import { assertHeld, isNeeded, neededLeases, type Owners } from './owners.js';
 import { probeSession } from './session-probe.js';
 import type { SessionProtocol } from './session-protocols.js';
 import { TransactionScope } from './transaction-scope.js';
@@ -361,21 +362,9 @@ export class AdapterTransactions<Tx> {
   }
 }
 
-function isNeeded(owner: PinOwner, { outer }: Owners): boolean {
-  return !(owner instanceof Lease && outer?.includes(owner) && owner.state.kind === 'released');
-}
-
-function neededLeases(request: Owners): readonly Lease[] {
-  return request.owners.filter((owner): owner is Lease => owner instanceof Lease && isNeeded(owner, request));
-}
-
 async function assertNotLost(leases: readonly Lease[]): Promise<void> {
   for (const { hold } of leases) {
     const loss = await hold.knownLoss();
     if (loss) throw loss;
   }
-}
-
-function assertHeld(request: Owners): void {
-  for (const lease of neededLeases(request)) lease.assertHeld();
 }

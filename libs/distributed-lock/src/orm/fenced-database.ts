@@ -4,17 +4,13 @@
 import {
   type AmbientTransactions,
   isLockError,
-  isLockKey,
-  type KeyTemplate,
   type Lease,
   LockConfigInvalidError,
   type LockKey,
   type LockService,
   type OptionRules,
   Opening,
-  parseKeyTemplate,
   readOptions,
-  requireToken,
   rootCauseMessage,
   runOutside,
   sanitizedError,
@@ -30,11 +26,12 @@ import { FENCE_TABLE, IDLE_LIMIT_RULE, FENCE_POOL_SIZE_RULE } from '../sql/fence
 import { type SqlDatabase, sqlDatabase, type SqlSession, type SqlSource } from '../sql/index.js';
 import { type RecordTableStore, SqlMarkers } from '../stores/sql/idempotency-table/index.js';
 import { hasMethod, type TransactionAdapter } from './adapter.js';
-import { AdapterFence, BOOT_STEP_MS, type Owners } from './adapter-fence.js';
+import { AdapterFence, BOOT_STEP_MS } from './adapter-fence.js';
 import { AdapterRecords, attachRecords, type Begin } from './adapter-records.js';
 import { AdapterTransactions, type WorkWrapper } from './adapter-transactions.js';
 import type { Branches } from './branches.js';
 import { Nesting } from './nesting.js';
+import { type Owners, ownersInContext, ownersOf, templatesOf } from './owners.js';
 import { identify, requireSameTable, type TableIdentity } from './same-database.js';
 import { MYSQL, POSTGRES } from './session-protocols.js';
 
@@ -164,7 +161,7 @@ export class FencedDatabase<Tx> {
       tenant,
       idleLimitMs,
       poolSize: options.poolSize,
-      templates: templatesOf(options.keys),
+      templates: templatesOf(options.keys, invalid),
       isOpen: () => !this.#isClosed,
       verify: () => this.open(),
       nesting,
@@ -275,15 +272,7 @@ export class FencedDatabase<Tx> {
     // released. This does not apply to code left running by a failed transaction: its locks are checked as usual below.
     if (!leases && !requireLock && this.#transactions.branches.failedTx() === undefined)
       return this.#fence.inheritedOwners();
-    const given = leases?.flatMap(({ each }) => each).map(({ hold }) => hold.lease);
-    const held = given
-      ? { owners: given.filter((lease) => this.#fence.concerns(lease)) }
-      : this.#fence.ownersInContext();
-    if (held.owners.length > 0 || !requireLock) return held;
-    const keys = (given ?? [requireToken()]).map(({ key }) => `"${key}"`).join(', ');
-    throw invalid(
-      `has no fence for ${keys || 'an empty list of leases'}. The work did not run. Check its options keys and tenant`,
-    );
+    return ownersOf(this.#fence, { leases, requireLock }, invalid);
   }
 
   /** Begins a transaction that also writes an idempotency record, or the commit marker of `attempt.transaction()`. */
@@ -291,7 +280,7 @@ export class FencedDatabase<Tx> {
     // Pass all locks as `outer`, so that releasing one of them normally does not fail the transaction. That is safe for
     // this call's own locks, which are held until the transaction has ended. It is needed for locks of enclosing calls,
     // which may be released at any time, for example when this call is an event listener and the emitter returns.
-    const { owners } = this.#fence.ownersInContext();
+    const { owners } = ownersInContext(this.#fence);
     await this.open();
     return this.#transactions.run(
       { owners, outer: owners, isolation, idleLimitMs, hasRecord: true },
@@ -329,13 +318,6 @@ export class FencedDatabase<Tx> {
       requireSameTable(table, 'The idempotency store', records, await identify(session, database, table));
     }
   }
-}
-
-function templatesOf(keys: unknown): readonly KeyTemplate[] {
-  const isKey = (key: unknown): key is string | LockKey => typeof key === 'string' || isLockKey(key);
-  if (!Array.isArray(keys) || !keys.every(isKey))
-    throw invalid("needs keys, a list of templates such as ['account:<id>']");
-  return keys.map((key) => (isLockKey(key) ? key.template : parseKeyTemplate(key)));
 }
 
 function invalid(problem: string): LockConfigInvalidError {

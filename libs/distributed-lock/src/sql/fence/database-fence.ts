@@ -4,7 +4,7 @@
 import {
   type LockClaim,
   type Fence,
-  FencedOutError,
+  type FencedOutError,
   hasCode,
   isLive,
   type KeyTemplate,
@@ -35,6 +35,7 @@ import { FenceRows } from './fence-rows.js';
 import { type FenceRow, fenceTable, fenceTableSql } from './fence-table.js';
 import type { ReadPoolLoad } from './raise-gathering.js';
 import { SignatureRows } from './signature-rows.js';
+import { ownerRejection, voidTransaction } from './rejections.js';
 import { STALE_GRACE_MS, type StaleSessions } from './stale-sessions.js';
 import type { TenantKeys } from './tenant-keys.js';
 import { TokenAcceptance } from './token-acceptance.js';
@@ -262,11 +263,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
    */
   async tryPin(session: SqlSession, owner: PinOwner): Promise<FencedOutError | undefined> {
     if (await this.rows.pin(session, owner)) return undefined;
-    return new FencedOutError(
-      `A transaction under "${owner.key}" (token ${owner.token}) is void: a newer owner has the lock. It will not commit. ` +
-        'Stop here and read the data again.',
-      { key: owner.key, store: owner.store },
-    );
+    return voidTransaction(owner);
   }
 
   /** Closes our own connections. A second call does nothing. */
@@ -304,21 +301,9 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
 
   protected async rejection(
     runner: SqlSession,
-    { key, qualifiedKey, store, storeId, token }: Lease,
+    lease: Lease,
   ): Promise<FencedOutError | LockConfigInvalidError> {
-    const row = await this.rows.read(runner, qualifiedKey);
-    if (row && row.storeId !== storeId)
-      return new LockConfigInvalidError(
-        `Lock "${key}" is of the store "${storeId}", and the database knows this key from the store "${row.storeId}". Tokens of two stores ` +
-          'do not compare, so stale writes could not be rejected. The work did not start. If you have moved to another store, follow ' +
-          'node_modules/nestjs-distributed-lock/docs/stores.md#move-to-another-store. If not, give all processes the same store.',
-        { key, store },
-      );
-    const newest = row ? ` (token ${row.token})` : '';
-    return new FencedOutError(
-      `Lock "${key}" has a newer owner${newest}, and this one has token ${token}. Nothing was written.`,
-      { key, store },
-    );
+    return ownerRejection(lease, await this.rows.read(runner, lease.qualifiedKey));
   }
 
   protected emitRaised({

@@ -12,6 +12,7 @@ export {
   USUAL_IDLE_LIMIT_MS,
 } from './pinning.js';
 export type { PoolLoad } from './raise-gathering.js';
+export { isNewestToken, ownerRejection, requireFromThePast, voidTransaction } from './rejections.js';
 export {
   advisoryMarks,
   markedNameSql,

@@ -1,0 +1,89 @@
+// Finds the locks and received tokens that a fenced transaction runs under, for SQL databases and for MongoDB.
+
+import {
+  contextLeases,
+  isLockKey,
+  type KeyTemplate,
+  Lease,
+  type LockKey,
+  parseKeyTemplate,
+  requireToken,
+} from '../core/index.js';
+import type { PinOwner } from '../sql/fence/index.js';
+
+interface OwnersFence {
+  concerns(lease: Lease): boolean;
+  receivedTokens(): readonly PinOwner[];
+}
+
+export interface Owners {
+  readonly owners: readonly PinOwner[];
+  /**
+   * The locks of enclosing calls, which might not await this call. The transaction fails if one of them is lost, but
+   * not if it is released normally.
+   */
+  readonly outer?: readonly PinOwner[];
+  /**
+   * The locks in the async context. Set only for a transaction that needs no lock. The transaction does not begin if
+   * any of these locks was lost. A lock that is also in `owners` stays held until the transaction ends.
+   */
+  readonly inherited?: readonly Lease[];
+}
+
+/**
+ * The holds (acquisitions) of all keys that were locked together with `lease`. Only its own hold for a single-key lock.
+ */
+function lockedWith(lease: Lease | undefined): readonly Lease['hold'][] {
+  return lease ? (lease.hold.together?.leases ?? [lease]).map(({ hold }) => hold) : [];
+}
+
+/**
+ * The locks of the current call, and the fencing tokens that it has received from its caller. The innermost lock is
+ * included even if it was released, so that work that outlives its lock fails.
+ */
+export function ownersInContext(fence: OwnersFence): Owners {
+  const all = contextLeases();
+  const innermost = lockedWith(all[0]);
+  const leases = all.filter(
+    (lease) => (innermost.includes(lease.hold) || lease.state.kind !== 'released') && fence.concerns(lease),
+  );
+  const own = lockedWith(leases[0]);
+  return {
+    owners: [...leases, ...fence.receivedTokens()],
+    outer: leases.filter(({ hold }) => !own.includes(hold)),
+  };
+}
+
+/** The given leases that protect the database, or else the owners in the async context. */
+export function ownersOf(
+  fence: OwnersFence,
+  { leases, requireLock }: { readonly leases: readonly Lease[] | undefined; readonly requireLock: boolean },
+  invalid: (problem: string) => Error,
+): Owners {
+  const given = leases?.flatMap(({ each }) => each).map(({ hold }) => hold.lease);
+  const held = given ? { owners: given.filter((lease) => fence.concerns(lease)) } : ownersInContext(fence);
+  if (held.owners.length > 0 || !requireLock) return held;
+  const keys = (given ?? [requireToken()]).map(({ key }) => `"${key}"`).join(', ');
+  throw invalid(
+    `has no fence for ${keys || 'an empty list of leases'}. The work did not run. Check its options keys and tenant`,
+  );
+}
+
+export function isNeeded(owner: PinOwner, { outer }: Owners): boolean {
+  return !(owner instanceof Lease && outer?.includes(owner) && owner.state.kind === 'released');
+}
+
+export function neededLeases(request: Owners): readonly Lease[] {
+  return request.owners.filter((owner): owner is Lease => owner instanceof Lease && isNeeded(owner, request));
+}
+
+export function assertHeld(request: Owners): void {
+  for (const lease of neededLeases(request)) lease.assertHeld();
+}
+
+export function templatesOf(keys: unknown, invalid: (problem: string) => Error): readonly KeyTemplate[] {
+  const isKey = (key: unknown): key is string | LockKey => typeof key === 'string' || isLockKey(key);
+  if (!Array.isArray(keys) || !keys.every(isKey))
+    throw invalid("needs keys, a list of templates such as ['account:<id>']");
+  return keys.map((key) => (isLockKey(key) ? key.template : parseKeyTemplate(key)));
+}
