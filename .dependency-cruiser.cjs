@@ -103,7 +103,7 @@ module.exports = {
       name: 'testing-holds-a-nest-module-on-memory',
       severity: 'error',
       from: { path: `${SRC}/testing/`, pathNot: SPEC },
-      to: { path: ADAPTER, pathNot: `${SRC}/(testing/|(nest|stores/memory)/index\\.ts$)` },
+      to: { path: ADAPTER, pathNot: `${SRC}/(testing/|(nest|orm|stores/memory)/index\\.ts$)` },
     },
     {
       name: 'adapter-specs-use-the-memory-store-only',

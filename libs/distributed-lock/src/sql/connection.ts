@@ -19,7 +19,7 @@ export interface SqlSession {
   requireRowAtCommit?(sql: string, parameters: unknown[]): Promise<unknown>;
 }
 
-/** A connection borrowed from a {@link SqlPool}. Its statements autocommit. */
+/** A connection borrowed from a pool. Its statements autocommit. */
 export interface OwnSession extends SqlSession {
   /** The driver's connection. */
   readonly connection: ServerConnection;

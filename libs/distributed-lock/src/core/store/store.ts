@@ -1,7 +1,7 @@
 // The interface between the core and every lock store. To write a new store:
 //
 // 1. Implement `LockStore`: `tryAcquire`, `renew`, `release` and `close`, and the properties `kind`, `minTtlMs` and
-//    `keepsReleasedKeys`. All other members are optional.
+//    `keepsReleasedKeys`. Scheduled jobs also need `look`. All other members are optional.
 // 2. Obey the rules in its docstring, and check them with the conformance suite of `nestjs-distributed-lock/testing`.
 // 3. To add the store to this repository, continue with "Adding a store" in CONTRIBUTING.md.
 //
@@ -80,7 +80,7 @@ export interface LockStore {
   renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]>;
   /** Ends the lease, if `request.ownerId` still owns it. */
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer>;
-  /** Reads the current holder, or null if the key is free. Optional. */
+  /** Reads the current holder, or null if the key is free. Locks work without it, but scheduled jobs fail. */
   look?(key: string, timeoutMs: number): Promise<Holder | null>;
   /**
    * Calls `wake` whenever `key` may have become free, and once when the subscription becomes active. It must not call

@@ -6,7 +6,7 @@ import type { Attempt, IdempotentWork } from '../options/idempotency-options.js'
 import type { Claimed, RecordOwner } from '../store/idempotency-store.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 
-/** A granted claim, which lets the call's {@link Procedure} run the work. */
+/** A granted claim, which lets the call run the work. */
 export interface Claim<T> {
   /**
    * Runs the work as an attempt. A retry decorator may call this method more than once.

@@ -100,7 +100,10 @@ export interface RecordClaim {
   readonly id: string;
   /** 128 random bits in hex, new for every claim. It is required to renew or settle the record. */
   readonly ownerId: string;
-  /** A hash of the data that the caller sent, to detect a reused key. {@link sameRequest} compares two fingerprints. */
+  /**
+   * A hash of the data that the caller sent, to detect a reused key. Its first two characters name the algorithm. Two
+   * fingerprints conflict only if they have the same algorithm, and differ. So an empty one conflicts with none.
+   */
   readonly fingerprint: string;
   readonly leaseMs: number;
   /** How long a record with an unknown outcome is retained after its lease expires. */

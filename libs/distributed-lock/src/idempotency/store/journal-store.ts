@@ -18,7 +18,13 @@ export interface JournalStore {
   open(): Promise<void>;
   /** Null if there is no entry. Also null if there is no table, as in a program without steps. */
   get(space: string, id: string, timeoutMs: number): Promise<JournalEntry | null>;
-  /** Applies {@link entryAfter}, and returns the resulting entry. `forMs` applies only if the write does. */
+  /**
+   * Takes one of these steps atomically, and returns the resulting entry:
+   *
+   * - There is no entry, or it has the same `fence` and a lower `version`: stores `write`. Only then does `forMs` apply.
+   * - The entry has a lower `fence`: sets its `fence` to that of `write`, and its `version` to 0. The rest stays.
+   * - Otherwise: changes nothing.
+   */
   put(space: string, write: JournalWrite, timeoutMs: number): Promise<JournalEntry>;
   /**
    * Returns up to `limit` open entries that are due, the earliest first, and makes them due again after `postponeMs`.
