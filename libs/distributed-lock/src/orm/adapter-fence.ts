@@ -3,6 +3,7 @@
 
 import {
   contextLeases,
+  isLive,
   receivedTokens,
   type KeyTemplate,
   Lease,
@@ -74,6 +75,13 @@ export class AdapterFence extends DatabaseFence {
     };
     this.#tenantKeys = tenantKeys;
     this.#limits = limits;
+  }
+
+  override async raise(lease: Lease, timeoutMs: number): Promise<void> {
+    await super.raise(lease, timeoutMs);
+    // The acquisition may have given up meanwhile.
+    if (this.concerns(lease) && isLive(lease.state))
+      this.options.nesting.noteAcquired(lease, this.upSince(lease));
   }
 
   /**

@@ -10,13 +10,14 @@ import {
   currentExecution,
   isLive,
   Lease,
+  LockConfigInvalidError,
   nextSequenceNumber,
   RetainedLocks,
   WarnOnce,
   withinTime,
   warn,
 } from '../core/index.js';
-import type { IsolationLevel } from '../idempotency/index.js';
+import { deferWrites, flushedAfter, type IsolationLevel } from '../idempotency/index.js';
 import {
   idleLimitFor,
   maxIdleMs,
@@ -26,7 +27,7 @@ import {
 } from '../sql/fence/index.js';
 import type { SqlSession } from '../sql/index.js';
 import { isSessionError, type WatchedConnection } from '../sql/transaction/index.js';
-import type { AdapterQuery, TransactionAdapter } from './adapter.js';
+import type { AdapterOptions, AdapterQuery, TransactionAdapter } from './adapter.js';
 import type { AdapterFence } from './adapter-fence.js';
 import { Branches } from './branches.js';
 import { InnerCalls, retainedElsewhere } from './inner-calls.js';
@@ -115,7 +116,11 @@ export class AdapterTransactions<Tx> {
           this.#byTx.set(Object(open.tx) as object, open);
           const wrapped = this.wrappers.reduce<() => Promise<T>>(
             (inner, wrapper) => () => wrapper(open.tx, inner),
-            async () => await work(open),
+            async () => {
+              const value = await flushedAfter(open.tx, work(open));
+              if (open.scope.unitOfWork) await open.scope.unitOfWork.beforeCommit();
+              return value;
+            },
           );
           return this.nesting.run({ ...open, owners, isolation, isOuter, inheritedLocks }, wrapped);
         },
@@ -131,6 +136,10 @@ export class AdapterTransactions<Tx> {
 
   async savepoint<T>(tx: Tx, work: () => Promise<T>): Promise<T> {
     const { scope, session } = this.#openOf(tx);
+    if (scope.unitOfWork)
+      throw new LockConfigInvalidError(
+        'Propagation.Nested cannot undo changes to the entities of MikroORM. The work did not run. Use em.transactional().',
+      );
     const name = `lock_nested_${(this.#savepoints += 1)}`;
     const send = async (verb: string): Promise<void> => {
       // If an enclosing savepoint was rolled back, this savepoint no longer exists, and naming it would fail the whole
@@ -244,10 +253,18 @@ export class AdapterTransactions<Tx> {
       this.fence.sessions.watch(scope, connection as WatchedConnection);
     };
     let result!: Promise<T>;
+    const afterCommit: (() => unknown)[] = [];
     const metered = this.fence.poolMeter.request();
     try {
       const onBypass = request.hasRecord ? (operation: string) => this.#warnOfBypass(operation) : undefined;
-      const options = { isolation: request.isolation, guard: scope.guard, watch, onBypass };
+      const options: AdapterOptions = {
+        isolation: request.isolation,
+        guard: scope.guard,
+        watch,
+        onBypass,
+        defer: (unitOfWork) => (scope.unitOfWork = unitOfWork),
+        afterCommit: (hook) => afterCommit.push(hook),
+      };
       await this.adapter.transaction(options, (tx, query) => {
         metered.begun();
         const open = this.#open(tx, scope, query, !isWatched);
@@ -272,7 +289,10 @@ export class AdapterTransactions<Tx> {
     await scope.end.settling;
     // The rollback does not wait for the work, but the caller does: it must not release anything that the work still uses.
     await scope.unlessSessionEnds(Promise.allSettled([result]));
-    if (!scope.failure) return result;
+    if (!scope.failure) {
+      for (const hook of afterCommit) await hook();
+      return result;
+    }
     const { error } = scope.failure;
     throw scope.sessionError && isSessionError(error) ? scope.sessionError : error;
   }
@@ -284,6 +304,7 @@ export class AdapterTransactions<Tx> {
 
   #open(tx: Tx, scope: TransactionScope, query: AdapterQuery, needsProbe: boolean): OpenTransaction<Tx> {
     scope.confirmBegin();
+    if (scope.unitOfWork) deferWrites(tx, scope.unitOfWork.flush);
     const ownSession = this.protocol.session(query);
     const session: SqlSession = {
       query: async (sql, parameters) => await scope.sendOwn(() => ownSession.query(sql, parameters), sql),

@@ -48,6 +48,22 @@ export interface AdapterOptions {
   readonly watch?: (connection: object) => void;
   /** @internal For a library that shows when the work writes through its main client. */
   readonly onBypass?: ((operation: string) => void) | undefined;
+  /** @internal For a library that writes only when it is flushed. Call it before `work`. */
+  readonly defer?: (unitOfWork: UnitOfWork) => void;
+  /**
+   * @internal Runs a hook of the application after a confirmed COMMIT. If the library ran it, its error would look like
+   * that of COMMIT.
+   */
+  readonly afterCommit?: (hook: () => unknown) => void;
+}
+
+/** The entities that a library tracks for one transaction. It finds that transaction in the async context. */
+export interface UnitOfWork {
+  readonly flush: () => Promise<void>;
+  /** The application's last chance to write. */
+  beforeCommit(): unknown;
+  /** True if a read may return an entity that was loaded earlier, without a statement. */
+  hasEntities(): boolean;
 }
 
 /** Rejects with the driver's error, or one with the same `code`. */

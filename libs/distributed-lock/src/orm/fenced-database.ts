@@ -17,6 +17,7 @@ import {
   valueRule,
 } from '../core/index.js';
 import {
+  flushedAfter,
   type IdempotencyService,
   ISOLATION_LEVELS,
   type IsolationLevel,
@@ -113,8 +114,8 @@ const CALL_RULES = {
 } satisfies OptionRules<DatabaseTransactionOptions>;
 
 /**
- * Fenced transactions for Prisma, Drizzle, Kysely, `pg` and `mysql2`. **Writes outside {@link transaction} are
- * not guarded.**
+ * Fenced transactions for Prisma, Drizzle, Kysely, MikroORM, Sequelize, Knex, `pg` and `mysql2`. **Writes outside
+ * {@link transaction} are not guarded.**
  *
  * In Nest, extend it in a provider, which opens and closes with the application. Elsewhere, call
  * {@link open} and {@link close}.
@@ -210,7 +211,7 @@ export class FencedDatabase<Tx> {
       throw invalid(`has no isolation level ${isolation}. Write one of ${ISOLATION_LEVELS.join(', ')}`);
     const held = this.#ownersOf(leases, requireLock);
     const outer = independent ? undefined : this.#transactions.nesting.toJoin(held.owners, isolation);
-    if (outer) return outer.scope.run(() => work(outer.tx));
+    if (outer) return outer.scope.run(() => flushedAfter(outer.tx, work(outer.tx)));
     const request = { ...held, isolation, isOuter: !requireLock, opened: this.open() };
     return this.#transactions.run(request, ({ tx }) => work(tx));
   }

@@ -9,10 +9,13 @@ export {
 export {
   drizzleAdapter,
   type DrizzleTransaction,
+  knexAdapter,
   kyselyAdapter,
+  mikroOrmAdapter,
   mysql2Adapter,
   pgAdapter,
   prismaAdapter,
+  sequelizeAdapter,
 } from './adapters/index.js';
 export {
   type DatabaseTransactionOptions,

@@ -68,7 +68,7 @@ export class InnerCalls {
     );
     for (const token of fence.receivedTokens())
       if (!includesOwner([...owners, ...this.#tokens], token)) this.#tokens.push(token);
-    const leases = nesting.leasesInside(scope);
+    const leases = [...new Set([...nesting.leasesInside(scope), ...scope.deferredLeases])];
     const calls = nesting.callsInside(scope);
     if (leases.length === 0 && calls.length === 0) return undefined;
     const effect = given ?? sql?.effect ?? 'unknown';

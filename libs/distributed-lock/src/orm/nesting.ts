@@ -61,6 +61,7 @@ export class Nesting<Tx> implements ResumeRules {
         return scope.isClosed && !scope.failure;
       },
     };
+    if (scope.unitOfWork) this.hasTransactionLibrary = true;
     this.#transactions.set(part, transaction);
     markTracked(transaction.tx);
     this.#scopes.set(Object(transaction.tx) as object, scope).set(scope.end.locks, scope);
@@ -71,8 +72,31 @@ export class Nesting<Tx> implements ResumeRules {
   runIdempotent<T>(key: string, work: () => Promise<T>): Promise<T> {
     return new IdempotentCall(key).run((call) => {
       this.#calls.add(call);
+      // The call may change entities without a statement, so its record must wait for their flush and COMMIT.
+      const deferring = this.#deferring();
+      if (deferring) call.join(deferring, false);
       return contextChain.run(call, work);
     });
+  }
+
+  /**
+   * Ties a new lock to the enclosing unit of work, if there is one. Its work may read and write without a statement.
+   *
+   * @throws {LockInsideTransactionError} the identity map is older than the lock
+   */
+  noteAcquired(lease: Lease, fencedAt: number): void {
+    const scope = this.#deferring();
+    if (!scope) return;
+    if (scope.unitOfWork?.hasEntities())
+      throw new LockInsideTransactionError(
+        `"${lease.key}" was locked inside a fenced transaction that has already loaded entities. Its identity map would return ` +
+          'them as they were before the lock. The work did not run. Lock all keys before the transaction: @Locked([first, second]). ' +
+          'Or call await em.flush() and em.clear() before the lock, and load the entities again. If the call is unrelated work, ' +
+          'such as an event listener, start it after COMMIT.',
+        { key: lease.key, store: lease.store },
+      );
+    scope.retain(lease, fencedAt);
+    scope.deferredLeases.push(lease);
   }
 
   /** The idempotent calls that this code runs in, and that began after `scope`. Innermost first. */
@@ -168,6 +192,11 @@ export class Nesting<Tx> implements ResumeRules {
     const inherited = this.#inheritedLocks.get(scope);
     const all = !inherited || inherited.isEmpty ? [scope.end.locks] : [scope.end.locks, inherited];
     return all.map((locks) => ({ locks, evidence }));
+  }
+
+  #deferring(): TransactionScope | undefined {
+    const scope = this.hasTransactionLibrary ? this.#innermost()?.scope : undefined;
+    return scope?.unitOfWork && !scope.isClosed ? scope : undefined;
   }
 
   #openCalls(): readonly IdempotentCall[] {

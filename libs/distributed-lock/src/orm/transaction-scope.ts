@@ -3,9 +3,10 @@
 
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
-import { OutsideTransactionError } from '../core/index.js';
+import { type Lease, OutsideTransactionError } from '../core/index.js';
 import { type ClassifiedSql, classify, type Dialect } from '../sql/index.js';
 import { type Effect, Transaction } from '../sql/transaction/index.js';
+import type { UnitOfWork } from './adapter.js';
 
 /** Undefined if there is nothing to wait for. Otherwise the result of the statement waits for it. */
 type StatementCheck = (
@@ -20,6 +21,9 @@ type StatementCheck = (
 export class TransactionScope extends Transaction {
   isClosed = false;
   beforeStatement: StatementCheck | undefined;
+  unitOfWork: UnitOfWork | undefined;
+  /** The inner locks whose writes the unit of work may send later. Each statement counts as one under them. */
+  readonly deferredLeases: Lease[] = [];
   /** When a statement of the application was last sent or has ended, by `performance.now()`. */
   usedAtMs = performance.now();
   readonly #statements = new Set<Promise<unknown>>();

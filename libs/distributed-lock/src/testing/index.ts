@@ -1,3 +1,4 @@
+export { transactionAdapterConformance, type TransactionAdapterHarness } from './adapter-conformance.js';
 export { lockStoreConformance, type ConformanceCase, type LockStoreHarness } from './conformance/index.js';
 export {
   idempotencyStoreConformance,

@@ -1,5 +1,5 @@
-// Sends statements on connections of `pg` and `mysql2`, guards them and handles their errors. The adapters of these
-// drivers, Drizzle and Kysely share it.
+// Sends statements on connections of `pg`, `mysql2` and `mariadb`, guards them and handles their errors. The adapters
+// share it.
 
 import { type AdapterOptions, type AdapterQuery, type AdapterResult, hasMethod, sqlOf } from '../adapter.js';
 
@@ -62,7 +62,11 @@ function pgQueryOn(client: DriverConnection & { binary?: boolean | undefined }):
 }
 
 interface MysqlConnection extends DriverConnection {
-  query(sql: string | object, parameters?: unknown[]): Promise<unknown>;
+  query(
+    sql: string | object,
+    parameters?: unknown[],
+    callback?: (error: Error | null, result: unknown) => void,
+  ): Promise<unknown>;
 }
 
 /** Query options that undo the pool's row format. mysql2 ignores `typeCast: true` if the pool has a `typeCast` function. */
@@ -75,9 +79,29 @@ const PLAIN_ROWS = {
 function mysqlQueryOn(connection: MysqlConnection): AdapterQuery {
   return async (sql, parameters) => {
     const result = await connection.query({ sql, ...PLAIN_ROWS }, parameters);
-    const [first] = result as [unknown[] | { readonly affectedRows: number }];
-    return Array.isArray(first) ? { rows: first } : { rows: [], affectedRows: first.affectedRows };
+    return mysqlResult((result as unknown[])[0]);
   };
+}
+
+/** Like {@link queryOn}, for the callback interface of `mysql2` and `mariadb`. */
+export function mysqlCallbackQueryOn(connection: DriverConnection): AdapterQuery {
+  return (sql, parameters) =>
+    new Promise((resolve, reject) => {
+      void (connection as MysqlConnection).query({ sql, ...PLAIN_ROWS }, parameters, (error, result) =>
+        error ? reject(error) : resolve(mysqlResult(result)),
+      );
+    });
+}
+
+/** Like {@link queryOn}, for the promise interface of `mariadb`. */
+export function mariadbQueryOn(connection: DriverConnection): AdapterQuery {
+  return async (sql, parameters) =>
+    mysqlResult(await (connection as MysqlConnection).query({ sql, ...PLAIN_ROWS }, parameters));
+}
+
+function mysqlResult(result: unknown): AdapterResult {
+  if (Array.isArray(result)) return { rows: [...(result as unknown[])] };
+  return { rows: [], affectedRows: (result as { readonly affectedRows: number }).affectedRows };
 }
 
 /**
@@ -126,5 +150,15 @@ export function guarded<Connection extends object>(
         }
       };
     },
+  });
+}
+
+/** A view of `target` in which `methods` replace its own. Assignments still reach `target`. */
+export function withMethods<Target extends object>(
+  target: Target,
+  methods: Readonly<Record<PropertyKey, unknown>>,
+): Target {
+  return new Proxy(target, {
+    get: (_, name): unknown => (Object.hasOwn(methods, name) ? methods[name] : Reflect.get(target, name)),
   });
 }

@@ -2,7 +2,7 @@
 // it if BEGIN fails, and releases it with an open transaction if ROLLBACK fails.
 
 import { sqlOf } from '../adapter.js';
-import { type DriverConnection, isPgPool } from './driver-connections.js';
+import { type DriverConnection, isPgPool, withMethods } from './driver-connections.js';
 
 interface PooledConnection extends DriverConnection {
   /** Only `pg` takes the argument. */
@@ -41,11 +41,4 @@ export class DrizzleCheckout {
     };
     return withMethods(connection, { query: send, release: () => undefined });
   }
-}
-
-/** A view of `target` in which `methods` replace its own. Assignments still reach `target`. */
-function withMethods(target: object, methods: Readonly<Record<PropertyKey, unknown>>): object {
-  return new Proxy(target, {
-    get: (_, name): unknown => (Object.hasOwn(methods, name) ? methods[name] : Reflect.get(target, name)),
-  });
 }

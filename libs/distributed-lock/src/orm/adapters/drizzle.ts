@@ -11,6 +11,8 @@ import {
   tolerateEndedSessions,
 } from './driver-connections.js';
 import { DrizzleCheckout } from './drizzle-checkout.js';
+import { guardedPostgresJs } from './drizzle-postgres-js.js';
+import { isPostgresJs, type PostgresJs, postgresJsTransaction, withColumnNames } from './postgres-js.js';
 
 interface DrizzleDatabase<Tx> {
   transaction(
@@ -29,10 +31,11 @@ interface Internals {
   readonly $primary?: object;
 }
 
-const NEEDS = 'a database of drizzle-orm/node-postgres or drizzle-orm/mysql2, on a pool';
+const NEEDS =
+  'a database of drizzle-orm/node-postgres, drizzle-orm/postgres-js or drizzle-orm/mysql2, on a pool';
 
 /**
- * Runs fenced transactions with Drizzle, on a pool of `pg` or `mysql2`.
+ * Runs fenced transactions with Drizzle, on a pool of `pg`, postgres.js or `mysql2`.
  *
  * @example
  * const { drizzle } = await import('drizzle-orm/node-postgres');
@@ -41,17 +44,13 @@ const NEEDS = 'a database of drizzle-orm/node-postgres or drizzle-orm/mysql2, on
 export function drizzleAdapter<Tx>(db: DrizzleDatabase<Tx>): TransactionAdapter<Tx> {
   const primary = (db as Internals | undefined)?.$primary ?? db;
   const pool = (db as Internals | undefined)?.session?.client;
+  if (isPostgresJs(pool)) return postgresJsAdapter(primary, pool);
   if (!pool || !(isPgPool(pool) || isMysqlPool(pool))) throw wrongClient('drizzleAdapter', NEEDS);
   tolerateEndedSessions(pool);
   return {
     async transaction({ isolation, guard, watch }, work): Promise<void> {
       const checkout = new DrizzleCheckout(pool);
-      const borrowing = derived(
-        primary,
-        'session',
-        derived((primary as Internals).session, 'client', checkout.pool),
-      );
-      const transaction = (borrowing as DrizzleDatabase<Tx>).transaction(
+      const transaction = withClient<Tx>(primary, checkout.pool).transaction(
         (tx) => {
           const { session } = tx as Internals;
           const connection = session?.client;
@@ -75,6 +74,25 @@ export function drizzleAdapter<Tx>(db: DrizzleDatabase<Tx>): TransactionAdapter<
       }
     },
   };
+}
+
+function postgresJsAdapter<Tx>(db: object, pool: PostgresJs): TransactionAdapter<Tx> {
+  return {
+    transaction: (options, work) =>
+      postgresJsTransaction(pool, options, (unsafe) => {
+        const query = withColumnNames(pool, async (sql, parameters) => ({
+          rows: [...(await unsafe(sql, parameters))],
+        }));
+        return withClient<Tx>(db, guardedPostgresJs(unsafe, options.guard)).transaction((tx) =>
+          work(tx, query),
+        );
+      }),
+  };
+}
+
+/** A view of `db` that begins its transactions on `client`. */
+function withClient<Tx>(db: object, client: object): DrizzleDatabase<Tx> {
+  return derived(db, 'session', derived((db as Internals).session, 'client', client)) as DrizzleDatabase<Tx>;
 }
 
 /** Like `object`, with another value for one property. */

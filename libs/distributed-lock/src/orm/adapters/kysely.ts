@@ -11,7 +11,9 @@ import {
   wrongClient,
 } from '../adapter.js';
 import { isMysqlPool, isPgPool, tolerateEndedSessions } from './driver-connections.js';
+import { onPostgresJs } from './kysely-postgres-js.js';
 import { isWrite, type KyselyNode, outlineOf } from './kysely-statements.js';
+import { isPostgresJs, withColumnNames } from './postgres-js.js';
 
 interface KyselyBuilder<Tx> {
   setIsolationLevel(level: string): KyselyBuilder<Tx>;
@@ -21,14 +23,19 @@ interface KyselyBuilder<Tx> {
 interface KyselyTransaction {
   withPlugin(plugin: object): KyselyTransaction;
   withoutPlugins(): KyselyTransaction;
-  executeQuery(...args: unknown[]): Promise<{ readonly rows: unknown[]; readonly numAffectedRows?: bigint }>;
+  executeQuery(...args: unknown[]): Promise<KyselyResult>;
+}
+
+export interface KyselyResult {
+  readonly rows: unknown[];
+  readonly numAffectedRows?: bigint;
 }
 
 /**
  * Runs fenced transactions with Kysely.
  *
- * @param pool the `pg` or `mysql2` pool of the dialect. Kysely does not handle its errors, so a session that
- *   the server ends would crash the process
+ * @param pool the `pg` or `mysql2` pool of the dialect, or its postgres.js instance. Kysely does not handle its
+ *   errors, so a session that the server ends would crash the process
  *
  * @example
  * const { Kysely, PostgresDialect } = await import('kysely');
@@ -38,21 +45,29 @@ export function kyselyAdapter<Tx>(
   db: { transaction(): KyselyBuilder<Tx> },
   pool: object,
 ): TransactionAdapter<Tx> {
-  if (!hasMethod(db, 'withoutPlugins') || !(isPgPool(pool) || isMysqlPool(pool)))
-    throw wrongClient('kyselyAdapter', 'a Kysely instance, and the pg or mysql2 pool of its dialect');
+  if (!hasMethod(db, 'withoutPlugins') || !(isPgPool(pool) || isMysqlPool(pool) || isPostgresJs(pool)))
+    throw wrongClient(
+      'kyselyAdapter',
+      'a Kysely instance, and the pg, mysql2 or postgres.js pool of its dialect',
+    );
   // Kysely hides the connection, so our statements cannot request text format, and pg corrupts binary tokens.
   if ((pool as { readonly options?: { readonly binary?: boolean } }).options?.binary)
     throw wrongClient('kyselyAdapter', 'a pg pool without binary: true');
   tolerateEndedSessions(pool);
   return {
-    async transaction({ isolation, guard }, work): Promise<void> {
+    async transaction(options, work): Promise<void> {
+      const { isolation, guard } = options;
+      const run = (given: Tx): Promise<void> => {
+        const tx = given as KyselyTransaction;
+        const query = rawQuery(tx.withoutPlugins());
+        return work(withGuard(tx, guard) as Tx, isPostgresJs(pool) ? withColumnNames(pool, query) : query);
+      };
+      if (isPostgresJs(pool))
+        return onPostgresJs(pool, options, (inner) => db.transaction().execute(inner), run);
       const builder = isolation
         ? db.transaction().setIsolationLevel(isolation.toLowerCase())
         : db.transaction();
-      await builder.execute((given) => {
-        const tx = given as KyselyTransaction;
-        return work(withGuard(tx, guard) as Tx, rawQuery(tx.withoutPlugins()));
-      });
+      await builder.execute(run);
     },
   };
 }
@@ -68,7 +83,7 @@ function withGuard(tx: KyselyTransaction, guard: AdapterOptions['guard']): Kysel
   return view;
 }
 
-function rawQuery(tx: KyselyTransaction): AdapterQuery {
+export function rawQuery(tx: Pick<KyselyTransaction, 'executeQuery'>): AdapterQuery {
   return async (sql, parameters) => {
     // The shape of CompiledQuery.raw(). Importing that would make Kysely a dependency.
     const query = { kind: 'RawNode', sqlFragments: [sql], parameters: [] };

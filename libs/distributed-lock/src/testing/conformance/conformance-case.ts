@@ -13,6 +13,7 @@ import type { LockStore } from '../../core/index.js';
  *   restart: () => server.restart(),
  *   tokenFloor: () => 0,
  *   tellsRemainingTime: true,
+ *   lacks: ['offersPermits'],
  * };
  */
 export interface LockStoreHarness {
@@ -34,6 +35,11 @@ export interface LockStoreHarness {
    * 0.
    */
   readonly endsLateByMs?: number;
+  /**
+   * The optional members that the store lacks on purpose. Their cases are skipped, and those of any other missing
+   * member fail. Without this list, they pass with a warning.
+   */
+  readonly lacks?: readonly ('look' | 'offersPermits' | 'tokenOrder')[];
   /** Whether `key` is held, read directly from the server. Optional. */
   peek?(key: string): Promise<'taken' | 'free'>;
 }

@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 
 import type { LockClaim, LockStore } from '../../core/index.js';
+import { skipFor } from '../optional-features.js';
 import type { ConformanceCase, LockStoreHarness } from './conformance-case.js';
 import {
   claimOn,
@@ -19,7 +20,6 @@ import {
   withStores,
 } from './actions.js';
 
-/** A store that does not offer permits passes all of these cases. */
 export const permitCases: readonly ConformanceCase[] = [
   {
     name: 'lets in as many owners as a key has permits, of 40 that come at once, and each has a token of its own',
@@ -129,5 +129,6 @@ function withPermits(
 ): Promise<void> {
   return withStores(harness, 2, async (one, other) => {
     if (one.offersPermits) await work(one, other);
+    else skipFor('offersPermits', harness);
   });
 }

@@ -2,6 +2,7 @@
 
 import assert from 'node:assert/strict';
 
+import { skipFor } from '../optional-features.js';
 import type { ConformanceCase } from './conformance-case.js';
 import {
   assertRemaining,
@@ -27,7 +28,7 @@ export const releaseCases: readonly ConformanceCase[] = [
     run: (harness) =>
       withStores(harness, 2, async (one, other) => {
         const claim = claimOn(newKey());
-        if (!other.look) return;
+        if (!other.look) return skipFor('look', harness);
         assert.equal(await other.look(claim.key, TIMEOUT_MS), null);
         const token = await take(one, claim);
         const found = await other.look(claim.key, TIMEOUT_MS);

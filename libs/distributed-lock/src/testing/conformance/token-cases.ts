@@ -3,6 +3,7 @@
 import assert from 'node:assert/strict';
 
 import { systemClock } from '../../core/index.js';
+import { skipFor } from '../optional-features.js';
 import type { ConformanceCase } from './conformance-case.js';
 import {
   assertRemaining,
@@ -52,7 +53,7 @@ export const tokenCases: readonly ConformanceCase[] = [
     name: 'orders the tokens of different keys as its tokenOrder states',
     run: (harness) =>
       withStores(harness, 2, async (one, other) => {
-        if (one.tokenOrder === undefined) return;
+        if (one.tokenOrder === undefined) return skipFor('tokenOrder', harness);
         const tokens: number[] = [];
         for (const store of [one, other, one, other]) {
           const claim = claimOn(newKey());

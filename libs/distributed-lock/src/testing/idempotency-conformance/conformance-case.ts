@@ -9,6 +9,11 @@ export interface IdempotencyStoreHarness {
   connect(): Promise<IdempotencyStore>;
   /** Whether expired records are deleted without a purge. */
   readonly purgesItself: boolean;
+  /**
+   * The optional members that the store lacks on purpose. Their cases are skipped, and those of any other missing
+   * member fail. Without this list, they pass with a warning.
+   */
+  readonly lacks?: readonly ('journal' | 'journal.now')[];
 }
 
 /** One requirement that an idempotency store must meet. Any test runner can run it. */

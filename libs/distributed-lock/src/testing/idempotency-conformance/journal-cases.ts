@@ -1,5 +1,4 @@
-// The conformance cases of `IdempotencyStore.journal`. They are part of `idempotencyStoreConformance`, and a store
-// without a journal passes them.
+// The conformance cases of `IdempotencyStore.journal`. They are part of `idempotencyStoreConformance`.
 
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
@@ -12,9 +11,10 @@ import {
   type JournalPage,
   type JournalStore,
 } from '../../idempotency/index.js';
+import { skipFor } from '../optional-features.js';
 
 import { pollUntilDue } from '../poll.js';
-import type { IdempotencyConformanceCase } from './conformance-case.js';
+import type { IdempotencyConformanceCase, IdempotencyStoreHarness } from './conformance-case.js';
 import {
   LONG_MS,
   newId,
@@ -101,17 +101,17 @@ function sortedIds(entries: readonly JournalEntry[]): string[] {
 
 function journalCase(
   name: string,
-  work: (one: Journal, other: Journal) => Promise<void>,
+  work: (one: Journal, other: Journal, harness: IdempotencyStoreHarness) => Promise<void>,
 ): IdempotencyConformanceCase {
   return {
     name: `journal: ${name}`,
     run: (harness) =>
       withStores(harness, async (one, other) => {
-        if (!one.journal || !other.journal) return;
+        if (!one.journal || !other.journal) return skipFor('journal', harness);
         await one.journal.open();
         await other.journal.open();
         const space = newSpace();
-        await work(new Journal(one, one.journal, space), new Journal(other, other.journal, space));
+        await work(new Journal(one, one.journal, space), new Journal(other, other.journal, space), harness);
       }),
   };
 }
@@ -129,14 +129,17 @@ export const journalCases: readonly IdempotencyConformanceCase[] = [
     assert.equal(await other.get(newId()), null);
   }),
 
-  journalCase('tells every connection the same time, in milliseconds since 1970', async (one, other) => {
-    const before = await one.now();
-    if (before === undefined) return;
-    await pause(2 * TICK_MS);
-    const after = (await other.now()) ?? NaN;
-    assert.ok(Math.abs(before - systemClock.wallMs()) < DAY_MS, `${before} is not today`);
-    assert.ok(after - before >= TICK_MS, `only ${after - before} ms have passed`);
-  }),
+  journalCase(
+    'tells every connection the same time, in milliseconds since 1970',
+    async (one, other, harness) => {
+      const before = await one.now();
+      if (before === undefined) return skipFor('journal.now', harness);
+      await pause(2 * TICK_MS);
+      const after = (await other.now()) ?? NaN;
+      assert.ok(Math.abs(before - systemClock.wallMs()) < DAY_MS, `${before} is not today`);
+      assert.ok(after - before >= TICK_MS, `only ${after - before} ms have passed`);
+    },
+  ),
 
   journalCase('keeps spaces apart', async (one) => {
     const [entry, elsewhere] = [newEntry(), one.inOtherSpace()];

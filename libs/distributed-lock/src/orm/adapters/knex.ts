@@ -1,0 +1,99 @@
+// The Knex adapter. Applications pass it to `FencedDatabase`. MikroORM 6 runs on Knex, and shares the guard.
+
+import type { IsolationLevel } from '../../idempotency/index.js';
+import {
+  type AdapterOptions,
+  type AdapterQuery,
+  hasMethod,
+  sqlOf,
+  type TransactionAdapter,
+  wrongClient,
+} from '../adapter.js';
+import { type DriverConnection, mysqlCallbackQueryOn, queryOn } from './driver-connections.js';
+
+/** Each transaction and each savepoint has a client of its own. */
+interface KnexClient {
+  readonly dialect: string;
+  acquireConnection(): Promise<DriverConnection>;
+  query: (connection: unknown, statement: unknown) => Promise<unknown>;
+  stream: (connection: unknown, statement: unknown, ...rest: unknown[]) => Promise<unknown>;
+  transaction: (...args: unknown[]) => object;
+}
+
+export interface KnexTransaction {
+  readonly client: KnexClient;
+  readonly executionPromise: Promise<unknown>;
+  isCompleted(): boolean;
+  commit: () => unknown;
+  rollback: () => unknown;
+}
+
+interface Knex<Tx> {
+  readonly isTransaction?: boolean;
+  transaction(
+    work: (tx: Tx) => Promise<void>,
+    config?: { isolationLevel?: Lowercase<IsolationLevel> },
+  ): Promise<unknown>;
+}
+
+/**
+ * Runs fenced transactions with Knex 3, on `pg` or `mysql2`. The work gets a `Knex.Transaction`, and cannot commit it.
+ *
+ * @example
+ * const { knex } = await import('knex');
+ * const adapter = knexAdapter(knex({ client: 'pg', connection: 'postgres://localhost/billing' }));
+ */
+export function knexAdapter<Tx>(knex: Knex<Tx>): TransactionAdapter<Tx> {
+  if (!hasMethod(knex, 'transactionProvider') || knex.isTransaction)
+    throw wrongClient('knexAdapter', 'a Knex instance that is not a transaction');
+  return {
+    async transaction(options, work): Promise<void> {
+      const isolationLevel = options.isolation?.toLowerCase() as Lowercase<IsolationLevel> | undefined;
+      await knex.transaction(
+        (tx) => guardingKnex(tx as KnexTransaction, options, (query) => work(tx, query)),
+        isolationLevel && { isolationLevel },
+      );
+    },
+  };
+}
+
+/** Runs `work` in a transaction that Knex has begun. The caller ends it afterwards. */
+export async function guardingKnex(
+  tx: KnexTransaction,
+  { guard, watch }: AdapterOptions,
+  work: (query: AdapterQuery) => Promise<void>,
+): Promise<void> {
+  // Knex calls back even if BEGIN has failed, and the connection is back in its pool.
+  if (tx.isCompleted()) await tx.executionPromise;
+  const { client, commit, rollback } = tx;
+  const connection = await client.acquireConnection();
+  watch?.(connection);
+  guardClient(client, guard, true);
+  tx.commit = async () => await guard(commit, 'COMMIT');
+  tx.rollback = async () => await guard(rollback, 'ROLLBACK');
+  try {
+    // Our statements bypass Knex, which would replace each `?` in them.
+    await work(client.dialect === 'postgresql' ? queryOn(connection) : mysqlCallbackQueryOn(connection));
+    tx.commit = commit;
+  } finally {
+    tx.rollback = rollback;
+  }
+}
+
+function guardClient(client: KnexClient, guard: AdapterOptions['guard'], isRoot: boolean): void {
+  const { query, stream, transaction } = client;
+  client.query = async (connection, statement) => {
+    const send = (): Promise<unknown> => query.call(client, connection, statement);
+    // Knex passes its own COMMIT and ROLLBACK as text, and the application's statements as objects.
+    return await (isRoot && typeof statement === 'string' ? send() : guard(send, sqlOf(statement)));
+  };
+  client.stream = async (...args) => await guard(() => stream.apply(client, args), sqlOf(args[1]));
+  client.transaction = (...args) => {
+    // Knex creates the client of a savepoint later, and sends SAVEPOINT through it at once.
+    let nested: KnexClient | undefined;
+    return Object.defineProperty(transaction.apply(client, args), 'trxClient', {
+      get: () => nested,
+      set: (created: KnexClient) => guardClient((nested = created), guard, false),
+    });
+  };
+}

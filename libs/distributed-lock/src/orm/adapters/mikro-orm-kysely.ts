@@ -1,0 +1,48 @@
+// Guards the Kysely transaction on which MikroORM 7 runs, for `mikroOrmAdapter()`. MikroORM sends compiled queries,
+// which no plugin sees, and each savepoint is a new object. All of them share only the connection.
+
+import type { AdapterOptions, AdapterQuery } from '../adapter.js';
+import { type KyselyResult, rawQuery } from './kysely.js';
+
+type Statement = [query: { readonly sql: string }, ...rest: unknown[]];
+
+interface KyselyConnection {
+  executeQuery: (...args: Statement) => Promise<KyselyResult>;
+  streamQuery: (...args: Statement) => unknown;
+}
+
+export interface ControlledTransaction {
+  rollback: () => unknown;
+  getExecutor(): {
+    provideConnection<T>(use: (connection: KyselyConnection) => Promise<T>): Promise<T>;
+  };
+}
+
+/** Runs `work` in a transaction that Kysely has begun. The caller ends it afterwards. */
+export async function guardingKysely(
+  trx: ControlledTransaction,
+  { guard }: AdapterOptions,
+  work: (query: AdapterQuery) => Promise<void>,
+): Promise<void> {
+  const connection = await trx.getExecutor().provideConnection((given) => Promise.resolve(given));
+  const { executeQuery, streamQuery } = connection;
+  connection.executeQuery = async (...args) =>
+    await guard(() => executeQuery.apply(connection, args), args[0].sql);
+  connection.streamQuery = (...args) => guard(() => streamQuery.apply(connection, args), args[0].sql);
+  // Kysely would return the connection to its pool, even though the guard has rejected the ROLLBACK.
+  const { rollback } = trx;
+  trx.rollback = () => guard(rollback, 'ROLLBACK');
+  let ending = 'rollback';
+  try {
+    await work(rawQuery({ executeQuery: executeQuery.bind(connection) }));
+    ending = 'commit';
+  } finally {
+    trx.rollback = rollback;
+    // Work that still runs stays guarded until Kysely ends the transaction. From then on, Kysely rejects it.
+    const guarded = connection.executeQuery;
+    connection.executeQuery = (...args) => {
+      if (args[0].sql !== ending && args[0].sql !== 'rollback') return guarded(...args);
+      return Object.assign(connection, { executeQuery, streamQuery }).executeQuery(...args);
+    };
+  }
+}

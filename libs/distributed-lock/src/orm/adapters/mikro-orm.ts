@@ -1,0 +1,89 @@
+// The MikroORM adapter. Applications pass it to `FencedDatabase`. Version 6 runs on Knex, and version 7 on Kysely.
+
+import { OutsideTransactionError } from '../../core/index.js';
+import { type AdapterOptions, hasMethod, type TransactionAdapter, wrongClient } from '../adapter.js';
+import { guardingKnex, type KnexTransaction } from './knex.js';
+import { type ControlledTransaction, guardingKysely } from './mikro-orm-kysely.js';
+
+interface EntityManager {
+  fork(options: object): EntityManager;
+  transactional(work: (em: EntityManager) => Promise<void>, options: object): Promise<void>;
+  flush: () => Promise<void>;
+  getContext(validate: false): EntityManager;
+  getTransactionContext(): KnexTransaction | ControlledTransaction;
+  getUnitOfWork(useContext: false): { getIdentityMap(): Iterable<object> };
+  getEventManager(): {
+    dispatchEvent: (event: string, args: { readonly em: unknown }, ...rest: unknown[]) => unknown;
+  };
+}
+
+/**
+ * Runs fenced transactions with MikroORM 6 or 7. The work gets a fork with an empty identity map, which is flushed
+ * before COMMIT. Injected entity managers and repositories use that fork too. **Load your entities inside the work:**
+ * changes to those that were loaded earlier are not flushed.
+ *
+ * @example
+ * const { MikroORM } = await import('@mikro-orm/postgresql');
+ * const adapter = mikroOrmAdapter(await MikroORM.init({ clientUrl: 'postgres://localhost/billing' }));
+ */
+export function mikroOrmAdapter<Tx extends object>(orm: { readonly em: Tx }): TransactionAdapter<Tx> {
+  const root = (orm as { readonly em?: unknown } | undefined)?.em as EntityManager;
+  if (!hasMethod(root, 'transactional') || !hasMethod(root, 'createQueryBuilder'))
+    throw wrongClient(
+      'mikroOrmAdapter',
+      'a MikroORM instance with the driver for PostgreSQL, MySQL or MariaDB',
+    );
+  return {
+    transaction: (options, work) =>
+      // The caller's identity map would answer with entities from before the lock.
+      root.fork({ clear: true, disableTransactions: false }).transactional(
+        async (em) => {
+          const trx = em.getTransactionContext();
+          const run: Parameters<typeof guardingKnex>[2] = (query) =>
+            withUnitOfWork(root, em, options, () => work(em as Tx, query));
+          await ('client' in trx ? guardingKnex(trx, options, run) : guardingKysely(trx, options, run));
+        },
+        { isolationLevel: options.isolation?.toLowerCase() },
+      ),
+  };
+}
+
+/**
+ * MikroORM flushes, and calls its subscribers, after the work has resolved. The guard has closed by then. So
+ * `FencedDatabase` takes these steps at the right time, and MikroORM skips them.
+ */
+async function withUnitOfWork(
+  root: EntityManager,
+  em: EntityManager,
+  { guard, defer, afterCommit }: AdapterOptions,
+  work: () => Promise<void>,
+): Promise<void> {
+  if (!defer || !afterCommit) return work();
+  const events = em.getEventManager(); // a copy, which belongs to this transaction
+  const { dispatchEvent } = events;
+  const args = { em, uow: em.getUnitOfWork(false), transaction: em.getTransactionContext() };
+  defer({
+    flush: () => em.flush(),
+    beforeCommit: () => dispatchEvent.call(events, 'beforeTransactionCommit', args),
+    hasEntities: () => [...root.getContext(false).getUnitOfWork(false).getIdentityMap()].length > 0,
+  });
+  afterCommit(() => dispatchEvent.call(events, 'afterTransactionCommit', args));
+  let isWorking = true;
+  events.dispatchEvent = (event, given, ...rest) => {
+    if (given.em === em && isWorking) rejectDemarcation(event, guard);
+    const isTakenOver = given.em === em && event.endsWith('TransactionCommit');
+    return isTakenOver ? undefined : dispatchEvent.call(events, event, given, ...rest);
+  };
+  await work().finally(() => (isWorking = false));
+  em.flush = () => Promise.resolve(void Reflect.deleteProperty(em, 'flush'));
+}
+
+/** After `em.commit()` or `em.rollback()`, even of a savepoint, the fork would write outside its transaction. */
+function rejectDemarcation(event: string, guard: AdapterOptions['guard']): void {
+  if (event === 'beforeTransactionStart')
+    throw new OutsideTransactionError(
+      'em.begin() was rejected inside a fenced transaction, because the writes after its em.commit() would not be ' +
+        'fenced. For a savepoint, use em.transactional().',
+    );
+  if (event.startsWith('beforeTransaction')) guard(() => undefined, 'COMMIT');
+}

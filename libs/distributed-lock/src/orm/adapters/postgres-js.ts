@@ -1,0 +1,113 @@
+// One transaction on postgres.js, for the adapters of Kysely and Drizzle.
+//
+// When a session ends, postgres.js reuses its connection object for the next one, and does not stop its old user. A
+// later statement then crashes the process, or runs in another caller's session, without the fence. Only `begin()`
+// reports that end, so each transaction begins there, and sends nothing afterwards.
+
+import { EventEmitter } from 'node:events';
+
+import { driverCode } from '../../sql/index.js';
+import { type AdapterOptions, type AdapterQuery, hasMethod } from '../adapter.js';
+
+/** It is sent after the first call of its `then()`. */
+export interface PostgresJsQuery extends Promise<unknown[]> {
+  values(): unknown;
+  reject(error: unknown): void;
+}
+
+export type Unsafe = (sql: string, ...rest: unknown[]) => PostgresJsQuery;
+
+export interface PostgresJs {
+  readonly options: {
+    readonly transform: { readonly column: { readonly from?: (name: string) => string } };
+  };
+  begin(mode: string, work: (sql: { readonly unsafe: Unsafe }) => Promise<never>): Promise<unknown>;
+  reserve: (...args: unknown[]) => Promise<unknown>;
+}
+
+export function isPostgresJs(pool: unknown): pool is PostgresJs {
+  return hasMethod(pool, 'begin') && hasMethod(pool, 'PostgresError');
+}
+
+/** Commits if `work` resolves, and rolls back if it rejects. `unsafe` throws once the transaction or its session has ended. */
+export async function postgresJsTransaction(
+  pool: PostgresJs,
+  { isolation, watch }: AdapterOptions,
+  work: (unsafe: Unsafe) => Promise<unknown>,
+): Promise<void> {
+  const session = new Session();
+  await session.begin(pool, isolation ? `ISOLATION LEVEL ${isolation}` : '');
+  try {
+    watch?.(session);
+    await work(session.unsafe);
+  } catch (error) {
+    await session.end('ROLLBACK').catch(() => undefined); // it fails only if the session has ended
+    throw error;
+  }
+  await session.end('COMMIT');
+}
+
+/** Undoes the option `transform`, such as `postgres.camel`, for our own statements. */
+export function withColumnNames({ options }: PostgresJs, query: AdapterQuery): AdapterQuery {
+  const { from } = options.transform.column;
+  if (!from) return query;
+  const get = (row: object, name: string | symbol): unknown =>
+    Reflect.get(row, name in row || typeof name === 'symbol' ? name : from(name));
+  return async (sql, parameters) => ({
+    rows: (await query(sql, parameters)).rows.map((row) => new Proxy(row as object, { get })),
+  });
+}
+
+/** Emits `error` when the session ends, as the connections of other drivers do. */
+class Session extends EventEmitter {
+  readonly #pending = new Set<PostgresJsQuery>();
+  #send!: Unsafe;
+  #endedBy: Error | undefined;
+
+  begin(pool: PostgresJs, mode: string): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const begun = pool.begin(mode, ({ unsafe }) => {
+        this.#send = unsafe;
+        resolve();
+        // If this settled, postgres.js would send COMMIT or ROLLBACK even after the session. It takes the connection
+        // back as soon as the server reports the end of the transaction.
+        return new Promise(() => undefined);
+      });
+      begun.catch((error: Error) => {
+        reject(error);
+        this.#lose(error);
+      });
+    });
+  }
+
+  readonly unsafe: Unsafe = (...args) => {
+    if (this.#endedBy) throw this.#endedBy;
+    const query = this.#send(...args);
+    this.#pending.add(query);
+    const forget = (): unknown => this.#pending.delete(query);
+    // The query's own then() would send it before the caller has chosen its form, such as a cursor.
+    void Promise.prototype.then.call(query, forget, (error: Error) => {
+      forget();
+      if (endsSession(error)) this.#lose(error);
+    });
+    return query;
+  };
+
+  async end(statement: 'COMMIT' | 'ROLLBACK'): Promise<void> {
+    const query = this.unsafe(statement);
+    this.#endedBy = new Error('The transaction has ended.');
+    await query;
+  }
+
+  #lose(error: Error): void {
+    this.#endedBy ??= error;
+    // postgres.js never settles the statements that it has queued.
+    for (const query of this.#pending) query.reject(error);
+    if (this.listenerCount('error') > 0) this.emit('error', error);
+  }
+}
+
+/** A statement gets such an error shortly before `begin()` does. */
+function endsSession(error: Error & { readonly severity?: string }): boolean {
+  return error.severity === 'FATAL' || 'syscall' in error || driverCode(error).startsWith('CONNECTION_');
+}

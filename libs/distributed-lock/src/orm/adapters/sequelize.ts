@@ -1,0 +1,120 @@
+// The Sequelize adapter. Applications pass it to `FencedDatabase`.
+
+import type { IsolationLevel } from '../../idempotency/index.js';
+import { driverCode } from '../../sql/index.js';
+import { type AdapterOptions, hasMethod, sqlOf, type TransactionAdapter, wrongClient } from '../adapter.js';
+import {
+  type DriverConnection,
+  mariadbQueryOn,
+  mysqlCallbackQueryOn,
+  queryOn,
+  withMethods,
+} from './driver-connections.js';
+
+interface Sequelize<Tx> {
+  getDialect(): string;
+  transaction(): Promise<Tx>;
+}
+
+interface Internals {
+  readonly options: { readonly isolationLevel?: IsolationLevel | null };
+  /** `_cls` is set by `Sequelize.useCLS()`. */
+  readonly constructor: { readonly _cls?: { set(name: string, value: unknown): unknown } };
+  transaction(options: object, work: (tx: SequelizeTransaction) => Promise<void>): Promise<void>;
+}
+
+interface SequelizeTransaction {
+  connection: DriverConnection;
+  commit(): Promise<void>;
+  rollback(): Promise<void>;
+  afterCommit(hook: (tx: SequelizeTransaction) => unknown): void;
+}
+
+type Callback = (error: unknown, ...results: unknown[]) => void;
+
+/** Our statements bypass Sequelize, which would rewrite their placeholders and wrap their errors. */
+const QUERIES = new Map([
+  ['postgres', queryOn],
+  ['mysql', mysqlCallbackQueryOn],
+  ['mariadb', mariadbQueryOn],
+]);
+
+/**
+ * Runs fenced transactions with Sequelize 6. The work gets a `Transaction`. **Pass it to each operation,** as
+ * `{ transaction }`, unless you have called `Sequelize.useCLS()`.
+ *
+ * @example
+ * const { Sequelize } = await import('sequelize');
+ * const adapter = sequelizeAdapter(new Sequelize('postgres://localhost/billing'));
+ */
+export function sequelizeAdapter<Tx>(sequelize: Sequelize<Tx>): TransactionAdapter<Tx> {
+  const ownQueryOn = hasMethod(sequelize, 'getDialect') && QUERIES.get(sequelize.getDialect());
+  if (!ownQueryOn)
+    throw wrongClient(
+      'sequelizeAdapter',
+      'a Sequelize 6 instance with the dialect postgres, mysql or mariadb',
+    );
+  const internals = sequelize as unknown as Internals;
+  return {
+    serverCode: (error) => driverCode((error as { readonly parent?: unknown } | undefined)?.parent),
+    defaultIsolation: internals.options.isolationLevel ?? undefined,
+    transaction: (options, work) =>
+      internals.transaction(options.isolation ? { isolationLevel: options.isolation } : {}, async (real) => {
+        options.watch?.(real.connection);
+        const tx = guardedTransaction(real, options);
+        const { _cls: cls } = internals.constructor;
+        cls?.set('transaction', tx);
+        await work(tx as Tx, ownQueryOn(real.connection));
+        // After a failure, `tx` stays in the context. Otherwise work that still runs would write without a transaction.
+        cls?.set('transaction', real);
+      }),
+  };
+}
+
+/** A view of `real` that stays guarded for ever. Its savepoints inherit its connection. */
+function guardedTransaction(
+  real: SequelizeTransaction,
+  { guard, afterCommit }: AdapterOptions,
+): SequelizeTransaction {
+  const tx = Object.create(real) as SequelizeTransaction;
+  let hadDeadlock = false;
+  tx.connection = guardedConnection(real.connection, async (send, sql) => {
+    try {
+      return await guard(send, sql);
+    } catch (error) {
+      hadDeadlock ||= driverCode(error) === 'ER_LOCK_DEADLOCK';
+      throw error;
+    }
+  });
+  tx.commit = async () => await guard(() => real.commit(), 'COMMIT');
+  tx.rollback = async () => {
+    // Sequelize itself calls this after a deadlock on MySQL, which has already rolled back. The caller needs that error.
+    if (!hadDeadlock) await guard(() => real.rollback(), 'ROLLBACK');
+  };
+  if (afterCommit) tx.afterCommit = (hook) => afterCommit(() => hook.call(tx, tx));
+  return tx;
+}
+
+/** Sequelize calls `pg` and `mysql2` with a callback, and `mariadb` without. */
+function guardedConnection(
+  connection: DriverConnection,
+  guard: (send: () => unknown, sql: string | undefined) => Promise<unknown>,
+): DriverConnection {
+  const method =
+    (name: string) =>
+    (...args: unknown[]): unknown => {
+      const send = (...more: unknown[]): unknown =>
+        Reflect.apply(Reflect.get(connection, name) as Callback, connection, [...args, ...more]);
+      if (typeof args.at(-1) !== 'function') return guard(send, sqlOf(args[0]));
+      const callback = args.pop() as Callback;
+      // Sequelize calls this on the command that mysql2 returns. A rejected statement has none.
+      let command: unknown = { setMaxListeners: () => undefined };
+      const sendAndWait = (): Promise<unknown> =>
+        new Promise((resolve, reject) => {
+          command = send((error: Error | null, result: unknown) => (error ? reject(error) : resolve(result)));
+        });
+      guard(sendAndWait, sqlOf(args[0])).then((result) => callback(null, result), callback);
+      return command;
+    };
+  return withMethods(connection, { query: method('query'), execute: method('execute') });
+}
