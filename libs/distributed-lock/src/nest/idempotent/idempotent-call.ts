@@ -6,7 +6,6 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { isObservable, lastValueFrom } from 'rxjs';
 
 import {
-  hasCode,
   isLockError,
   LockConfigInvalidError,
   WarnOnce,
@@ -172,7 +171,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     try {
       return identity.address(hashes);
     } catch (error) {
-      if (!this.#untracked || !hasCode(error, 'IDEMPOTENCY_KEY_INVALID') || !error.cause) throw error;
+      if (!this.#untracked || !(error instanceof IdempotencyKeyInvalidError) || !error.cause) throw error;
       throw new IdempotencyKeyInvalidError(
         `These arguments cannot be compared, so the work did not start. Before you change the fingerprint, fix this: ${this.#untracked.explain()}`,
         { cause: error.cause },
