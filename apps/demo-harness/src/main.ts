@@ -38,6 +38,8 @@ async function main(args: readonly string[]): Promise<number> {
     ...options,
     onSkipped: (count) =>
       process.stderr.write(`invoices skipped as paid, void or otherwise not due: ${count}\n`),
+    onPartlyPaid: (count) =>
+      process.stderr.write(`partly paid invoices, of which only the rest is charged: ${count}\n`),
   });
   const { servePort: port } = options;
   return port === null ? settle(options, invoices) : serve({ ...options, port }, invoices);

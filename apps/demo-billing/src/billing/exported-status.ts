@@ -29,7 +29,7 @@ const COLUMN_KINDS: readonly ColumnKind[] = [
     header: /^(is)?(paid|void|voided)$/,
     due: /^(0*|false|no|n|unpaid)$/,
     closed: /^(1|true|yes|y|x|paid|void)$/,
-    advice: 'yes or no',
+    advice: 'yes or no (a column of amounts needs the name "Amount paid")',
   },
   {
     header: /^((paid|void|voided)(at|on|date)|date(paid|voided))(utc)?$/,
@@ -60,7 +60,7 @@ export function statusReaderFor(header: string): StatusReader | undefined {
  * Lowercases, and strips spaces and punctuation. Other symbols stay, so that a check mark does not count as an empty
  * cell.
  */
-function normalized(text: string): string {
+export function normalized(text: string): string {
   return text
     .normalize('NFKC')
     .toLowerCase()

@@ -8,10 +8,12 @@ import { Repository } from 'typeorm';
 
 import { appConfig, type AppConfig } from '../config/app.config.js';
 import { parseMoney } from '../money/money.js';
+import { amountLeft, extraColumns, paymentCells } from './exported-payments.js';
 import { statusReaderFor } from './exported-status.js';
 import { Invoice } from './invoice.entity.js';
 
-type SampleRow = Record<'id' | 'tenant' | 'customer' | 'amount' | 'currency' | 'due_date', string>;
+const COLUMNS = ['id', 'tenant', 'customer', 'amount', 'currency', 'due_date'] as const;
+type SampleRow = Record<(typeof COLUMNS)[number], string>;
 
 @Injectable()
 export class SampleInvoices implements OnApplicationBootstrap {
@@ -23,18 +25,17 @@ export class SampleInvoices implements OnApplicationBootstrap {
   async onApplicationBootstrap(): Promise<void> {
     const file = this.config.sampleInvoices;
     if (file === undefined || (await this.invoices.exists())) return;
-    const rows = parse<SampleRow>(await readFile(file), { columns: true }).filter(isDue);
-    await this.invoices.insert(
-      rows.map(({ id, tenant, customer, amount, currency, due_date: dueDate }) => ({
-        id,
-        tenant,
-        customer,
-        ...parseMoney(amount, currency),
-        dueDate,
-        status: 'READY' as const,
-      })),
-    );
+    const rows = parse<SampleRow>(await readFile(file), { columns: true, bom: true, skip_empty_lines: true });
+    const invoices = rows.filter(isDue).map(invoiceOf);
+    await this.invoices.insert(invoices.filter(({ amountMinor }) => amountMinor > 0n));
   }
+}
+
+function invoiceOf(row: SampleRow) {
+  const { id, tenant, customer, amount, currency, due_date: dueDate } = row;
+  const columns = extraColumns(Object.keys(row), (header) => COLUMNS.some((each) => each === header));
+  const amountMinor = amountLeft(parseMoney(amount, currency), paymentCells(columns, Object.values(row)));
+  return { id, tenant, customer, amountMinor, currency, dueDate, status: 'READY' as const };
 }
 
 function isDue(row: SampleRow): boolean {

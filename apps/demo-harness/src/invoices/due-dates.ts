@@ -34,6 +34,12 @@ export function dateReader(dates: readonly string[], given?: DateOrder): (date: 
   return (date) => {
     const [value, other] = valuesOf(readingsOf(date), isDotted(date) ? dotted : others);
     if (value !== undefined && other === undefined) return value;
+    // Spreadsheets count days from 1900 or from 1904, and the file does not say which.
+    if (/^\d{5}(?:[.,]\d+)?$/.test(date))
+      throw new FieldError(
+        'due_date',
+        `"${date}" is not a date, but may be a spreadsheet's day number; format the column as a date, and save the file again`,
+      );
     throw new FieldError(
       'due_date',
       value === undefined

@@ -69,6 +69,66 @@ describe('the invoice file', () => {
     });
   });
 
+  describe('with payments', () => {
+    const withCells = (headers: string, ...rows: string[]) =>
+      SEMICOLONS.replace('\n', `;${headers}\n`) +
+      rows.map((cells, i) => `${i};t;c;1000.00;EUR;2025-01-01;${cells}\n`).join('');
+
+    it.each([
+      ['Amount Paid', '400.00', '1,000.00', ''],
+      ['paid_amount', '€400', '1000', '€0.00'],
+      ['Paid to date', '４００', '1000', '-'],
+      ['Balance', '600', '€ -', '1000'],
+      ['InvoiceAmountDue', '600.00', '0.00', '1000.00'],
+      ['Total paid;Amount remaining', '400;600', '1000;0', '0;1000'],
+    ])('in %s charges only the rest', (headers, partly, fully, unpaid) => {
+      const [onSkipped, onPartlyPaid] = [jest.fn(), jest.fn()];
+      expect(read(withCells(headers, partly, fully, unpaid), { onSkipped, onPartlyPaid })).toMatchObject([
+        { id: '0', amountMinor: 60_000n },
+        { id: '2', amountMinor: 100_000n },
+      ]);
+      expect([onSkipped.mock.calls, onPartlyPaid.mock.calls]).toEqual([[[1]], [[1]]]);
+    });
+
+    it.each([
+      ['Amount paid', '1200', 'is more than'],
+      ['Amount paid', '-400', 'is not more than zero'],
+      ['Amount paid', '$400', 'has the symbol of another currency'],
+      ['Amount paid', 'half', 'is not an amount'],
+      ['Amount due', '', 'is not an amount'],
+      ['Paid', '400.00', 'does not say'],
+      ['Amount paid (USD)', '400', 'may mean'],
+      ['Bezahlt', 'ja', 'may mean'],
+      ['Deposit', '400.00', 'may mean'],
+      ['Credit applied', '(400.00)', 'may mean'],
+      ['Payment date', '2025-01-02', 'may mean'],
+      ['Offener Betrag', '0', 'may mean'],
+      ['State', 'Partially paid', 'may mean'],
+    ])('stops at %s "%s", and names the column', (header, cell, problem) => {
+      expect(errorFor(withCells(header, cell))).toContain(`file:2:30: ${header} "${cell}" ${problem}`);
+    });
+
+    it('stops if two columns disagree, or a comma splits the paid amount', () => {
+      expect(errorFor(withCells('Amount paid;Amount due', '400;1000'))).toContain(
+        'Amount due "1000" leaves 1000.00 EUR to pay, but Amount paid leaves 600.00 EUR',
+      );
+      expect(errorFor(withCells('Amount paid;Note', '400,50;').replaceAll(';', ','))).toContain('put quotes');
+    });
+
+    it.each([
+      ['Payment terms', '30'],
+      ['Payment method', 'card'],
+      ['Credit limit', '5000'],
+      ['Days outstanding', '12'],
+      ['Received', '02.01.2025'],
+      ['Deposit', '0.00'],
+      ['Saldo', '1000'],
+      ['Note', 'to be paid soon'],
+    ])('charges in full beside %s "%s"', (header, cell) => {
+      expect(read(withCells(header, cell))).toMatchObject([{ amountMinor: 100_000n }]);
+    });
+  });
+
   it('reads quotes, CRLF, a byte order mark, blank lines and a last line without an end', () => {
     const text =
       '\uFEFFid,tenant,customer,amount,currency,due_date\r\n' +
@@ -300,6 +360,8 @@ describe('the invoice file', () => {
       'file:2:7: amount "$5" has the symbol of another currency than EUR',
     ],
     ['the dollar of another country', withAmounts('CA$5').replace('EUR', 'USD'), 'another currency than USD'],
+    ['a day number', withDates('45862'), 'format the column as a date'],
+    ['a line below the table', `${HEADER}${GOOD}End of report\n`, 'if this line is no invoice, delete it'],
     ['an exponent', withAmounts('6.14292E+03'), 'has an exponent, so it may be rounded'],
     [
       'a total without a label',

@@ -1,5 +1,10 @@
 import { readFileSync } from 'node:fs';
 
+import {
+  amountLeft,
+  PaymentCellError,
+  type ExtraCell,
+} from '../../../demo-billing/src/billing/exported-payments.js';
 import { InputError } from '../command-line/input-error.js';
 import { amountReader, type DecimalMark } from './amounts.js';
 import { FieldError } from './columns.js';
@@ -18,6 +23,8 @@ export interface FileConventions {
 interface ReadOptions extends FileConventions {
   /** Called with the number of rows that were skipped because they are not due, if there are any. */
   readonly onSkipped?: (count: number) => void;
+  /** Called with the number of invoices of which only the rest is due, if there are any. */
+  readonly onPartlyPaid?: (count: number) => void;
 }
 
 /**
@@ -35,7 +42,10 @@ export function readInvoiceFile(file: string, options: ReadOptions = {}): Invoic
   }
 }
 
-function parseInvoices(text: string, { decimalMark, dateOrder, onSkipped }: ReadOptions): InvoiceLine[] {
+function parseInvoices(
+  text: string,
+  { decimalMark, dateOrder, onSkipped, onPartlyPaid }: ReadOptions,
+): InvoiceLine[] {
   const table = readTable(text);
   const { rows } = table;
   const readAmount = amountReader(rows, table.delimiter, decimalMark);
@@ -44,6 +54,7 @@ function parseInvoices(text: string, { decimalMark, dateOrder, onSkipped }: Read
     dateOrder,
   );
   const rowWithId = new Map<string, InvoiceRow>();
+  let partlyPaid = 0;
   const invoices = rows.flatMap((row) => {
     try {
       const earlier = rowWithId.get(row.id);
@@ -53,8 +64,16 @@ function parseInvoices(text: string, { decimalMark, dateOrder, onSkipped }: Read
       }
       rowWithId.set(row.id, row);
       if (!row.isDue) return [];
-      return parseInvoiceLine({ ...row, amount: readAmount(row), due_date: readDate(row.due_date) });
+      const invoice = parseInvoiceLine({ ...row, amount: readAmount(row), due_date: readDate(row.due_date) });
+      const amountMinor = amountLeft(invoice, row.payments, (cell) =>
+        digitsOf(cell, row.currency, readAmount),
+      );
+      if (amountMinor === 0n) return [];
+      if (amountMinor < invoice.amountMinor) partlyPaid += 1;
+      return { ...invoice, amountMinor };
     } catch (error) {
+      if (error instanceof PaymentCellError)
+        throw new ContentError(table.offsetOf(row, error.cell.column), error.message);
       throw error instanceof FieldError
         ? new ContentError(table.offsetOf(row, error.column), error.message)
         : error;
@@ -63,7 +82,18 @@ function parseInvoices(text: string, { decimalMark, dateOrder, onSkipped }: Read
   if (invoices.length === 0)
     throw new ContentError(0, 'no invoice is due; each is paid, void or otherwise closed');
   if (invoices.length < rows.length) onSkipped?.(rows.length - invoices.length);
+  if (partlyPaid > 0) onPartlyPaid?.(partlyPaid);
   return invoices;
+}
+
+/** Reads an amount of another column as those of the column `amount` are read. */
+function digitsOf(cell: ExtraCell, currency: string, readAmount: ReturnType<typeof amountReader>): string {
+  try {
+    return readAmount({ amount: cell.text, currency });
+  } catch (error) {
+    if (!(error instanceof FieldError)) throw error;
+    throw new PaymentCellError(cell, error.message.replace(`amount "${cell.text}" `, ''));
+  }
 }
 
 function readBytes(file: string): Buffer {

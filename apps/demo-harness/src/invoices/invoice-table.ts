@@ -1,4 +1,11 @@
 import {
+  extraColumns,
+  hasAmounts,
+  paymentCells,
+  type ExtraCell,
+  type ExtraColumn,
+} from '../../../demo-billing/src/billing/exported-payments.js';
+import {
   StatusError,
   statusReaderFor,
   type StatusReader,
@@ -8,13 +15,14 @@ import { fieldOffsets, forEachRecord, type CsvRecord, type Place } from './csv-r
 import { ContentError } from './source-text.js';
 
 /** The cells of one invoice, trimmed and in NFC, and its position in the text. A paid or void invoice is not due. */
-export type InvoiceRow = Readonly<Record<Column, string>> & Place & { readonly isDue: boolean };
+export type InvoiceRow = Readonly<Record<Column, string>> &
+  Place & { readonly isDue: boolean; readonly payments: readonly ExtraCell[] };
 
 export interface InvoiceTable {
   readonly delimiter: string;
   readonly rows: readonly InvoiceRow[];
   /** Where a cell begins in the text. */
-  offsetOf(row: InvoiceRow, column: Column): number;
+  offsetOf(row: InvoiceRow, column: Column | ExtraColumn): number;
 }
 
 interface Header extends CsvRecord {
@@ -24,6 +32,7 @@ interface Header extends CsvRecord {
    * columns.
    */
   readonly statusReaders: readonly (StatusReader | undefined)[];
+  readonly extras: readonly ExtraColumn[];
 }
 
 interface HeaderLine {
@@ -40,7 +49,7 @@ const FULL_WIDTH = /[\uff01-\uff5e\uffe0-\uffe6]/g;
 const NEEDED = `the header needs ${COLUMNS.join(', ')}`;
 
 /**
- * Finds the table in a CSV text. Skips titles above the header, empty rows, repeated headers, totals and extra columns.
+ * Finds the table in a CSV text. Skips titles above the header, empty rows, repeated headers, and totals.
  *
  * @throws {ContentError} there is no complete header, or a row does not fit it
  */
@@ -55,6 +64,7 @@ export function readTable(text: string): InvoiceTable {
         ...record,
         indexes: columnIndexes(record, offsetsOf(record)),
         statusReaders: record.fields.map(statusReaderFor),
+        extras: extraColumns(record.fields, (cell) => columnNamed(cell) !== undefined),
       };
       requireOnlyTitles(text.slice(0, start), delimiter);
     } else if (record.fields.some(isFilled) && !repeats(header, record) && !isTotal(header, record)) {
@@ -71,7 +81,12 @@ export function readTable(text: string): InvoiceTable {
   if (!header || rows.length === 0)
     throw new ContentError(text.length, 'there are no invoices behind the header');
   const { indexes } = header;
-  return { delimiter, rows, offsetOf: (row, column) => offsetsOf(row)[indexes[column]] as number };
+  return {
+    delimiter,
+    rows,
+    offsetOf: (row, column) =>
+      offsetsOf(row)[typeof column === 'string' ? indexes[column] : column.index] as number,
+  };
 }
 
 function repeats({ indexes }: Header, { fields }: CsvRecord): boolean {
@@ -89,7 +104,7 @@ function isTotal({ indexes }: Header, { fields }: CsvRecord): boolean {
   return lacksName && isEmpty('due_date') && TOTAL.test(label.trim());
 }
 
-function rowOf({ fields, start, end }: CsvRecord, { indexes }: Header): Omit<InvoiceRow, 'isDue'> {
+function rowOf({ fields, start, end }: CsvRecord, { indexes, extras }: Header): Omit<InvoiceRow, 'isDue'> {
   const cell = (column: Column): string =>
     (fields[indexes[column]] as string).trim().normalize('NFC').replaceAll('\u00a0', ' ');
   const narrow = (column: Column): string =>
@@ -101,6 +116,7 @@ function rowOf({ fields, start, end }: CsvRecord, { indexes }: Header): Omit<Inv
     amount: narrow('amount'),
     currency: narrow('currency').toUpperCase(),
     due_date: narrow('due_date'),
+    payments: paymentCells(extras, fields),
     start,
     end,
   };
@@ -160,17 +176,21 @@ function requireOnlyTitles(above: string, delimiter: string): void {
       throw new ContentError(index, 'this row is above the header; move it below, or delete it');
 }
 
-/** Rejects a row with more or fewer cells than the header. Extra empty cells pass, unless an unquoted comma has split the amount. */
+/** Rejects a row with more or fewer cells than the header. Extra empty cells pass, unless an unquoted comma has split an amount. */
 function requireWidth(record: CsvRecord, header: Header, offsetsOf: (place: Place) => number[]): void {
   const { fields, end } = record;
-  const amountIndex = header.indexes.amount;
+  const amountIndexes = [
+    header.indexes.amount,
+    ...header.extras.filter(hasAmounts).map(({ index }) => index),
+  ];
   const width = header.fields.length;
   const isSplitAmount =
-    fields.length > width && /^\d+,[\d.]+$/.test(fields.slice(amountIndex, amountIndex + 2).join());
+    fields.length > width && amountIndexes.some((at) => /^\d+,[\d.]+$/.test(fields.slice(at, at + 2).join()));
   const unmatched = [...fields.slice(width), ...header.fields.slice(fields.length)];
   if (!isSplitAmount && !unmatched.some(isFilled)) return;
   const found = `${fields.length} column${fields.length === 1 ? '' : 's'}`;
-  const advice = isSplitAmount ? '; put quotes around an amount that has a comma' : '';
+  const ofNote = fields.length === 1 ? '; if this line is no invoice, delete it' : '';
+  const advice = isSplitAmount ? '; put quotes around an amount that has a comma' : ofNote;
   throw new ContentError(offsetsOf(record)[width] ?? end, `${found} instead of ${width}${advice}`);
 }
 

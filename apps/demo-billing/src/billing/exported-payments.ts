@@ -1,0 +1,142 @@
+// Reads the columns in which an exported CSV file says how much of an invoice is paid. Both importers charge the rest.
+import { formatMoney, MoneyError, parseMoney, type Money } from '../money/money.js';
+import { normalized, statusReaderFor } from './exported-status.js';
+
+/** A column beside those of the invoice itself. */
+export interface ExtraColumn {
+  readonly header: string;
+  readonly index: number;
+  readonly kind: (typeof KINDS)[number][0] | 'other';
+}
+
+export interface ExtraCell {
+  readonly column: ExtraColumn;
+  readonly text: string;
+}
+
+export class PaymentCellError extends Error {
+  override readonly name = 'PaymentCellError';
+
+  constructor(
+    readonly cell: ExtraCell,
+    problem: string,
+  ) {
+    super(`${cell.column.header} "${cell.text}" ${problem}`);
+  }
+}
+
+/**
+ * The first pattern that matches a normalized header decides. Only `paid` and `rest` change an amount. The others are
+ * guesses, so they can only stop the import.
+ */
+const KINDS = [
+  [
+    'paid',
+    /^(invoice|total)?((amount|amt|total|already)paid|paid(amount|amt|total|todate|sofar)|(amount|payments?)received)$/,
+  ],
+  [
+    'rest',
+    /^(invoice|total)?((amount|amt|balance|total)(due|outstanding|remaining|open|unpaid)|(due|outstanding|remaining|open|unpaid)(amount|balance)|balance|outstanding|remaining)$/,
+  ],
+  [
+    'other',
+    /terms?$|method|type$|limit|card|days|duedate|paymentdue|link|url|(?<!pa)id$|ref(erence)?$|number|no$/,
+  ],
+  [
+    'maybe-rest',
+    /balance|outstanding|remaining|unpaid|owed|owing|amountdue|^due$|offen|restbetrag|saldo|solde|残高/,
+  ],
+  [
+    'maybe-paid',
+    /paid|settled|payments?(date|made|received)|datepayment|[bg]ezahlt|payé|réglé|paga[dt]o|betaald|入金|支払済/,
+  ],
+  [
+    'maybe-amount',
+    /payment|received|collected|credit|refund|deposit|advance|applied|writ(e|ten)off|zahlung(en)?$|acompte/,
+  ],
+] as const;
+
+const SAYS_NOTHING = /^(0*|no|n|false|none|null|na|unpaid|notpaid|nein|non)$/;
+const SAYS_PAID =
+  /^((already|fully|part|partly|partially|pre)?paid(infull|(on)?\d.*)?|settled|bezahlt|payée?|paga[dt][oa]|betaald|支払済み?)$/;
+/** A number with or without a currency, but no date. */
+const AMOUNT = /^(?!\d+\.\d\d?\.\d+$)\D{0,5}\d[\d\s.,'’]*\D{0,5}$/;
+/** Spreadsheets show zero as a dash in their accounting format. */
+const ZERO = /^(?:\p{Sc}|[A-Z]{3})?\s*(?:[-–—]|0+(?:[.,]0+)?)\s*(?:\p{Sc}|[A-Z]{3})?$/u;
+
+/** The columns that {@link amountLeft} must see: all but those of the invoice and its status. */
+export function extraColumns(
+  headers: readonly string[],
+  isOfInvoice: (header: string) => boolean,
+): ExtraColumn[] {
+  return headers.flatMap((header, index) => {
+    if (isOfInvoice(header) || statusReaderFor(header)) return [];
+    const kind = KINDS.find(([, pattern]) => pattern.test(normalized(header)))?.[0] ?? 'other';
+    return { header: header.trim() || `column ${index + 1}`, index, kind };
+  });
+}
+
+/** The cells of a row that say something about its payment, or may. */
+export function paymentCells(columns: readonly ExtraColumn[], fields: readonly string[]): ExtraCell[] {
+  return columns
+    .map((column) => ({ column, text: (fields[column.index] ?? '').normalize('NFKC').trim() }))
+    .filter(({ column: { kind }, text }) => {
+      if (kind === 'rest' || SAYS_PAID.test(normalized(text))) return true;
+      if (kind === 'maybe-rest') return AMOUNT.test(text) || ZERO.test(text) || /^(no|false)$/i.test(text);
+      if (kind === 'other' || ZERO.test(text) || SAYS_NOTHING.test(normalized(text))) return false;
+      return kind !== 'maybe-amount' || AMOUNT.test(text);
+    });
+}
+
+export function hasAmounts({ kind }: ExtraColumn): boolean {
+  return kind === 'paid' || kind === 'rest';
+}
+
+/**
+ * Returns what is left to charge of `total`, in minor units. It is zero for a paid invoice.
+ *
+ * @param digitsOf rewrites the amount in a cell as digits with a point
+ * @throws {PaymentCellError} a cell is unclear, or contradicts another
+ */
+export function amountLeft(
+  total: Money,
+  cells: readonly ExtraCell[],
+  digitsOf = (cell: ExtraCell) => cell.text,
+): bigint {
+  const amountIn = (cell: ExtraCell): bigint => {
+    try {
+      const digits = ZERO.test(cell.text) ? '0' : digitsOf(cell);
+      return ZERO.test(digits) ? 0n : parseMoney(digits, total.currency).amountMinor;
+    } catch (error) {
+      throw error instanceof MoneyError
+        ? new PaymentCellError(cell, error.message.replace(/^".*" /s, ''))
+        : error;
+    }
+  };
+  const shown = (amountMinor: bigint): string => formatMoney({ ...total, amountMinor });
+  let left = total.amountMinor;
+  let source: ExtraColumn | undefined;
+  for (const cell of cells.filter(({ column }) => hasAmounts(column))) {
+    const amount = amountIn(cell);
+    if (amount > total.amountMinor)
+      throw new PaymentCellError(
+        cell,
+        `is more than the invoice's ${shown(total.amountMinor)}; correct it, or delete the row`,
+      );
+    const rest = cell.column.kind === 'rest' ? amount : total.amountMinor - amount;
+    if (source && rest !== left)
+      throw new PaymentCellError(
+        cell,
+        `leaves ${shown(rest)} to pay, but ${source.header} leaves ${shown(left)}; delete the column that is wrong`,
+      );
+    [left, source] = [rest, cell.column];
+  }
+  for (const cell of left > 0n ? cells.filter(({ column }) => !hasAmounts(column)) : []) {
+    if (cell.column.kind === 'maybe-rest' && amountIn(cell) === left) continue;
+    throw new PaymentCellError(
+      cell,
+      'may mean that the invoice is paid, or a part of it; name the column "Amount paid", "Amount due", "Paid at" or "Status", or delete it',
+    );
+  }
+  return left;
+}
