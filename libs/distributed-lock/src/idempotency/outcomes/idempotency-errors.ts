@@ -13,7 +13,7 @@ import {
   type ShuttingDownError,
 } from '../../core/index.js';
 import type { IdempotencyHappening } from './idempotency-events.js';
-import type { Obstacle } from '../journal/saved-call.js';
+import type { Obstacle, UnfinishedReason } from '../journal/saved-call.js';
 
 type IdempotencyErrorCode = Exclude<Extract<LockErrorCode, `IDEMPOTENCY_${string}`>, 'IDEMPOTENCY_REENTRANT'>;
 
@@ -200,20 +200,84 @@ export function outcomeUnknown(call: FailedCall): IdempotencyOutcomeUnknownError
   );
 }
 
+const RETRY = 'A retry of the first call continues it.';
+const SETTLE_STEP = 'Ask the provider, and settle the step, so that the method goes on.';
+const SEE_LOG = 'The log has the command under CALL_UNFINISHED.';
+
 export function unfinished(call: FailedCall, why: string, cause?: unknown): IdempotencyUnfinishedError {
   return new IdempotencyUnfinishedError(
-    `"${call.identity.key}" is unfinished: ${why}. Do not do its work by other means. A retry of the first call continues it.`,
+    `"${call.identity.key}" is unfinished: ${why}. Do not do its work by other means. ${RETRY}`,
     { ...subjectOf(call), cause },
   );
 }
 
-const OBSTACLES: Readonly<Record<Obstacle, string>> = {
-  'unknown-step': 'has an unknown outcome, and may not be repeated',
-  'input-changed': 'got another input than before',
-  'result-omitted': 'is done, but its result could not be stored',
-  'max-attempts': 'has not ended in maxAttempts attempts',
-  'code-changed': 'belongs to another version of the method than the one that runs now',
+/** Why a call waits, and at which step. The other reasons only say that no recovery sends the retry. */
+export interface Wait {
+  readonly reason: Exclude<UnfinishedReason, 'no-recover' | 'gave-up'>;
+  readonly step: string | undefined;
+}
+
+/** For each reason: what is true of the step, or of the call if there is no step, and what ends the wait. */
+const WAITS: Readonly<Record<Wait['reason'], readonly [state: string, advice: string]>> = {
+  'unknown-step': ['has an unknown outcome, and may not be repeated', `${SETTLE_STEP} ${SEE_LOG}`],
+  'input-changed': ['got another input than before', `${SETTLE_STEP} ${SEE_LOG}`],
+  'result-omitted': [
+    'is done, but its result could not be stored',
+    `Look the result up at the provider, and settle the step as completed. ${SEE_LOG}`,
+  ],
+  'max-attempts': [
+    'has not ended in maxAttempts attempts',
+    `Fix the cause of the crashes. Then ask the provider and settle the step, or start a recovery. ${SEE_LOG}`,
+  ],
+  'code-changed': [
+    'belongs to another version of the method than the one that runs now',
+    `Restore that version and start a recovery, or book the rest yourself and end the call with resolve(). ${SEE_LOG}`,
+  ],
+  refused: [
+    'was refused after the call had another effect',
+    'A retry of the first call sends that step again. If the other effect needs no undoing, let the method throw UndoneError.',
+  ],
+  'refusal-final': [
+    'was refused, and the method has acted on that, but the call has another effect',
+    'No retry sends that step again. Let the method undo the other effect and throw UndoneError, or end the call with resolve().',
+  ],
+  'step-missed': [
+    'is stuck, because the reruns do not reach the work of an earlier attempt',
+    'Restore the code or the data that led to that work, or fix the error that comes before it. Then retry the first call.',
+  ],
+  'error-caught': [
+    'went on after a transaction had failed, so each rerun gets the stored error of that transaction',
+    'If the method has undone its steps, let it throw UndoneError. Otherwise book the rest yourself, and end the call with resolve().',
+  ],
 };
+
+function stateOf({ reason, step }: Wait): string {
+  return `${step === undefined ? 'it' : `its step "${step}"`} ${WAITS[reason][0]}`;
+}
+
+/** The error of an attempt that has failed with `cause`, and has left its call unfinished. */
+export function attemptFailed(
+  call: FailedCall,
+  wait: Wait | undefined,
+  cause: unknown,
+): IdempotencyUnfinishedError {
+  return unfinished(
+    call,
+    wait ? stateOf(wait) : 'it has had an effect, or may have, and this attempt has failed',
+    cause,
+  );
+}
+
+/**
+ * Replaces the advice to retry, in an error that {@link unfinished} has made for this call. Such an error is thrown
+ * before the end of the attempt shows that the call must wait.
+ */
+export function withAdviceFor(call: FailedCall, { reason }: Wait, error: unknown): unknown {
+  const isOwn = error instanceof IdempotencyUnfinishedError && error.key === call.identity.key;
+  if (!isOwn) return error;
+  const message = error.message.replace(RETRY, WAITS[reason][1]);
+  return new IdempotencyUnfinishedError(message, { ...subjectOf(call), cause: error.cause });
+}
 
 export function waitsForOperator(
   call: FailedCall,
@@ -223,8 +287,7 @@ export function waitsForOperator(
 ): IdempotencyOutcomeUnknownError {
   call.emit({ type: 'outcome-unknown' });
   return new IdempotencyOutcomeUnknownError(
-    `"${call.identity.key}" waits for an operator, because ${step === undefined ? 'it' : `its step "${step}"`} ${OBSTACLES[obstacle]}. ` +
-      'Ask the provider, and settle the step, so that the method goes on. The log has the command under CALL_UNFINISHED.',
+    `"${call.identity.key}" waits for an operator, because ${stateOf({ reason: obstacle, step })}. ${WAITS[obstacle][1]}`,
     { ...subjectOf(call), cause },
   );
 }

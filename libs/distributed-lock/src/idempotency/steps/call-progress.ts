@@ -25,7 +25,14 @@ import {
   type Obstacle,
   type SavedCall,
 } from '../journal/saved-call.js';
-import { journalUnavailable, unfinished, waitsForOperator } from '../outcomes/idempotency-errors.js';
+import {
+  attemptFailed,
+  journalUnavailable,
+  unfinished,
+  waitsForOperator,
+  withAdviceFor,
+  type Wait,
+} from '../outcomes/idempotency-errors.js';
 import { lastErrorAfter } from '../outcomes/error-line.js';
 
 const CALL_ID_LENGTH = 22;
@@ -268,16 +275,20 @@ export class CallProgress {
   /**
    * Returns the error that the caller gets after the attempt has failed with `error`. An error that stopped the attempt
    * (`blockedBy`) takes precedence. If the call is unfinished, `error` is usually wrapped in an
-   * `IdempotencyUnfinishedError`.
+   * `IdempotencyUnfinishedError`, which says why the call waits, if it does.
    */
   errorFor(error: unknown): unknown {
-    if (this.blockedBy) return this.blockedBy;
-    if (!this.isUnfinished || (isLockError(error) && error.outcome === 'unknown' && !isMistake(error)))
-      return error;
-    const why = this.journal.call?.waiting
-      ? 'a step was refused after the call had another effect. If that needs no undoing, let the method throw UndoneError'
-      : 'it has had an effect, or may have, and this attempt has failed';
-    return unfinished(this.call, why, error);
+    if (!this.isUnfinished) return this.blockedBy ?? error;
+    const wait = this.#wait;
+    const saysUnknown = isLockError(error) && error.outcome === 'unknown' && !isMistake(error);
+    const told = this.blockedBy ?? (saysUnknown ? error : attemptFailed(this.call, wait, error));
+    return wait ? withAdviceFor(this.call, wait, told) : told;
+  }
+
+  get #wait(): Wait | undefined {
+    const saved = this.journal.call;
+    const miss = saved && reasonOfMisses(saved);
+    return saved?.waiting ?? (miss && { reason: miss, step: undefined });
   }
 
   #checkAdopted(): void {
