@@ -1,21 +1,27 @@
-/* The pending-payments module of 0.6 and the present one work on the same rows, as during a deploy. */
+/* The pending-payments module of an earlier release and the present one work on the same rows, as during a deploy. */
 import { execFileSync } from 'node:child_process';
 
 import { exportsOf, poll } from '../guarantees/payments/recipe-files.js';
 import { DAY, MINUTE, page, start } from '../guarantees/payments/withdrawals.js';
+import { type DatabaseKind, describeOnEachDialect } from '../support/databases.js';
+import { seededRandom } from '../support/seed.js';
 import { REPOSITORY } from './releases.js';
 
-const FLOW_OF_0_6 = '570b068d:apps/demo-billing/src/pending-payments/payment-flow.ts';
+const FLOW = 'apps/demo-billing/src/pending-payments/payment-flow.ts';
+const COMMITS = { '0.6': '570b068d', '0.7': 'b1f9b0bf' };
 
-async function deploy() {
-  const source = execFileSync('git', ['show', FLOW_OF_0_6], { cwd: REPOSITORY, encoding: 'utf8' });
+async function deploy(release: keyof typeof COMMITS = '0.6', kind?: DatabaseKind) {
+  const source = execFileSync('git', ['show', `${COMMITS[release]}:${FLOW}`], {
+    cwd: REPOSITORY,
+    encoding: 'utf8',
+  });
   const { Withdrawals } = await exportsOf('docs/pending-payments.md', (code) =>
     code.includes('export abstract class PaymentFlow') ? source : code,
   );
-  const shop = await start();
+  const shop = await start(kind);
   const { db, locks, bank } = shop;
   const old = Object.assign(new Withdrawals(bank), { db, locks, entity: page.Withdrawal });
-  // `old` uses the 0.6 flow in a second compiled copy of docs/pending-payments.md, which has its own entity classes.
+  // `old` uses the old flow in a second compiled copy of docs/pending-payments.md, which has its own entity classes.
   // Give it the current flow's hooks, so that both flows write through the same entity classes.
   for (const hook of ['reserve', 'release']) old[hook] = shop.flow[hook];
   return { ...shop, old };
@@ -65,4 +71,73 @@ it('lists a paid row that 0.6 has released for an unknown status', async () => {
   transfers.set(id, 'SUCCEEDED');
   await after(DAY);
   expect(await problems()).toEqual(['conflict']);
+});
+
+const bug = () => Promise.reject(new Error('a bug'));
+
+it.each(['0.6', '0.7'] as const)(
+  'lets %s list, protect and book a row whose booking has failed',
+  async (release) => {
+    const { old, flow, withdraw, transfers, problems } = await deploy(release);
+    const { id } = await withdraw();
+    transfers.set(id, 'SUCCEEDED');
+    old.confirm = flow.confirm = bug;
+    for (const each of [flow, old]) await expect(each.settle(id)).rejects.toThrow('a bug');
+    await expect(old.resolve(id, 'FAILED')).rejects.toThrow('SUCCEEDED');
+    expect(await old.problems()).toMatchObject([{ problem: 'booking-failed' }]);
+    old.confirm = jest.fn();
+    for (const each of [old, flow, old]) await each.settle(id);
+    expect([await problems(), old.confirm.mock.calls.length]).toEqual([[], 1]);
+  },
+);
+
+describeOnEachDialect('the copies of 0.7 and of today', (_, kind) => {
+  it('book each payment once, under random retries, polls, failing hooks and decisions by hand', async () => {
+    const { old, flow, bank, transfers, skip, cents, problems } = await deploy('0.7', kind);
+    const random = seededRandom('two copies');
+    const pick = <T>(...choices: T[]) => choices[Math.floor(random() * choices.length)]!;
+    const { release } = flow;
+    const bookings: string[] = [];
+    let isBroken = false;
+    const confirm = async (_: unknown, { id }: { id: string }) => (isBroken ? bug() : bookings.push(id));
+    for (const each of [old, flow])
+      Object.assign(each, {
+        confirm,
+        release: (manager: unknown, row: { id: string }) =>
+          release(manager, row).then(() => confirm(manager, row)),
+      });
+    let [spent, byHand] = [0, 0];
+    for (let i = 0; i < 20; i++) {
+      const request = { subjectId: 'w', requestId: `${i}`, cents: 1 };
+      const { id } = await pick(old, flow).start(request);
+      const status = pick('SUCCEEDED', 'FAILED');
+      transfers.set(id, status);
+      const earlierByHand = byHand;
+      const markByHand = () =>
+        flow.resolve(id, `${status}_BY_HAND`).then(() => (byHand++, bookings.push(id)));
+      for (let round = 0; round < 3; round++) {
+        skip(MINUTE / 10);
+        isBroken = round === 0 || random() < 0.5;
+        const act = (each: typeof flow) =>
+          pick(
+            () => each.start(request),
+            () => each.settle(id),
+            () => each.resolve(id, status),
+            () => poll(each),
+            markByHand,
+          )();
+        await Promise.allSettled([act(old), act(flow)]);
+      }
+      isBroken = false;
+      expect((await pick(old, flow).settle(id)).status).toBe(status);
+      if (status === 'SUCCEEDED' || byHand > earlierByHand) spent += 1;
+    }
+    expect([bookings, bank.send.mock.calls.length, await cents(), await problems()]).toEqual([
+      [...transfers.keys()],
+      20,
+      1_000 - spent,
+      [],
+    ]);
+    expect([byHand > 0, byHand < 20]).toEqual([true, true]);
+  }, 120_000);
 });

@@ -32,7 +32,6 @@ describe('AppModule', () => {
         'BillingService.settle': [],
         'InvoicesService.create': [],
         'InvoicesService.void': [],
-        'PendingPayments.poll': [],
         'RefundsService.refund': [],
         'StatementsService.snapshot': [],
         'TransfersService.transfer': [],

@@ -460,6 +460,9 @@ describeOnEachDialect('the outbox', (_, kind) => {
     for (let i = 0; i < 2; i++) await runTasks(db.manager, { receipt, payout });
     expect(receipt.mock.calls).toEqual([[sale.id]]);
     expect(bank.send.mock.calls.map((call: unknown[]) => call[1])).toEqual([300, 250]);
-    expect([await db.manager.countBy(Task, { done: false }), await report()]).toEqual([0, QUIET]);
+    expect([await db.manager.countBy(Task, { done: false }), await report()]).toEqual([
+      0,
+      { listed: [], logged: [expect.stringContaining('booking-failed')] },
+    ]);
   });
 });

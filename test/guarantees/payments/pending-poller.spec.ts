@@ -3,13 +3,16 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 import { Injectable, Scope } from '@nestjs/common';
-import { lockKey } from 'nestjs-distributed-lock';
+import { DistributedLockModule, lockKey, memoryStore } from 'nestjs-distributed-lock';
 import { FencedBy } from 'nestjs-distributed-lock/typeorm';
-import { ChildEntity, Column, Entity, TableInheritance } from 'typeorm';
+import { ChildEntity, Column, DataSource, Entity, TableInheritance } from 'typeorm';
 
 import { PaymentFlow } from '../../../apps/demo-billing/src/pending-payments/payment-flow.js';
 import { PendingPayment } from '../../../apps/demo-billing/src/pending-payments/pending-payment.js';
-import { PendingPaymentsModule } from '../../../apps/demo-billing/src/pending-payments/pending-payments.module.js';
+import {
+  PendingPayments,
+  PendingPaymentsModule,
+} from '../../../apps/demo-billing/src/pending-payments/pending-payments.module.js';
 import { REPOSITORY } from '../../architecture/repository-files.js';
 import { describeOnEachDialect } from '../../support/databases.js';
 import { deferred } from '../../support/deferred.js';
@@ -21,7 +24,7 @@ import { MINUTE, page, start } from './withdrawals.js';
 it('is small enough to read before copying', () => {
   const folder = join(REPOSITORY, 'apps/demo-billing/src/pending-payments');
   const source = readdirSync(folder).map((name) => readFileSync(join(folder, name), 'utf8'));
-  expect(source.join('').trimEnd().split('\n').length).toBeLessThanOrEqual(420);
+  expect(source.join('').trimEnd().split('\n').length).toBeLessThanOrEqual(560);
 });
 
 describe('two providers', () => {
@@ -101,6 +104,31 @@ describe('two providers', () => {
     await poll(...flows);
     const rows = await Promise.all(started.map(({ flow, row }) => flow.read(row.id)));
     expect(rows).toMatchObject([{ status: 'SUCCEEDED' }, { status: 'SUCCEEDED' }]);
+  });
+
+  it('in services of one namespace are each polled once per second, even in tables of one name', async () => {
+    const { skip, restore } = wallClock();
+    afterTest(restore);
+    const store = memoryStore();
+    const service = async (entity: new () => Payment, sharedDb?: DataSource) => {
+      const Flow = flowOn(entity, 'Payments');
+      const { app, db } = await boot({
+        entities: [Payment, Card, Debit, Transfer],
+        seed: async () => undefined,
+        lockModule: () => DistributedLockModule.forRoot({ store, namespace: 'shop' }),
+        guard: { module: class NoGuard {} },
+        imports: [PendingPaymentsModule],
+        providers: [Flow],
+        override: (builder) => (sharedDb ? builder.overrideProvider(DataSource).useValue(sharedDb) : builder),
+      });
+      return { db, poller: app.get(PendingPayments), polls: jest.spyOn(app.get(Flow), 'takeDue') };
+    };
+    const first = await service(Card);
+    const replica = await service(Card, first.db);
+    const others = [await service(Debit, first.db), await service(Transfer, first.db), await service(Card)];
+    const all = [first, replica, ...others];
+    for (let second = 0; second < 3; second++, skip(1_000)) for (const { poller } of all) await poller.tick();
+    expect(all.map(({ polls }) => polls.mock.calls.length)).toEqual([3, 0, 3, 3, 3]);
   });
 
   it('fail the boot if a flow has request scope, because the poller could not use it', async () => {

@@ -25,7 +25,7 @@ export class PaymentProblemDto extends PendingPaymentDto {
   @ApiProperty({ example: 'Payout' })
   readonly kind!: string;
 
-  @ApiProperty({ enum: ['overdue', 'conflict', 'not-received', 'unknown-status'] })
+  @ApiProperty({ enum: ['overdue', 'booking-failed', 'conflict', 'not-received', 'unknown-status'] })
   readonly problem!: string;
 
   @ApiProperty({ enum: STATUSES, nullable: true })

@@ -25,16 +25,15 @@ import {
   PendingPaymentDto,
   pendingPaymentDto,
 } from '../http/pending-payment-api.js';
-import type { Decision } from '../pending-payments/payment-flow.js';
+import { DECISIONS, type Decision } from '../pending-payments/payment-flow.js';
 import { PendingPayments } from '../pending-payments/pending-payments.module.js';
 import { OperatorGuard } from './operator.guard.js';
-
-const DECISIONS: Decision[] = ['SUCCEEDED', 'FAILED', 'DISMISSED'];
 
 class DecisionDto {
   @ApiProperty({
     enum: DECISIONS,
-    description: '`DISMISSED` books nothing, and takes a finished payment off the list.',
+    description:
+      '`…_BY_HAND` ends a pending payment, and leaves its booking to you. `DISMISSED` books nothing, and takes a finished payment off the list.',
   })
   readonly decision!: Decision;
 }
@@ -46,7 +45,7 @@ export class PaymentProblemsController {
   constructor(private readonly payments: PendingPayments) {}
 
   @Get('problems')
-  @ApiOperation({ summary: 'List overdue payments and conflicts' })
+  @ApiOperation({ summary: 'List the payments that need an operator' })
   @ApiOkResponse({ type: [PaymentProblemDto] })
   async list(): Promise<PaymentProblemDto[]> {
     const lists = await Promise.all(this.payments.flows.map((flow) => flow.problems()));

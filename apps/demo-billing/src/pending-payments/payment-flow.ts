@@ -1,10 +1,20 @@
 // A payment whose result comes later. Its request is sent once. From then on, the provider is only asked for the result.
+// From nestjs-distributed-lock 0.8. Keep this line in your copy, to compare it with later releases.
 import { randomUUID } from 'node:crypto';
+import { isDeepStrictEqual } from 'node:util';
 
 import { BadRequestException, ConflictException, HttpException, Inject, Logger } from '@nestjs/common';
 import { fingerprintOf, LockService, type KeyInput, type Lease } from 'nestjs-distributed-lock';
 import { claimBatch, unfenced } from 'nestjs-distributed-lock/typeorm';
-import { DataSource, IsNull, LessThanOrEqual, Not, type EntityManager, type EntityMetadata } from 'typeorm';
+import {
+  DataSource,
+  IsNull,
+  LessThanOrEqual,
+  Not,
+  type EntityManager,
+  type EntityMetadata,
+  type ObjectLiteral,
+} from 'typeorm';
 
 import type { PaymentProblem, PaymentStatus, PendingPayment } from './pending-payment.js';
 
@@ -22,8 +32,12 @@ export interface ProviderReport {
 export type PaymentRequest<Row> = Pick<PendingPayment, 'subjectId' | 'requestId'> &
   Omit<Row, keyof PendingPayment>;
 
-export type Decision = 'SUCCEEDED' | 'FAILED' | 'DISMISSED';
-type Change<Row> = (manager: EntityManager, row: Row) => Promise<void>;
+/** `…_BY_HAND` ends a pending row without its hooks. `DISMISSED` only takes a finished row off the list. */
+export const DECISIONS = ['SUCCEEDED', 'FAILED', 'SUCCEEDED_BY_HAND', 'FAILED_BY_HAND', 'DISMISSED'] as const;
+export type Decision = (typeof DECISIONS)[number];
+type Result = Exclude<PaymentStatus, 'PENDING'>;
+type Address = { url?: string; host?: string; port?: number };
+type Change<Row> = (manager: EntityManager, row: Row) => Promise<void> | void;
 
 const HOUR = 3_600_000;
 const HOSTED_VISIBLE_AFTER_MS = 5_000;
@@ -47,13 +61,18 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   protected readonly watchMs: number = 30 * 24 * HOUR;
   /** Set it if a customer retries `NOT_RECEIVED` rows, so that they are not listed. Never set it for a job. */
   protected readonly callerRetries: boolean = false;
+  /** Of the hooks' transactions. A hook that takes a second lock needs READ COMMITTED, so MySQL gets that by default. */
+  protected readonly isolation?: 'READ COMMITTED' | 'REPEATABLE READ' | 'SERIALIZABLE';
 
   #recentRequests = 0;
   readonly #now = (): number => this.locks.clock.wallMs();
 
   /** Returns the lock key of the subject (the invoice or account). It must match the entity's `@FencedBy`. */
   protected abstract lockOf(subjectId: string): KeyInput;
-  /** Checks and reserves the subject, or throws. All hooks with a `manager` run in a transaction, under the lock. */
+  /**
+   * Checks and reserves the subject, or throws. All hooks with a `manager` run in a transaction, under the lock.
+   * A new row is inserted after this hook, so set its columns on `row`: an UPDATE would not find it.
+   */
   protected abstract reserve(manager: EntityManager, row: Row): Promise<unknown>;
   protected abstract confirm(manager: EntityManager, row: Row): Promise<unknown>;
   /** Undoes `reserve()`. `row.status` says why. */
@@ -83,7 +102,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     if (isNew) return row;
 
     const isReused = row.fingerprint !== fingerprint;
-    const needsLookUp = row.status === 'PENDING' && (isReused || row.providerStatus === null);
+    const needsLookUp = row.status === 'PENDING' && (isReused || row.providerStatus !== 'PENDING');
     // After a failed look-up, the stored row is the best response. The poller tries again, and logs the error.
     const current = (needsLookUp ? await this.settle(row.id).catch(() => null) : null) ?? row;
     if (!isReused) return current;
@@ -114,25 +133,32 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return this.settle(id);
   }
 
-  /** Books an operator's decision, unless the provider has reported otherwise. `DISMISSED` only unlists the row. */
+  /** Books an operator's decision, unless the provider has reported otherwise. */
   async resolve(id: string, decision: Decision): Promise<Row | null> {
-    if (decision !== 'DISMISSED' && !isFinal(decision)) {
-      throw new BadRequestException('A decision must be SUCCEEDED, FAILED or DISMISSED.');
+    if (!DECISIONS.includes(decision)) {
+      throw new BadRequestException(`A decision must be one of ${DECISIONS.join(', ')}.`);
     }
+    const isByHand = decision.endsWith('_BY_HAND');
+    const result = decision.startsWith('SUCCEEDED') ? 'SUCCEEDED' : 'FAILED';
     const found = await this.read(id);
     if (!found) return null;
     const warn = (error: unknown): void => this.#log('warn', found, error);
-    // If a hook throws, settle() stores no report. The operator must not contradict the provider then either.
+    // The operator must not contradict the provider, even if settle() does not run or cannot store the report.
     const report = await this.find(found).catch(warn);
-    const settled = report !== undefined && (await this.settle(id).catch(warn));
+    const settled = !isByHand && report !== undefined && (await this.settle(id).catch(warn));
     const unbooked = !settled && report && isFinal(report.status) ? report.status : undefined;
     const decide: Change<Row> = async (manager, row) => {
       const [status, providerStatus] = [row.status, unbooked ?? row.providerStatus];
       if (decision === 'DISMISSED') {
         if (status === 'PENDING') throw new ConflictException('A pending payment needs a result.');
-      } else if (isFinal(providerStatus) && providerStatus !== decision) {
+      } else if (isFinal(providerStatus) && providerStatus !== result) {
         throw new ConflictException(`The provider has reported ${providerStatus}.`);
-      } else if (status !== decision) await this.#book(manager, row, decision);
+      } else if (isByHand) {
+        if (status !== 'PENDING')
+          throw new ConflictException(`It is ${status} already. Do not book it twice.`);
+        row.detail = 'settled by hand';
+        this.#finish(row, result);
+      } else if (status !== result) await this.#book(manager, row, result);
       row.problem = null;
     };
     return this.#locked(found.subjectId, async () => this.#change((await this.read(id))!, decide));
@@ -156,6 +182,16 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   get entityMetadata(): EntityMetadata {
     if (!this.db) throw new Error(`Provide ${this.constructor.name} as a class, without request scope.`);
     return this.db.getMetadata(this.entity);
+  }
+
+  /** For the poller: a name for this flow's rows. Another service may have a table of the same name elsewhere. */
+  get queueName(): string {
+    const { tablePath, discriminatorValue } = this.entityMetadata;
+    const { database, schema } = this.db.driver;
+    const options = this.db.options as Address & { replication?: { master: Address } };
+    const { url, host, port } = options.replication?.master ?? options;
+    const server = url?.replace(/^.*@|\?.*$/g, '') ?? [host, port]; // the login may differ between replicas
+    return `${tablePath} ${fingerprintOf([server, database, schema, discriminatorValue]).slice(-8)}`;
   }
 
   /** For the poller: the ids of up to `limit` due rows. What `start()` has sent since the last call counts, too. */
@@ -195,7 +231,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     row.checkAtMs = now + this.pollMs;
     row.overdueAtMs = now + this.overdueAfterMs;
     row.providerStatus = row.providerId = row.detail = row.problem = row.finishedAtMs = null;
-    await this.db.transaction(async (manager) => {
+    await this.#transaction(async (manager) => {
       await this.reserve(manager, row);
       await this.#rows(manager).insert(row);
       await this.#unlistRetried(manager, request);
@@ -268,23 +304,41 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return Math.min(now + 12 * this.pollMs + (now - finishedAtMs), endMs);
   }
 
-  async #book(manager: EntityManager, row: Row, status: Exclude<PaymentStatus, 'PENDING'>) {
+  async #book(manager: EntityManager, row: Row, result: Result): Promise<void> {
     const previous = row.status;
+    this.#finish(row, result);
+    if (result === 'SUCCEEDED') {
+      if (previous !== 'PENDING') await this.#runHook('reserve', manager, row);
+      await this.#runHook('confirm', manager, row);
+    } else if (previous === 'PENDING') await this.#runHook('release', manager, row);
+    else if (previous === 'SUCCEEDED') {
+      if (!this.reverse) throw new ConflictException('There is no reverse(). Book by hand, and dismiss.');
+      await this.#runHook('reverse', manager, row);
+    }
+  }
+
+  #finish(row: Row, status: Result): void {
     Object.assign(row, { status, finishedAtMs: this.#now(), overdueAtMs: null });
     row.checkAtMs = this.#now() + 12 * this.pollMs;
     row.problem = this.#problemOf(row);
-    if (status === 'SUCCEEDED') {
-      if (previous !== 'PENDING') await this.reserve(manager, row);
-      await this.confirm(manager, row);
-    } else if (previous === 'PENDING') await this.release(manager, row);
-    else if (previous === 'SUCCEEDED') {
-      if (!this.reverse) throw new ConflictException('There is no reverse(). Book by hand, and dismiss.');
-      await this.reverse(manager, row);
+  }
+
+  /** Runs a hook, and copies what it has written to its own row into `row`. Saving `row` would otherwise undo that. */
+  async #runHook(hook: 'reserve' | 'confirm' | 'release' | 'reverse', manager: EntityManager, row: Row) {
+    const { id, status } = row;
+    const given = snapshotOf(this.entityMetadata, row);
+    const before = await this.#rows(manager).findOneByOrFail({ id });
+    await this[hook]?.(manager, row);
+    const after = await this.#rows(manager).findOneByOrFail({ id });
+    if (after.status !== before.status && after.status !== status) {
+      throw new Error(`${hook}() has written the payment's status. Keep your own state in another column.`);
     }
+    copyWrites(this.entityMetadata, [row, given, before, after]);
   }
 
   #problemOf(row: Row): PaymentProblem | null {
     const { status, providerStatus } = row;
+    if (status === 'PENDING' && row.problem === 'booking-failed') return row.problem;
     if (status === 'PENDING') return row.overdueAtMs! <= this.#now() ? 'overdue' : null;
     if (status === 'SUCCEEDED') return providerStatus === 'FAILED' ? 'conflict' : null;
     const isUnusedPage = status === 'NOT_RECEIVED' && this.isHosted?.(row);
@@ -292,9 +346,31 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return status === 'NOT_RECEIVED' && !this.callerRetries ? 'not-received' : null;
   }
 
+  /** Changes a row. If that would have booked its result, but fails, the row stays pending and is listed. */
+  async #change(asked: Row, apply: Change<Row>, rawReport?: string): Promise<Row> {
+    let tried: Row | undefined;
+    try {
+      return await this.#commit(asked, (manager, row) => apply(manager, (tried = row)), rawReport);
+    } catch (error) {
+      if (tried && asked.status === 'PENDING' && tried.status !== 'PENDING') await this.#listUnbooked(tried);
+      throw error;
+    }
+  }
+
+  /** Stores the provider's result, which was rolled back with the booking. */
+  async #listUnbooked(tried: Row): Promise<void> {
+    const { providerStatus, providerId } = tried;
+    const list: Change<Row> = (_, row) => {
+      if (row.status !== 'PENDING') return; // the COMMIT has succeeded, and only its response was lost
+      Object.assign(row, { providerStatus, providerId, problem: 'booking-failed' });
+      if (providerStatus !== 'PENDING') row.detail = null; // clients redirect to the `detail` of a pending row
+    };
+    await this.#commit(tried, list).catch((error: unknown) => this.#log('warn', tried, error));
+  }
+
   /** Changes a row in a transaction, and logs the change. The database rejects it if the lock has a newer owner. */
-  async #change({ id, subjectId, fingerprint }: Row, apply: Change<Row>, rawReport?: string): Promise<Row> {
-    const { before, row } = await this.db.transaction(async (manager) => {
+  async #commit({ id, subjectId, fingerprint }: Row, apply: Change<Row>, rawReport?: string): Promise<Row> {
+    const { before, row } = await this.#transaction(async (manager) => {
       // PostgreSQL would wait forever for a subject that a frozen replica has locked, and keep the connection.
       if (this.db.options.type === 'postgres') await manager.query(`SET LOCAL lock_timeout = '2s'`);
       // This write locks the row before its subject, so that other pollers skip it if this replica freezes.
@@ -315,6 +391,12 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return row;
   }
 
+  #transaction<T>(work: (manager: EntityManager) => Promise<T>): Promise<T> {
+    const { type, isolationLevel } = this.db.options as { type: string; isolationLevel?: string };
+    const isolation = this.isolation ?? (/mysql|mariadb/.test(type) && !isolationLevel && 'READ COMMITTED');
+    return isolation ? this.db.transaction(isolation, work) : this.db.transaction(work);
+  }
+
   #locked<T>(subjectId: string, work: (lease: Lease) => Promise<T>): Promise<T> {
     return this.locks.withLock(this.lockOf(subjectId), work);
   }
@@ -325,5 +407,27 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
 
   #log(level: 'log' | 'warn', { id, subjectId }: PendingPayment, message: unknown): void {
     Logger[level](`Payment ${id} for ${subjectId}: ${String(message)}`, this.constructor.name);
+  }
+}
+
+type Shape = Pick<EntityMetadata, 'embeddeds'>;
+
+/** A shallow copy of a row and of its embedded objects, which shows later what was assigned to them. */
+function snapshotOf({ embeddeds }: Shape, row: ObjectLiteral): ObjectLiteral {
+  const copy = { ...row };
+  for (const each of embeddeds)
+    copy[each.propertyName] &&= snapshotOf(each, row[each.propertyName] as ObjectLiteral);
+  return copy;
+}
+
+/** Copies each property that differs between `before` and `after` into `row`, unless it was assigned since `given`. */
+function copyWrites({ embeddeds }: Shape, versions: ObjectLiteral[]): void {
+  const [row = {}, given = {}, before = {}, after = {}] = versions;
+  for (const [name, value] of Object.entries<unknown>(after)) {
+    if (isDeepStrictEqual(value, before[name])) continue;
+    const embedded = embeddeds.find(({ propertyName }) => propertyName === name);
+    const parts = versions.map((each) => each[name] as ObjectLiteral);
+    if (embedded && parts.every(Boolean)) copyWrites(embedded, parts);
+    else if (row[name] === given[name]) row[name] = value;
   }
 }

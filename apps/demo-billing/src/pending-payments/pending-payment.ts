@@ -1,12 +1,16 @@
 // The row that each try of a payment gets. A flow extends it with an entity that has `@FencedBy`.
+// From nestjs-distributed-lock 0.8. Keep this line in your copy, to compare it with later releases.
 import { LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { Column, Index, PrimaryColumn } from 'typeorm';
 
 /** `FAILED`: declined, expired or cancelled. `NOT_RECEIVED`: the provider has not accepted it, as after a 429. */
 export type PaymentStatus = 'PENDING' | 'SUCCEEDED' | 'FAILED' | 'NOT_RECEIVED';
 
-/** Why a row needs an operator. `conflict`: the provider contradicts what is booked. */
-export type PaymentProblem = 'conflict' | 'not-received' | 'overdue' | 'unknown-status';
+/**
+ * Why a row needs an operator. `booking-failed`: its result is known, but could not be booked. `conflict`: the provider
+ * contradicts what is booked.
+ */
+export type PaymentProblem = 'booking-failed' | 'conflict' | 'not-received' | 'overdue' | 'unknown-status';
 
 /** Times are milliseconds since 1970, because date columns differ between databases. */
 @Index(['subjectId', 'requestId'], { unique: true })

@@ -1,10 +1,11 @@
 // Polls every `PaymentFlow` of the application. It needs `ScheduleModule.forRoot()`.
+// From nestjs-distributed-lock 0.8. Keep this line in your copy, to compare it with later releases.
 import { AsyncResource } from 'node:async_hooks';
 
 import { Inject, Injectable, Logger, Module, type OnModuleInit, type Type } from '@nestjs/common';
 import { DiscoveryModule, DiscoveryService } from '@nestjs/core';
 import { Cron } from '@nestjs/schedule';
-import { Locked } from 'nestjs-distributed-lock';
+import { ScheduledJobs } from 'nestjs-distributed-lock';
 
 import { PaymentFlow } from './payment-flow.js';
 import type { PendingPayment } from './pending-payment.js';
@@ -13,16 +14,35 @@ import type { PendingPayment } from './pending-payment.js';
 export class PendingPayments implements OnModuleInit {
   /** A look-up outlives its tick, so it must not run in the async context of the tick's lock. */
   readonly #detached = new AsyncResource('PendingPayments');
+  #jobs: (() => Promise<void>)[] = [];
 
-  constructor(@Inject(DiscoveryService) private readonly discovery: DiscoveryService) {}
+  constructor(
+    @Inject(DiscoveryService) private readonly discovery: DiscoveryService,
+    @Inject(ScheduledJobs) private readonly scheduled: ScheduledJobs,
+  ) {}
 
   get flows(): PaymentFlow<PendingPayment>[] {
     const providers = new Set(this.discovery.getProviders().map(({ instance }): unknown => instance));
     return [...providers].filter((each): each is PaymentFlow<PendingPayment> => each instanceof PaymentFlow);
   }
 
-  /** Rejects flows that share rows. One would ask its provider about the other's payments, and release them as lost. */
   onModuleInit(): void {
+    this.#requireOwnRows();
+    // Each flow has its own job. With a common one, a service that lacks the flow could win every tick.
+    const options = { everyMs: 1_000, onBusy: 'skip' } as const;
+    this.#jobs = this.flows.map((flow) =>
+      this.scheduled.oncePerTick(`pending payments ${flow.queueName}`, () => this.poll([flow]), options),
+    );
+  }
+
+  /** Polls each flow on one replica per second. */
+  @Cron('* * * * * *')
+  async tick(): Promise<void> {
+    await Promise.all(this.#jobs.map((job) => job()));
+  }
+
+  /** Rejects flows that share rows. One would ask its provider about the other's payments, and release them as lost. */
+  #requireOwnRows(): void {
     for (const flow of this.flows) {
       const { tablePath, discriminatorColumn, inheritanceTree } = flow.entityMetadata;
       // With single-table inheritance, an entity has only the rows of its own type and of its subtypes.
@@ -38,11 +58,9 @@ export class PendingPayments implements OnModuleInit {
     }
   }
 
-  /** Starts the due look-ups, on one replica per second. It does not await them, so one that hangs delays no others. */
-  @Cron('* * * * * *')
-  @Locked('pending payments', { onBusy: 'skip' })
-  async poll(): Promise<void> {
-    for (const flow of this.flows) {
+  /** Starts the due look-ups. It does not await them, so one that hangs delays no others. */
+  async poll(flows = this.flows): Promise<void> {
+    for (const flow of flows) {
       const warn = (what: string) => (error: unknown) =>
         Logger.warn(`${what}: ${String(error)}`, flow.constructor.name);
       const ids = await flow.takeDue(flow.lookUpsPerSecond).catch(warn('Polling'));
