@@ -67,18 +67,21 @@ export function rejectedCommitRules(open: () => Promise<Orm>): void {
     return { orm, book, ...(await orderWith(orm, book)) };
   }
 
-  it.each(['23505', '23503', '40001', '40P01'])('lets the method undo its steps after %s', async (code) => {
-    const { run, pay, state } = await failingAtCommit(code);
-    expect([await run(pay), await state()]).toEqual(['undone', { amounts: [1, -1], unfinished: 0 }]);
-  });
+  it.each(['23505', '23503', '40001', '40P01', 'P0001', 'P0002', '22012', '42501'])(
+    'lets the method undo its steps after %s',
+    async (code) => {
+      const { run, pay, state } = await failingAtCommit(code);
+      expect([await run(pay), await state()]).toEqual(['undone', { amounts: [1, -1], unfinished: 0 }]);
+    },
+  );
 
-  it.each(['P0001', '53100', '57014', '40003'])('sends no refund after %s', async (code) => {
+  it.each(['53100', '57014', '40003'])('sends no refund after %s', async (code) => {
     const { run, pay, state } = await failingAtCommit(code);
     expect([await run(pay), await state()]).toEqual([UNFINISHED, { amounts: [1], unfinished: 1 }]);
   });
 
   it.each([
-    ['', UNFINISHED, { amounts: [1], unfinished: 1 }],
+    ['', 'undone', { amounts: [1, -1], unfinished: 0 }],
     ["USING ERRCODE = ''check_violation''", 'undone', { amounts: [1, -1], unfinished: 0 }],
   ])('after a deferred trigger with RAISE EXCEPTION %s, ends as %s', async (option, outcome, expected) => {
     const { orm, run, pay, state } = await failingAtCommit('');
@@ -86,10 +89,10 @@ export function rejectedCommitRules(open: () => Promise<Orm>): void {
     expect([await run(pay), await state()]).toEqual([outcome, expected]);
   });
 
-  it('finishes a call that such a trigger has left unfinished, once it raises class 23', async () => {
-    const { orm, run, pay, state } = await failingAtCommit('P0001');
+  it('finishes a call that a trigger with a code of its own has left unfinished, once that is of class P0', async () => {
+    const { orm, run, pay, state } = await failingAtCommit('U0001');
     expect([await run(pay), await run(pay)]).toEqual([UNFINISHED, UNFINISHED]);
-    await orm.admin.query(rejectWith("''sold out'' USING ERRCODE = ''23P99''"));
+    await orm.admin.query(rejectWith("''sold out'' USING ERRCODE = ''P0999''"));
     expect([await run(pay), await state()]).toEqual(['undone', { amounts: [1, -1], unfinished: 0 }]);
   });
 

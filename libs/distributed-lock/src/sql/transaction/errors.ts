@@ -74,10 +74,11 @@ export function isServerRejection(error: unknown, code?: string): boolean {
 }
 
 /**
- * The responses of PostgreSQL to COMMIT that prove a rollback: a violated constraint, a serialization failure, a deadlock, and a
- * transaction that had failed before.
+ * The responses of PostgreSQL to COMMIT that prove a rollback: a serialization failure, a deadlock, a transaction that
+ * had failed before, and the errors of deferred constraints and triggers, which run before the commit. A trigger may
+ * raise an exception (class P0), or one of its statements may fail.
  */
-const REJECTS_COMMIT = /^(?:23[\dA-Z]{3}|40001|40P01|25P02)$/;
+const REJECTS_COMMIT = /^(?:(?:2[0-37F]|3[89]|4[24]|P0)[\dA-Z]{3}|40001|40P01|25P02)$/;
 
 /**
  * True if this error of a COMMIT proves a rollback surely enough to send a compensation, such as a refund. It is
