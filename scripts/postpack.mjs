@@ -5,6 +5,7 @@ import { tmpdir } from 'node:os';
 import { basename, dirname, join, resolve } from 'node:path';
 import { npm, REPOSITORY } from './prepare.mjs';
 
+const MODULE_TO_COPY = 'apps/demo-billing/src/pending-payments';
 const DEVELOPMENT_FIELDS = ['scripts', 'devDependencies', 'allowScripts'];
 
 const manifest = JSON.parse(readFileSync(join(REPOSITORY, 'package.json'), 'utf8'));
@@ -15,8 +16,8 @@ if (command === 'pack' && existsSync(tarball)) repack();
 function repack() {
   const staging = mkdtempSync(join(tmpdir(), 'repack-'));
   try {
-    for (const file of ['README.md', 'CHANGELOG.md', 'LICENSE'])
-      cpSync(join(REPOSITORY, file), join(staging, file));
+    for (const file of ['README.md', 'CHANGELOG.md', 'LICENSE', MODULE_TO_COPY])
+      cpSync(join(REPOSITORY, file), join(staging, file), { recursive: true });
     // The manifest's `files` selects the pages among these.
     cpSync(join(REPOSITORY, 'docs'), join(staging, 'docs'), {
       recursive: true,

@@ -1,4 +1,4 @@
-import { existsSync } from 'node:fs';
+import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { pathsBelow } from '../architecture/repository-files.js';
 import { openInEditor, type OpenFile } from './editor.js';
@@ -11,12 +11,22 @@ describe('the tarball of npm pack', () => {
   afterAll(() => library.remove());
 
   it('holds dist, package.json and what people read, and nothing else', () => {
-    const others = library.files.filter((file) => !/^(?:dist|docs)\//.test(file));
+    const others = library.files.filter((file) => !/^(?:apps|dist|docs)\//.test(file));
     expect(others.sort()).toEqual(['CHANGELOG.md', 'LICENSE', 'README.md', 'package.json']);
     expect(library.files.filter((file) => file.startsWith('dist/')).length).toBeLessThanOrEqual(56);
     expect(library.bytes).toBeLessThanOrEqual(1_100_000);
     expect(library.files.filter((file) => file.includes('.spec.') || file.endsWith('.tsbuildinfo'))).toEqual(
       [],
+    );
+  });
+
+  it('holds the pending-payments module, whose files name the release', () => {
+    const files = pathsBelow('apps/demo-billing/src/pending-payments').sort();
+    expect(library.files.filter((file) => file.startsWith('apps/')).sort()).toEqual(files);
+    const read = (file: string) => readFileSync(join(library.source, file), 'utf8');
+    const release = /"version": "(\d+\.\d+)/.exec(read('package.json'))![1];
+    expect(files.map((file) => read(file).split('\n')[1])).toEqual(
+      Array(3).fill(expect.stringContaining(`${NAME} ${release}.`)),
     );
   });
 
