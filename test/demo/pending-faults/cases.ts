@@ -20,6 +20,9 @@ export const SCENARIOS = [
   { flow: 'payouts', action: 'start' },
   { flow: 'payouts', action: 'settle', result: 'paid' },
   { flow: 'payouts', action: 'settle', result: 'failed' },
+  // The name of the hook becomes a part of the account's id, where replica.ts finds it.
+  { flow: 'payouts', action: 'settle', result: 'paid', hook: 'writing' },
+  { flow: 'payouts', action: 'settle', result: 'paid', hook: 'broken' },
 ] as const;
 
 const OPENING_CENTS = 1_000;
@@ -49,6 +52,7 @@ export class Case {
     const invoice = { tenant: 't', customer: 'c', amountMinor: 300n, currency: 'EUR', dueDate: '2026-01-31' };
     if (scenario.flow === 'payouts') await world.db.insert(BankAccount, { id, cents: OPENING_CENTS });
     else await world.db.insert(Invoice, { id, ...invoice, status: 'READY' });
+    if (this.#hook === 'writing') await world.db.insert(BankAccount, { id: `fees_${id}`, cents: 0 });
     if (scenario.action === 'start') return this.#request('first');
     await world.survivor.send(this.#request('first')).outcome;
     if ('result' in scenario) this.#finishAtProvider(scenario.result);
@@ -77,6 +81,9 @@ export class Case {
   async windUp(random: () => number, sinceMs: number): Promise<boolean> {
     this.#finishAtProvider(random() < 0.5 ? 'paid' : 'failed');
     const rows = await this.#rows();
+    for (const { id, problem, providerStatus } of this.#hook === 'broken' ? rows : [])
+      if (problem === 'booking-failed' && providerStatus === 'SUCCEEDED')
+        await this.world.survivor.run('payouts.resolve', id, 'SUCCEEDED_BY_HAND');
     const isBehind = ({ id, status, providerStatus }: PendingPayment) =>
       status === 'PENDING' ||
       (this.#payments.some(({ reference }) => reference === id) &&
@@ -111,7 +118,8 @@ export class Case {
         !sent.some(({ state }) => state === 'failed')
       )
         wrong.push('released without a failure');
-      if (problem === 'unknown-status' || problem === 'overdue') wrong.push(`still listed as ${problem}`);
+      if (problem === 'unknown-status' || problem === 'overdue' || problem === 'booking-failed')
+        wrong.push(`still listed as ${problem}`);
       if (!hasMoved && status === 'SUCCEEDED') wrong.push('booked without money');
     }
     const booked = rows.filter(({ status }) => status === 'SUCCEEDED').length;
@@ -120,10 +128,19 @@ export class Case {
         ? await this.#judgeAccount(booked)
         : await this.#judgeInvoice(booked)),
     );
+    if (this.#hook === 'writing') wrong.push(...(await this.#judgeHook(rows as Payout[], booked)));
     return {
       wrong: wrong.map((what) => `${this.id}: ${what}`),
       conflicts: rows.filter(({ problem }) => problem === 'conflict').length,
     };
+  }
+
+  async #judgeHook(rows: Payout[], booked: number): Promise<string[]> {
+    const { cents } = await this.world.db.findOneByOrFail(BankAccount, { id: `fees_${this.id}` });
+    const marked = rows.filter(({ iban }) => iban.endsWith('00 confirmed')).length;
+    return cents === booked && marked === booked
+      ? []
+      : [`${cents} fees and ${marked} marks after ${booked} payouts`];
   }
 
   async #judgeAccount(booked: number): Promise<string[]> {
@@ -161,17 +178,31 @@ export class Case {
    * locked.
    */
   async #age(): Promise<PendingPayment[]> {
-    const table = this.world.db.getRepository(this.#entity).metadata.tableName;
-    await this.world.db.query(
-      `UPDATE ${table} SET "createdAtMs" = "createdAtMs" - ${AGE_MS}, "checkAtMs" = "checkAtMs" - ${100 * AGE_MS}
-       WHERE id IN (SELECT id FROM ${table} WHERE "subjectId" = $1 FOR UPDATE SKIP LOCKED)`,
-      [this.id],
-    );
+    for (const { id } of await this.#rows())
+      await this.world.db.transaction('READ COMMITTED', async (manager) => {
+        const rows = manager.getRepository<PendingPayment>(this.#entity);
+        const [row] = await rows.find({
+          where: { id },
+          lock: { mode: 'pessimistic_write', onLocked: 'skip_locked' },
+        });
+        if (row)
+          await rows.update(
+            { id },
+            {
+              createdAtMs: row.createdAtMs - AGE_MS,
+              checkAtMs: row.checkAtMs && row.checkAtMs - 100 * AGE_MS,
+            },
+          );
+      });
     return this.#rows();
   }
 
   #rows(): Promise<PendingPayment[]> {
     return this.world.db.findBy<PendingPayment>(this.#entity, { subjectId: this.id });
+  }
+
+  get #hook() {
+    return 'hook' in this.scenario ? this.scenario.hook : undefined;
   }
 
   get #entity() {

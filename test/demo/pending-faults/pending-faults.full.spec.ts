@@ -1,5 +1,5 @@
 // Injects faults into the demo's checkouts and payouts, at each of their SQL statements and provider calls, in real
-// replicas on PostgreSQL and Redis. A replica suspends many commands at once, each at a different point, so that one
+// replicas on Redis and a database. A replica suspends many commands at once, each at a different point, so that one
 // kill or pause tests all those points.
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -23,14 +23,19 @@ const BATCH = 36;
 const SLOW_MS = 900_000;
 /** Indexes into `SCENARIOS`. */
 const [PAID_CHECKOUT, PAID_PAYOUT, FAILED_PAYOUT] = [1, 5, 6];
+const WITH_HOOKS = [...SCENARIOS.keys()].filter((index) => 'hook' in SCENARIOS[index]!);
+const PLAIN = [...SCENARIOS.keys()].filter((index) => !WITH_HOOKS.includes(index));
+
+type Kind = 'postgres' | 'mariadb';
+const unexpected = (error?: string) => (error?.includes('broken hook') ? undefined : error);
 
 const cleanups: (() => unknown)[] = [];
 afterEach(async () => {
   for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
 });
 
-async function startWorld(env: Record<string, string>, options: MockOptions = {}) {
-  const [database, redis] = [await databases.postgres.start(), await startRedis()];
+async function startWorld(env: Record<string, string>, options: MockOptions = {}, kind: Kind = 'postgres') {
+  const [database, redis] = [await databases[kind].start(), await startRedis()];
   const startProvider = () => MockProvider.start({ webhookOf: () => 'missing', ...options });
   const [provider, secondBank] = [await startProvider(), await startProvider()];
   cleanups.push(() => Promise.all([database.stop(), redis.stop(), provider.close(), secondBank.close()]));
@@ -63,15 +68,15 @@ async function startWorld(env: Record<string, string>, options: MockOptions = {}
   return { world, redis, replica, prepare };
 }
 
-async function start(isGuarded: boolean) {
-  const { world, redis, replica, prepare } = await startWorld({ GUARD: String(isGuarded) });
+async function start(isGuarded: boolean, scenarios = PLAIN, kind?: Kind) {
+  const { world, redis, replica, prepare } = await startWorld({ GUARD: String(isGuarded) }, {}, kind);
   let victim = replica();
 
   /** Runs a scenario without faults, and returns its statements and provider calls. */
   const callsOf = (scenario: number) =>
     eventually(async () => {
       const { calls, error } = await victim.send((await prepare(scenario, 'count')).command).outcome;
-      expect(error).toBeUndefined();
+      expect(unexpected(error)).toBeUndefined();
       return calls;
     }, SLOW_MS / 4);
 
@@ -81,12 +86,12 @@ async function start(isGuarded: boolean) {
    */
   async function warmUp(): Promise<void> {
     await victim.ready;
-    await Promise.all([...SCENARIOS.keys()].map(callsOf));
+    await Promise.all(scenarios.map(callsOf));
   }
 
   async function pointsFor(trouble: Trouble): Promise<Point[]> {
     const points: Point[] = [];
-    for (const scenario of SCENARIOS.keys()) {
+    for (const scenario of scenarios) {
       const calls = await callsOf(scenario);
       expect(calls).toEqual(
         expect.arrayContaining([expect.stringMatching(/^provider/), expect.stringMatching(/COMMIT/)]),
@@ -112,7 +117,10 @@ async function start(isGuarded: boolean) {
     const sent = prepared.map(({ command }, i) => victim.send({ ...command, fault: { ...points[i]!, how } }));
     const reached: boolean[] = [];
     const arrivals = sent.map(async ({ struck, outcome }, i) => {
-      reached[i] = await Promise.race([struck.then(() => true), outcome.then(({ error }) => !error)]);
+      reached[i] = await Promise.race([
+        struck.then(() => true),
+        outcome.then(({ error }) => !unexpected(error)),
+      ]);
     });
     // Wait until no more commands reach their fault points. A command can be stuck on a statement that it shares with a
     // suspended command. Its point is then retried in a later batch.
@@ -266,3 +274,21 @@ describeWithServers(['postgres', 'redis'], 'checkouts and payouts with a fault a
     SLOW_MS,
   );
 });
+
+for (const kind of ['postgres', 'mariadb'] as const)
+  describeWithServers(
+    [kind, 'redis'],
+    `hooks that write their own row, take a second lock or always fail, on ${kind}`,
+    () => {
+      it(
+        'lose no write and hide no money, with a fault at each call',
+        async () => {
+          const { run } = await start(true, WITH_HOOKS, kind);
+          for (const trouble of ['error', 'pause', 'emptied Redis', 'kill'] as const) {
+            expect({ trouble, ...(await run(trouble)) }).toMatchObject({ trouble, wrong: [], unreached: [] });
+          }
+        },
+        SLOW_MS,
+      );
+    },
+  );

@@ -9,11 +9,14 @@ import { ConfigModule } from '@nestjs/config';
 import { NestFactory } from '@nestjs/core';
 import { ScheduleModule } from '@nestjs/schedule';
 import { TypeOrmModule } from '@nestjs/typeorm';
-import { DistributedLockModule } from 'nestjs-distributed-lock';
-import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
+import mysql from 'mysql2';
+import { DistributedLockModule, lockKey, LockService } from 'nestjs-distributed-lock';
+import { connectionOptions, DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
+import type { EntityManager } from 'typeorm';
 
-import type { Payout } from '../../../apps/demo-billing/src/bank/payout.entity.js';
+import { BankAccount } from '../../../apps/demo-billing/src/bank/bank-account.entity.js';
+import { Payout } from '../../../apps/demo-billing/src/bank/payout.entity.js';
 import { Payouts } from '../../../apps/demo-billing/src/bank/payouts.js';
 import { InvoicesService } from '../../../apps/demo-billing/src/billing/invoices.service.js';
 import { CheckoutModule } from '../../../apps/demo-billing/src/checkout/checkout.module.js';
@@ -76,6 +79,27 @@ Object.assign(pg.Client.prototype, {
       : send();
   },
 });
+// The same for `mysql2`, which TypeORM calls with a callback. Pooled and single connections have one base class.
+type Callback = (error: unknown, ...results: unknown[]) => void;
+const mysqlBase = Object.getPrototypeOf(mysql.Connection.prototype) as {
+  query: (...args: unknown[]) => unknown;
+};
+const mysqlQuery = mysqlBase.query;
+mysqlBase.query = function (...args) {
+  if (!running.getStore() || typeof args.at(-1) !== 'function') return mysqlQuery.apply(this, args);
+  const done = args.pop() as Callback;
+  const first = args[0] as string | { sql: string };
+  const send = () =>
+    new Promise<unknown[]>((resolve, reject) => {
+      mysqlQuery.call(this, ...args, (error: Error | null, ...results: unknown[]) =>
+        error ? reject(error) : resolve(results),
+      );
+    });
+  return void struck((typeof first === 'string' ? first : first.sql).trim().slice(0, 40), send).then(
+    (results) => done(null, ...results),
+    done,
+  );
+};
 const send = fetch;
 globalThis.fetch = (url, init) => struck(`provider ${init?.method ?? 'GET'}`, () => send(url, init));
 
@@ -90,6 +114,19 @@ class TwoBankPayouts extends Payouts {
     return this.#bankOf(row).find(row);
   }
 
+  /** By the account's id, it always fails, or it writes its own row and books a fee under a second lock. */
+  protected override async confirm(...args: unknown[]): Promise<void> {
+    const [manager, { id, subjectId, iban }] = args as [EntityManager, Payout];
+    if (subjectId.includes('broken')) throw new Error('broken hook');
+    if (!subjectId.includes('writing')) return;
+    await manager.update(Payout, { id }, { iban: `${iban} confirmed` });
+    const fees = { id: `fees_${subjectId}` };
+    await app.get(LockService).withLock(lockKey('account:<id>')(fees), async () => {
+      const { cents } = await manager.findOneByOrFail(BankAccount, fees);
+      await manager.update(BankAccount, fees, { cents: cents + 1 });
+    });
+  }
+
   #bankOf({ iban }: Payout): TwoBankPayouts {
     const config = { ...appConfig(), ...(iban.startsWith('FR') && { gatewayUrl: SECOND_BANK_URL }) };
     return new Payouts(new ProviderClient(config, undefined as never)) as TwoBankPayouts;
@@ -102,7 +139,7 @@ const app = await NestFactory.createApplicationContext(
     module: class Replica {},
     imports: [
       ConfigModule.forRoot({ isGlobal: true, ignoreEnvFile: true, load: [appConfig] }),
-      TypeOrmModule.forRoot({ type: 'postgres', url: DATABASE_URL!, poolSize: 45, ...SCHEMA }),
+      TypeOrmModule.forRoot({ ...connectionOptions(DATABASE_URL!), poolSize: 45, ...SCHEMA }),
       DistributedLockModule.forRoot({
         store: LOCK_STORE,
         idempotency: { store: DATABASE_URL },
