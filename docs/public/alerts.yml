@@ -67,7 +67,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: A replica gave up on a run of "{{ $labels.template }}" ({{ $labels.reason }}).
-          description: Its log names the planned time. If no other replica did that run, start the job manually.
+          description: Its log names the planned time. If no other replica did that run, and its work is still needed, repeat the tick in the dashboard.
 
       - alert: LockRenewalsLate
         expr: histogram_quantile(0.99, sum by (le, store) (rate({__name__=~"distributed_lock_renewal_delay(_seconds)?_bucket"}[5m]))) > 5
@@ -105,13 +105,29 @@ groups:
           summary: A call with steps has been unfinished for {{ $value | humanizeDuration }}.
           description: A customer may be charged without a booking. Open the dashboard, or run "npx nestjs-distributed-lock calls".
 
+      # Replicas on which a job is disabled do not count. If your workers export no metrics, remove the "unless" clause.
       - alert: JobNotSucceeding
-        expr: max by (scheduled_job) (distributed_lock_ticks_since_success) > 0
+        expr: max by (scheduled_job) (distributed_lock_ticks_since_success unless distributed_lock_job_enabled == 0) > 0
         for: 1h
         labels: { severity: warning }
         annotations:
           summary: The job "{{ $labels.scheduled_job }}" failed or was missed, and has not succeeded for an hour since.
-          description: Read its error in the log, and repeat the tick in the dashboard.
+          description: Read its error in the dashboard. Then repeat the tick, or mark it as handled.
+
+      # A job was enabled on targets that are now down, or whose whole scrape job has stopped reporting.
+      # A deploy that removes or disables a job does not fire it, because the new replicas still report.
+      - alert: JobHasNoReplica
+        expr: >-
+          max by (scheduled_job) (
+            (max_over_time(distributed_lock_job_enabled[4d]) == 1 and on (job, instance) up == 0)
+            or (max_over_time(distributed_lock_job_enabled[4d]) == 1 unless on (job) (distributed_lock_job_enabled or distributed_lock_held))
+          )
+          unless max by (scheduled_job) (distributed_lock_job_enabled) == 1
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: No replica that schedules the job "{{ $labels.scheduled_job }}" is up.
+          description: Start the workers. Then look for missed ticks in the dashboard.
 
       - alert: IdempotencyRecordsLost
         expr: >-

@@ -77,6 +77,9 @@ function checkOut(release: Release, application: string) {
   const root = sourcesOf(release);
   const { paths } = JSON.parse(readFileSync(join(root, 'tsconfig.json'), 'utf8')).compilerOptions;
   const sourceOf = (name: string) => `../../${paths[name][0]}`;
+  // The browser code of a release is not checked out. Its dashboard serves its data, and an empty page.
+  const assets = join(root, 'libs/distributed-lock/src/dashboard/assets.ts');
+  if (existsSync(assets)) writeFileSync(assets, "export const pageAssets = { html: '', css: '', js: '' };");
   for (const file of [application, 'test/support/store-places.ts']) {
     mkdirSync(dirname(join(root, file)), { recursive: true });
     writeFileSync(

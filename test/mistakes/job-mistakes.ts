@@ -15,7 +15,7 @@ export const JOB_MISTAKES = [
     name: 'a catch-up is not checked under the lock of its job',
     ...JOBS,
     file: 'core/scheduling/ticks.ts',
-    instead: 'catchUpChecks.set(tick, () => this.#dropIfSuperseded(leases));',
+    instead: 'this.#body.isSuperseded = () => this.#dropIfSuperseded(leases);',
     write: '',
     test: 'while it waits for the lock',
   },

@@ -421,12 +421,15 @@ describe('repeat()', () => {
     expect(runs).toEqual(['03-01T06:00', 'a', '03-01T06:00', 'b']);
   });
 
-  it('rejects a perTick call whose record may have expired', async () => {
+  it('replays a perTick call that is older than its retentionMs', async () => {
     const app = await failedOn(Payouts);
     failure = undefined;
     await advance(HOUR);
-    await expect(app.jobs.repeat('payouts', TICK)).rejects.toThrow(/payout:a.*retentionMs/);
-    expect([runs, await lastTick(app)]).toEqual([['03-01T06:00', 'a', '03-01T06:00'], '03-01T06:00 failed']);
+    await app.jobs.repeat('payouts', TICK);
+    expect([runs, await lastTick(app)]).toEqual([
+      ['03-01T06:00', 'a', '03-01T06:00', 'b'],
+      '03-01T06:00 done',
+    ]);
   });
 
   it('is not what fireOnTick() does, which gets the current time and rejects perTick', async () => {

@@ -118,7 +118,11 @@ describe('a retry above @Locked', () => {
   it('logs the error once when all attempts have failed', async () => {
     for (const name of 'ab') await replica([job(name, [Retry(2, 100)], fail)]);
     await advance(60_000);
-    expect([runs, await isDone(), log]).toEqual([['a', 'a'], true, ['Error: supplier unavailable']]);
+    expect([runs, await isDone(), log]).toEqual([
+      ['a', 'a'],
+      true,
+      ['Error: supplier unavailable', expect.stringContaining('[RUN_FAILED]')],
+    ]);
   });
 
   it('gets the result of each attempt', async () => {

@@ -120,17 +120,19 @@ export function settle(id: string, change: CallChange): Promise<ChangeReport | E
   });
 }
 
-export function repeatTick(
-  name: string,
-  plannedAt: string,
-  reason: string,
+export function changeTick(
+  route: 'repeat' | 'repeat/handled',
+  change: { name: string; plannedAt: string; reason: string; confirmed: boolean },
 ): Promise<{ readonly state: string } | Error> {
-  return request('repeat', 'The application did not respond. Check whether the job is running.', {
+  return request(route, 'The application did not respond. Check the state of the job.', {
     method: 'POST',
     headers: { 'content-type': 'application/json' },
-    body: JSON.stringify({ name, plannedAt, reason }),
+    body: JSON.stringify(change),
   });
 }
+
+/** The application has rejected a request, and accepts it once the operator confirms the risk in the message. */
+export class ConfirmationRequired extends Error {}
 
 /**
  * Calls a route of the dashboard. On failure it resolves with an `Error`, and never rejects. Only the HTTP status
@@ -145,6 +147,7 @@ async function request<Result>(
     const response = await fetch(urlOf(path), init);
     if (response.ok) return (await response.json()) as Result;
     const { error } = (await response.json()) as { readonly error?: unknown };
+    if (response.status === 428) return new ConfirmationRequired(String(error));
     return new Error(
       typeof error === 'string'
         ? error

@@ -35,6 +35,10 @@ export function clockTime(at: Date, timeZoneName?: 'short'): string {
   });
 }
 
+/** The view is JSON, so its dates arrive as text. */
+export const isoOf = (at: Date): string => new Date(at).toISOString();
+export const timeOf = (at: Date): string => clockTime(new Date(at), 'short');
+
 const STORE_NAMES: Readonly<Record<string, string>> = {
   redis: 'Redis',
   redlock: 'Redis',

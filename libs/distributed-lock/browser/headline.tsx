@@ -18,7 +18,7 @@ import {
   storeName,
   usualTime,
 } from './format.js';
-import { isRepeatable } from './jobs.js';
+import { byUrgency, needsAction } from './jobs.js';
 import { remainingSeconds, state } from './state.js';
 import { Time } from './widgets.js';
 
@@ -105,19 +105,24 @@ function currentStatus(): Status {
 }
 
 function unsuccessfulJob({ jobs }: DashboardView): Status | undefined {
-  const [job, ...others] = jobs?.list.filter(({ lastTick }) => isRepeatable(lastTick)) ?? [];
-  if (!job) return undefined;
+  const [job, ...others] = byUrgency(jobs?.list ?? []).filter(needsAction);
+  const tick = job?.unresolvedTicks[0];
+  if (!job || !tick) return undefined;
   return {
     id: `job ${job.name}`,
     tone: 'look',
     title: [
-      'The last run of ',
+      tick.plannedAt === job.lastTick?.plannedAt ? 'The last run of ' : 'An earlier run of ',
       <b>{job.name}</b>,
-      job.lastTick?.state === 'failed' ? ' has failed.' : ' was missed.',
+      tick.state === 'failed'
+        ? ' has failed.'
+        : tick.state === 'missed'
+          ? ' was missed.'
+          : ' has left no record.',
     ],
     text: [
       'No replica repeats it by itself. ',
-      others.length > 0 && `${plural(others.length, 'other job')} did not succeed either.`,
+      others.length > 0 && `${plural(others.length, 'other job needs', 'other jobs need')} a look too.`,
     ],
   };
 }

@@ -1,117 +1,182 @@
 import type { JSX } from 'preact';
-import { useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { useState } from 'preact/hooks';
 
+import { printable } from '../src/core/errors/printable.js';
 import type { DashboardView } from '../src/dashboard/view.js';
-import { repeatTick } from './api.js';
-import { classes, clockTime } from './format.js';
-import { isOutdated, showToast, state } from './state.js';
+import { classes, count, duration, isoOf, plural, processName, timeOf } from './format.js';
+import { isOutdated, state } from './state.js';
+import { TickDialog, type TickAction } from './tick-dialog.js';
 
-type JobStatus = NonNullable<DashboardView['jobs']>['list'][number];
-type TickStatus = JobStatus['unsuccessfulTicks'][number];
+type Job = NonNullable<DashboardView['jobs']>['list'][number];
+type Run = Job['runs'][number];
+type Tick = Job['unresolvedTicks'][number];
+/** Undefined if the dashboard is read-only. */
+type OnAction = ((action: TickAction) => void) | undefined;
 
 const LABELS = {
   running: 'Running',
   done: 'Done',
+  succeeded: 'Done',
   failed: 'Failed',
   missed: 'Missed',
-  ended: 'Ended, result unknown',
+  ended: 'Skipped, or result unknown',
   unknown: 'No record',
+  interrupted: 'Interrupted',
+  rejected: 'Repeat rejected',
+  handled: 'Marked as handled',
 } as const;
+/** A job may have a hundred failed ticks. The older ones are folded, so that other jobs stay in sight. */
+const UNFOLDED_TICKS = 2;
+/** A run that ends later than this after its planned time, such as a repeat, shows when it has ended. */
+const LATE_END_MS = 60_000;
 
-export const isRepeatable = (tick: TickStatus | null): boolean =>
-  tick?.state === 'failed' || tick?.state === 'missed';
-/** The view is JSON, so its dates arrive as text. */
-const isoOf = (at: Date): string => new Date(at).toISOString();
-const timeOf = (at: Date): string => clockTime(new Date(at), 'short');
+export const needsAction = (job: Job): boolean => job.unresolvedTicks.length > 0;
 
-/** The scheduled jobs that match the search. Failed and missed ones come first. */
+/** First the jobs that have not succeeded since their failure, then those that have, then the healthy ones. */
+export function byUrgency(jobs: readonly Job[]): Job[] {
+  const urgency = (job: Job): number => Number(needsAction(job)) + Number(job.unsuccessfulTicks.length > 0);
+  // During a rolling deploy, the view may come from a replica of 0.7, which sends no history.
+  const defaultsOf = (job: Job): Partial<Job> => ({
+    runs: [],
+    unresolvedTicks: job.unsuccessfulTicks,
+    isEnabled: true,
+  });
+  return jobs.map((job) => ({ ...defaultsOf(job), ...job })).sort((a, b) => urgency(b) - urgency(a));
+}
+
+/** The scheduled jobs that match the search. */
 export function Jobs({ view: { jobs, mayRelease } }: { view: DashboardView }): JSX.Element | null {
-  const [repeating, setRepeating] = useState<JobStatus>();
+  const [action, setAction] = useState<TickAction>();
   const find = state.query.find.trim().toLowerCase();
-  const rows = jobs?.list.filter(({ name }) => name.toLowerCase().includes(find)) ?? [];
+  const rows = byUrgency(jobs?.list.filter(({ name }) => name.toLowerCase().includes(find)) ?? []);
   if (rows.length === 0) return null;
-  rows.sort((a, b) => Number(isRepeatable(b.lastTick)) - Number(isRepeatable(a.lastTick)));
+  const troubled = rows.filter(needsAction).length;
   return (
     <section
       id="jobs"
       class={classes({ stale: isOutdated() || !!jobs?.isOutdated })}
       aria-label="Scheduled jobs"
     >
-      <h2>Scheduled jobs {jobs?.isOutdated && <span class="soft">could not be updated</span>}</h2>
+      <h2>
+        Scheduled jobs{' '}
+        <span class="soft small">
+          {troubled > 0
+            ? `${count(troubled)} of ${count(rows.length)} ${troubled === 1 ? 'needs' : 'need'} a look`
+            : count(rows.length)}
+          {jobs?.isOutdated && ' · could not be updated'}
+        </span>
+        {rows.length > 10 && (
+          <button class="link small" onClick={() => document.getElementById('locks-title')?.scrollIntoView()}>
+            Skip to held locks
+          </button>
+        )}
+      </h2>
       <ul>
-        {rows.map((job) => {
-          const { name, schedule, nextTickAt, lastTick } = job;
-          const tick = job.unsuccessfulTicks.find(isRepeatable);
-          return (
-            <li class={classes({ look: isRepeatable(lastTick) })}>
-              <span class="key">{name}</span>
-              <span>
-                <b>{LABELS[lastTick?.state ?? 'unknown']}</b>{' '}
-                {lastTick && <span class="soft small">{timeOf(lastTick.plannedAt)}</span>}
-              </span>
-              <span class="soft small">
-                {schedule}
-                {nextTickAt && ` · next ${timeOf(nextTickAt)}`}
-              </span>
-              {tick && mayRelease && (
-                <button class="button" aria-label={`Repeat ${name}`} onClick={() => setRepeating(job)}>
-                  Repeat…
-                </button>
-              )}
-              {tick && !mayRelease && (
-                <code class="run">{`jobs.repeat(${JSON.stringify(name)}, new Date("${isoOf(tick.plannedAt)}"))`}</code>
-              )}
-            </li>
-          );
-        })}
+        {rows.map((job) => (
+          <JobRow key={job.name + job.schedule} job={job} onAction={mayRelease ? setAction : undefined} />
+        ))}
       </ul>
-      {repeating && <RepeatDialog job={repeating} onClose={() => setRepeating(undefined)} />}
+      {action && <TickDialog {...action} onClose={() => setAction(undefined)} />}
     </section>
   );
 }
 
-/** Confirms a repeat. It sends the planned time, so it never repeats a later tick. */
-function RepeatDialog({ job, onClose }: { job: JobStatus; onClose: () => void }): JSX.Element {
-  const dialog = useRef<HTMLDialogElement>(null);
-  const [isSending, setSending] = useState(false);
-  useLayoutEffect(() => dialog.current?.showModal(), []);
-  const submit = async (event: Event): Promise<void> => {
-    event.preventDefault();
-    const fields = new FormData(event.currentTarget as HTMLFormElement);
-    setSending(true);
-    const result = await repeatTick(job.name, fields.get('tick') as string, fields.get('reason') as string);
-    dialog.current?.close();
-    showToast(result instanceof Error ? result.message : `${job.name} is ${result.state}.`);
-  };
+function JobRow({ job, onAction }: { job: Job; onAction: OnAction }): JSX.Element {
+  const { name, schedule, nextTickAt, lastTick, isEnabled, runs, unresolvedTicks } = job;
+  const [isOpen, setOpen] = useState(false);
+  const ticks = unresolvedTicks.map((tick) => (
+    <UnresolvedTick key={isoOf(tick.plannedAt)} job={job} tick={tick} onAction={onAction} />
+  ));
   return (
-    <dialog ref={dialog} aria-labelledby="repeat-title" onClose={onClose}>
-      <h2 id="repeat-title">Repeat {job.name}?</h2>
-      <form method="dialog" onSubmit={(event) => void submit(event)}>
-        <p class="advice look">
-          <b>The job runs from its start.</b> Only its completed idempotent calls are replayed. Everything
-          else happens again.
-        </p>
-        <label>
-          Tick
-          <select name="tick">
-            {job.unsuccessfulTicks.filter(isRepeatable).map(({ plannedAt, state: result }) => (
-              <option value={isoOf(plannedAt)}>{`${timeOf(plannedAt)}, ${result}`}</option>
-            ))}
-          </select>
-        </label>
-        <label>
-          Reason, kept in the log
-          <input name="reason" required maxLength={200} autocomplete="off" autofocus />
-        </label>
-        <div class="acts">
-          <button type="button" class="button" onClick={() => dialog.current?.close()}>
-            Cancel
+    <li>
+      <details onToggle={({ currentTarget }) => setOpen(currentTarget.open)}>
+        <summary>
+          <span class="key">{name}</span>
+          <span>
+            <b>{LABELS[lastTick?.state ?? 'unknown']}</b>{' '}
+            {lastTick && <span class="soft small">{timeOf(lastTick.plannedAt)}</span>}
+          </span>
+          <span class="soft small">
+            {schedule}
+            {isEnabled ? nextTickAt && ` · next ${timeOf(nextTickAt)}` : ' · disabled on this replica'}
+          </span>
+          <span class="link small">{isOpen ? 'Hide runs' : 'Show runs'}</span>
+        </summary>
+        {isOpen && runs.map((run) => <Outcome label={LABELS[run.result]} at={run.plannedAt} run={run} />)}
+        {isOpen && runs.length === 0 && <p class="outcome soft">No run is recorded.</p>}
+      </details>
+      {ticks.slice(0, UNFOLDED_TICKS)}
+      {ticks.length > UNFOLDED_TICKS && (
+        <details>
+          <summary class="link small">
+            {plural(ticks.length - UNFOLDED_TICKS, 'earlier tick needs', 'earlier ticks need')} a look
+          </summary>
+          {ticks.slice(UNFOLDED_TICKS)}
+        </details>
+      )}
+    </li>
+  );
+}
+
+function UnresolvedTick({
+  job: { name, runs },
+  tick,
+  onAction,
+}: {
+  job: Job;
+  tick: Tick;
+  onAction: OnAction;
+}): JSX.Element {
+  const { plannedAt } = tick;
+  const own = runs.filter((run) => isoOf(run.plannedAt) === isoOf(plannedAt));
+  const run =
+    own.find(({ result }) => result === 'failed') ?? own.find(({ result }) => result === 'interrupted');
+  const subject = `${name} of ${timeOf(plannedAt)}`;
+  const wasRejected = own[0]?.result === 'rejected';
+  return (
+    <div class="unresolved">
+      <Outcome label={LABELS[tick.state]} at={plannedAt} run={run} />
+      {tick.state === 'failed' && !run?.error && (
+        <p class="soft small">The error is not stored. It is in the log.</p>
+      )}
+      {wasRejected && (
+        <p class="soft small">The last repeat was rejected, because completed calls might run again.</p>
+      )}
+      {onAction ? (
+        <div class="choices">
+          <button
+            class="button"
+            aria-label={`Repeat ${subject}`}
+            onClick={() => onAction({ route: 'repeat', name, plannedAt, wasRejected })}
+          >
+            Repeat…
           </button>
-          <button class="button stop" disabled={isSending}>
-            Repeat the tick
+          <button
+            class="button"
+            aria-label={`Mark as handled: ${subject}`}
+            onClick={() => onAction({ route: 'repeat/handled', name, plannedAt })}
+          >
+            Mark as handled…
           </button>
         </div>
-      </form>
-    </dialog>
+      ) : (
+        <code class="run">{`jobs.repeat(${JSON.stringify(name)}, new Date("${isoOf(plannedAt)}"))`}</code>
+      )}
+    </div>
+  );
+}
+
+function Outcome({ label, at, run }: { label: string; at: Date; run: Run | undefined }): JSX.Element {
+  return (
+    <p class="outcome">
+      <b>{label}</b> {timeOf(at)}
+      {run && (
+        <span class="soft">{` · on ${processName(run.replica)} · took ${duration(run.durationMs)}`}</span>
+      )}
+      {run && new Date(run.endedAt).getTime() - new Date(at).getTime() > LATE_END_MS && (
+        <span class="soft"> · ended {timeOf(run.endedAt)}</span>
+      )}
+      {run?.error && <samp>{printable(run.error)}</samp>}
+    </p>
   );
 }

@@ -33,6 +33,7 @@ function Dashboard(): JSX.Element {
             {view?.calls && <Calls calls={view.calls} />}
             {view && <Jobs view={view} />}
             <section class={classes({ locks: true, stale: isOutdated() })} aria-label="Held locks">
+              {Boolean(view?.jobs?.list.length) && <h2 id="locks-title">Held locks</h2>}
               <Toolbar />
               {view?.only && (
                 <p class="advice" id="partial">

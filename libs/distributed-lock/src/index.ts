@@ -126,6 +126,8 @@ export {
   Leading,
   ScheduledJobs,
   type ScheduledJobOptions,
+  type JobHistory,
+  type JobRun,
   type JobStatus,
   LockContext,
   Locked,

@@ -168,18 +168,18 @@ export {
   repeatTick,
   requireRepeatable,
   runOncePerTick,
-  skipCurrentTick,
   TickQueue,
-  unlessSuperseded,
   type HeldTick,
   type Tick,
 } from './scheduling/ticks.js';
+export { isConfirmable, needsConfirmation } from './scheduling/confirmation.js';
+export { keysOfLimitedJobs, runJobBody, skipCurrentTick } from './scheduling/job-body.js';
 export { TickMarkers } from './scheduling/tick-markers.js';
 export {
   claimCatchUp,
-  readRecentTicks,
   recordMissedTicks,
   reportMissedTicks,
+  TickReader,
   type TickStatus,
   type PastTicks,
 } from './scheduling/tick-history.js';

@@ -6,7 +6,7 @@ import { defer, ReplaySubject, timer, type Observable } from 'rxjs';
 import { exhaustMap, share, takeUntil } from 'rxjs/operators';
 
 import { hasCode, LockService, WarnOnce, withinTime, type ClusterSnapshot, warn } from '../core/index.js';
-import { idempotencyOf, ScheduledJobs, type JobStatus } from '../nest/index.js';
+import { idempotencyOf, ScheduledJobs, type JobOverview } from '../nest/index.js';
 import { CallWatch, NO_CALLS, type CallsSnapshot } from './call-watch.js';
 import { DASHBOARD_OPTIONS, type DashboardSettings } from './options.js';
 
@@ -26,7 +26,7 @@ export interface Snapshot extends ClusterSnapshot {
   /** The idempotent calls that need an operator's attention. Absent if the application has no idempotency store. */
   readonly calls?: CallsSnapshot | undefined;
   /** Absent until the scheduled jobs have been read. `isOutdated` is true if the latest read has failed. */
-  readonly jobs?: { readonly list: readonly JobStatus[]; readonly isOutdated: boolean } | undefined;
+  readonly jobs?: { readonly list: readonly JobOverview[]; readonly isOutdated: boolean } | undefined;
 }
 
 const POLL_INTERVAL_MS = 1_000;
@@ -102,7 +102,7 @@ export class LockFeed {
     const { clock } = this.locks;
     if (clock.monotonicMs() < this.#jobsDueAtMs) return;
     this.#jobsDueAtMs = Infinity;
-    const list = await this.scheduledJobs.list().catch(() => undefined);
+    const list = await this.scheduledJobs.overview().catch(() => undefined);
     this.#jobs = { list: list ?? this.#jobs?.list ?? [], isOutdated: !list };
     this.#jobsDueAtMs = clock.monotonicMs() + JOBS_INTERVAL_MS;
   }

@@ -11,6 +11,7 @@ import {
   didNotRun,
   findHeld,
   hasCode,
+  isConfirmable,
   isLockError,
   LockConfigInvalidError,
   LockService,
@@ -40,6 +41,13 @@ interface HttpResponse {
   /** The underlying Node.js response, in Fastify. */
   readonly raw?: ServerResponse;
   hijack?(): void;
+}
+
+interface TickChange {
+  readonly job: string;
+  readonly plannedAt: Date;
+  readonly reason: string;
+  readonly confirmed: boolean;
 }
 
 /** Allows only the dashboard's own files. Lock keys can contain user input, which the browser must never execute. */
@@ -198,10 +206,33 @@ export class DashboardRoutes {
   }
 
   @Post('repeat')
-  async repeat(
-    @Req() { headers }: HttpRequest,
+  repeat(@Req() request: HttpRequest, @Body() given: unknown, @Res() response: HttpResponse): Promise<void> {
+    return this.#changeTick(request, given, response, async (change) =>
+      sendJson(response, ...(await this.#startRepeat(change))),
+    );
+  }
+
+  @Post('repeat/handled')
+  markHandled(
+    @Req() request: HttpRequest,
     @Body() given: unknown,
     @Res() response: HttpResponse,
+  ): Promise<void> {
+    const mark = async ({ job, plannedAt, reason }: TickChange): Promise<object> => {
+      await this.feed.scheduledJobs.markHandled(job, plannedAt);
+      warn('RUN_HANDLED', { job, plannedAt: plannedAt.toISOString(), reason });
+      return { state: 'marked as handled' };
+    };
+    return this.#changeTick(request, given, response, (change) =>
+      this.#respond(response, () => mark(change), 409),
+    );
+  }
+
+  async #changeTick(
+    { headers }: HttpRequest,
+    given: unknown,
+    response: HttpResponse,
+    apply: (change: TickChange) => Promise<void>,
   ): Promise<void> {
     if (!this.#mayChange(headers))
       return sendJson(response, 403, { error: 'This page only reads. Nothing ran.' });
@@ -213,21 +244,26 @@ export class DashboardRoutes {
     if (Number.isNaN(plannedAt.getTime()))
       return reject('The field plannedAt must be a string such as 2026-03-01T06:00:00Z.');
     if (!reason?.trim()) return reject('The field reason must be a non-empty string.');
-    sendJson(response, ...(await this.#startRepeat(job, plannedAt, reason.trim())));
+    await apply({ job, plannedAt, reason: reason.trim(), confirmed: body['confirmed'] === true });
   }
 
   /**
    * Runs a failed or missed tick again, and resolves with the status and body of the HTTP response. 202 means that the
-   * repeat was accepted and holds the tick's lock, but has not ended within {@link REPEAT_RESPONSE_MS}.
+   * repeat was accepted and holds the tick's lock, but has not ended within {@link REPEAT_RESPONSE_MS}. 428 means
+   * that the operator has to confirm a risk first.
    */
-  #startRepeat(job: string, plannedAt: Date, reason: string): Promise<[number, object]> {
+  #startRepeat({ job, plannedAt, reason, confirmed }: TickChange): Promise<[number, object]> {
     const time = plannedAt.toISOString();
     let timer: { cancel(): void } | undefined;
     let hasResponded = false;
     return new Promise((resolve) => {
       const onAccepted = (): void => {
         if (timer) return;
-        warn('RUN_REPEAT_REQUESTED', { job, plannedAt: time, reason });
+        warn('RUN_REPEAT_REQUESTED', {
+          job,
+          plannedAt: time,
+          reason: confirmed ? `${reason} (risk confirmed)` : reason,
+        });
         timer = this.locks.clock.schedule(REPEAT_RESPONSE_MS, () => {
           hasResponded = true;
           resolve([202, { state: 'running' }]);
@@ -236,11 +272,12 @@ export class DashboardRoutes {
       const onError = (error: unknown): void => {
         if (hasResponded)
           escapingLogger.error(`The repeat of "${job}" planned for ${time} has failed: ${String(error)}`);
+        else if (isConfirmable(error)) resolve([428, { error: error.message }]);
         else if (isLockError(error) && didNotRun(error)) resolve([409, { error: error.message }]);
         else resolve([500, { error: `${job} has failed: ${String(error)}` }]);
       };
       void this.feed.scheduledJobs
-        .repeatObserved(job, plannedAt, onAccepted)
+        .repeatObserved(job, plannedAt, { onAccepted, confirmed })
         .then(() => resolve([200, { state: 'done' }]), onError)
         .finally(() => timer?.cancel());
     });

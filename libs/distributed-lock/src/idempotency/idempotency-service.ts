@@ -36,7 +36,13 @@ import {
 import { claimRunAndSettle } from './attempts/claim-run-settle.js';
 import { retryClaim } from './claims/claiming.js';
 import { encodeResult } from './attempts/results.js';
-import { keyedByTick, requireRetainedRecord, warnIfOfEarlierTick } from './attempts/scheduled-calls.js';
+import {
+  keptForRepeats,
+  keyedByTick,
+  trackOpenCall,
+  requireRetainedRecord,
+  warnIfOfEarlierTick,
+} from './attempts/scheduled-calls.js';
 import { LocalCall, LocalCalls } from './claims/local-calls.js';
 import { RecordLeases, type RunOnceCall } from './claims/owned-record.js';
 import { legacyIdentitiesOf, withExistingRecord } from './claims/legacy-records.js';
@@ -398,6 +404,11 @@ export class IdempotencyService {
     return 'forgotten';
   }
 
+  /** @internal True with the option `encryption`. The text of an error must then not be stored in clear. */
+  get isEncrypted(): boolean {
+    return this.options.encryption !== undefined;
+  }
+
   /**
    * Resolves a call with an unknown outcome: every retry then gets `value`.
    *
@@ -471,14 +482,17 @@ export class IdempotencyService {
   }
 
   #callOf<T>(key: string | IdempotentCall, options: RunOnceOptions<T> = {}): RunOnceCall<T> {
-    const resolved = resolveOptions(options, this.#defaults, this.#store);
+    const given = resolveOptions(options, this.#defaults, this.#store);
     const run = currentExecution()?.scheduledRun;
+    const resolved = options.perTick ? keptForRepeats(given, run) : given;
     // In a scheduled job, extend the default `waitMs` by `leaseMs`. The job may be repeating the tick of a crashed
     // replica, whose record stays claimed for up to `leaseMs`.
     const outwaitsLease = options.waitMs === undefined && run !== undefined;
     const keyed = options.perTick ? keyedByTick(key, run, resolved.steps?.recovery?.call.key) : key;
     const identity = identify(keyed, this.#keys);
-    if (options.perTick && run) requireRetainedRecord(run, this.#clock, identity.key, resolved.retentionMs);
+    if (options.perTick && run) requireRetainedRecord(run, this.#clock, identity.key, given.retentionMs);
+    const tellTick =
+      options.perTick && run ? trackOpenCall(run, identity.id, given.steps !== undefined) : undefined;
     const call: RunOnceCall<T> = {
       identity,
       legacyIdentities: this.findsLegacyRecords ? legacyIdentitiesOf(keyed, identity, this.#keys) : undefined,
@@ -497,6 +511,7 @@ export class IdempotencyService {
       fences: this.#fences,
       emit: (details) => {
         this.#reports.note(identity, details);
+        tellTick?.(details);
         this.#listeners.emit(identity, details, resolved.steps?.recovery !== undefined);
         if (run && !options.perTick && details.type === 'replayed') this.#checkReplay(call, run);
       },

@@ -1,7 +1,7 @@
 // Reads the state of the scheduled jobs when the metrics are collected. `LockMetricsModule` passes it to the gauge.
 
 import { withinTime, type Clock } from '../core/index.js';
-import type { JobStatus, ScheduledJobs } from '../nest/index.js';
+import type { LocalJobStatus, ScheduledJobs } from '../nest/index.js';
 import type { LockState } from './signals.js';
 
 /**
@@ -15,11 +15,11 @@ const TIMEOUT_MS = 1_000;
  * that a store outage does not resolve a firing alert.
  */
 export function jobStatesOf(jobs: ScheduledJobs, clock: Clock): LockState['jobs'] {
-  let reading: Promise<readonly JobStatus[]> | undefined;
-  let last: readonly JobStatus[] = [];
-  const read = (): Promise<readonly JobStatus[]> =>
+  let reading: Promise<readonly LocalJobStatus[]> | undefined;
+  let last: readonly LocalJobStatus[] = [];
+  const read = (): Promise<readonly LocalJobStatus[]> =>
     (reading ??= jobs
-      .list()
+      .listLocal()
       .then((list) => (last = list))
       .finally(() => (reading = undefined)));
   return () => withinTime(clock, TIMEOUT_MS, read).catch(() => last);

@@ -3,7 +3,14 @@
 
 import { Inject, Module, type DynamicModule, type OnApplicationShutdown } from '@nestjs/common';
 
-import { readOptions, isTick, LeaderElection, LockConfigInvalidError, LockService } from '../core/index.js';
+import {
+  readOptions,
+  isTick,
+  keysOfLimitedJobs,
+  LeaderElection,
+  LockConfigInvalidError,
+  LockService,
+} from '../core/index.js';
 import { DecoratedProviders, idempotencyOf, LockEvents, ScheduledJobs } from '../nest/index.js';
 import { jobStatesOf } from './job-states.js';
 import { globalMeter, openTelemetry, type OpenTelemetryMeter } from './open-telemetry.js';
@@ -85,9 +92,17 @@ export class LockMetricsModule implements OnApplicationShutdown {
 
 function stateOf(locks: LockService, { roles }: LeaderElection): Omit<LockState, 'overdueCalls' | 'jobs'> {
   const { held, waiting } = locks.overview();
+  // A scheduled run holds its tick while it waits for the previous run. The key of a tick begins with that of its job.
+  const ticks = held.filter(({ key }) => isTick(key));
+  const isOfTick = (key: string): boolean => ticks.some((tick) => tick.key.startsWith(`${key} `));
   const isOrdinary = ({ key }: { readonly key: string }): boolean =>
     !isTick(key) && !roles.some(({ role }) => role === key);
-  return { held: held.filter(isOrdinary), waiting: waiting.filter(isOrdinary), roles };
+  return {
+    held: held.filter(isOrdinary),
+    waiting: waiting.filter((one) => isOrdinary(one) && !isOfTick(one.key)),
+    roles,
+    jobKeys: keysOfLimitedJobs(),
+  };
 }
 
 async function backendFor({ registry, meter }: LockMetricsOptions): Promise<MetricsBackend> {

@@ -51,6 +51,9 @@ export class SignalRecorder {
   readonly #recordings = new Map<string, Recording[]>();
   readonly #stops: (() => void)[] = [];
   readonly #templates = new CardinalityLimit();
+  /** Jobs and the locks of their ticks have limits of their own, so that they and other locks do not displace each other. */
+  readonly #jobs = new CardinalityLimit(MAX_JOBS);
+  readonly #tickTemplates = new CardinalityLimit();
   readonly #tenants = new CardinalityLimit();
   readonly #warned = new WarnOnce();
 
@@ -105,7 +108,7 @@ export class SignalRecorder {
 
   #allSeriesOf({ series }: Recording, { template, tenant }: ApplicationEvent): Series[] {
     const subject = subjectOf({
-      template: this.#templates.limit(template),
+      template: this.#limited('template', template),
       tenant: tenant && this.#tenants.limit(tenant),
     });
     const all = series.get(subject) ?? [];
@@ -157,7 +160,9 @@ export class SignalRecorder {
 
   #limited(name: string, value = ''): string {
     if (name === 'tenant') return this.#tenants.limit(value);
-    return KEY_LABELS.has(name) ? this.#templates.limit(value) : value;
+    if (name === 'scheduled_job') return this.#jobs.limit(value);
+    if (!KEY_LABELS.has(name)) return value;
+    return (value.endsWith(' @ …') ? this.#tickTemplates : this.#templates).limit(value);
   }
 
   #warn(error: unknown): void {
@@ -186,8 +191,9 @@ export function joined({ joined: how, labels: names }: StateSignal, readings: Re
   return [...values.values()];
 }
 
-const KEY_LABELS: ReadonlySet<string> = new Set(['template', 'held_template', 'role', 'scheduled_job']);
+const KEY_LABELS: ReadonlySet<string> = new Set(['template', 'held_template', 'role']);
 const MAX_LABEL_VALUES = 200;
+const MAX_JOBS = 1_000;
 const OTHER = 'other';
 
 /**
@@ -197,9 +203,11 @@ const OTHER = 'other';
 class CardinalityLimit {
   readonly #seen = new Set<string>([OTHER]);
 
+  constructor(private readonly maxValues = MAX_LABEL_VALUES) {}
+
   limit(value: string): string {
     if (this.#seen.has(value)) return value;
-    if (this.#seen.size >= MAX_LABEL_VALUES) return OTHER;
+    if (this.#seen.size >= this.maxValues) return OTHER;
     this.#seen.add(value);
     return value;
   }

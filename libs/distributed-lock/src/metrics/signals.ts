@@ -3,7 +3,7 @@
 
 import type { LeaderStatus, LockOverview } from '../core/index.js';
 import type { OverdueCalls } from '../idempotency/index.js';
-import type { ApplicationEvent, JobStatus } from '../nest/index.js';
+import type { ApplicationEvent, LocalJobStatus } from '../nest/index.js';
 
 export type Labels = Readonly<Record<string, string>>;
 
@@ -27,7 +27,9 @@ export interface LockState extends LockOverview {
   /** Reads the overdue calls from the idempotency store. Empty if the application has no steps. */
   readonly overdueCalls: () => Promise<readonly (OverdueCalls & { readonly store: string })[]>;
   /** Reads the scheduled jobs and their recent ticks from the lock store. */
-  readonly jobs: () => Promise<readonly JobStatus[]>;
+  readonly jobs: () => Promise<readonly LocalJobStatus[]>;
+  /** The qualified keys of the jobs that may run for long, and fail by themselves if they hang. */
+  readonly jobKeys: ReadonlySet<string>;
 }
 
 /**
@@ -120,13 +122,15 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'gauge',
     unit: 's',
     labels: LOCK,
-    help: 'How long the oldest lock has been held. A lock that hangs shows here.',
+    help: 'How long the oldest lock has been held. A lock that hangs shows here. That of a scheduled run counts only with maxHoldMs: Infinity.',
     joined: 'max',
-    now: ({ held }) =>
-      held.map(({ store, template, holder }) => ({
-        value: (holder.heldMs ?? 0) / 1_000,
-        labels: { store, template },
-      })),
+    now: ({ held, jobKeys }) =>
+      held
+        .filter(({ qualifiedKey }) => !jobKeys.has(qualifiedKey))
+        .map(({ store, template, holder }) => ({
+          value: (holder.heldMs ?? 0) / 1_000,
+          labels: { store, template },
+        })),
   },
   {
     name: 'distributed_lock.waits',
@@ -140,7 +144,7 @@ export const SIGNALS: readonly Signal[] = [
     name: 'distributed_lock.waiting',
     kind: 'gauge',
     labels: LOCK,
-    help: 'Calls of this process that wait for a lock now.',
+    help: 'Calls of this process that wait for a lock now. Waits for the lock of a job are omitted while this process holds one of its ticks.',
     joined: 'sum',
     now: ({ waiting }) =>
       waiting.map(({ store, template, calls }) => ({ value: calls, labels: { store, template } })),
@@ -192,6 +196,18 @@ export const SIGNALS: readonly Signal[] = [
     now: async ({ jobs }) =>
       (await jobs()).map(({ name, unsuccessfulTicks }) => ({
         value: unsuccessfulTicks.length,
+        labels: { scheduled_job: name },
+      })),
+  },
+  {
+    name: 'distributed_lock.job_enabled',
+    kind: 'gauge',
+    labels: ['scheduled_job'],
+    help: '1 if this replica schedules the job, and 0 if the job is disabled or stopped here.',
+    joined: 'max',
+    now: async ({ jobs }) =>
+      (await jobs()).map(({ name, isEnabled }) => ({
+        value: Number(isEnabled),
         labels: { scheduled_job: name },
       })),
   },

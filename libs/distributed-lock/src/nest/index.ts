@@ -1,7 +1,9 @@
 export { AUDIT, type LockAudit } from './diagnostics/audit.js';
 export { escapingLogger } from './framework/loggers.js';
 export { DecoratedProviders, type KnownLock } from './boot/providers.js';
-export type { JobStatus } from './jobs/job-list.js';
+export type { JobOverview, JobStatus, LocalJobStatus } from './jobs/job-list.js';
+export type { JobHistory } from './jobs/job.js';
+export type { JobRun } from './jobs/run-log.js';
 export { ScheduledJobs, type ScheduledJobOptions } from './jobs/scheduled-jobs.js';
 export {
   AcceptFencingToken,

@@ -19,7 +19,8 @@ type Loss = Extract<LockEvent, { type: 'lease-lost' }>;
  * is asked whether the lock was force-released.
  */
 const WHY: Partial<Record<Loss['reason'], string>> = {
-  expired: 'The store did not confirm its renewals in time, or this process was paused.',
+  expired:
+    'The store did not confirm its renewals in time, or this process was paused. If the work has blocked the event loop for longer than ttlMs, raise ttlMs.',
   'clock-jump': 'The clocks of this machine disagree about its deadline. The machine may have slept.',
   'max-hold': 'It exceeded maxHoldMs.',
   'session-ended':

@@ -20,6 +20,22 @@ export interface ScheduledRun {
   readonly plannedAt: Date;
   /** `repeat` if the tick has failed or was missed, and the application runs it again. */
   readonly origin?: string | undefined;
+  /** Absent if an older copy of this package runs the tick. */
+  readonly records?: TickRecords;
+}
+
+/** What a run and its `perTick` calls tell each other about the records of those calls. */
+export interface TickRecords {
+  /** How long after its planned time the tick can be repeated. */
+  readonly historyMs: number;
+  /** True in a repeat if all earlier runs have provably kept their records for `historyMs`. */
+  readonly areKept: boolean;
+  /** True in a repeat whose operator has accepted that records may have expired. */
+  readonly isConfirmed: boolean;
+  /** The record ids of the calls that have no outcome yet. Undefined before the first call. */
+  openCalls?: Set<string>;
+  /** Set if a call was rejected, because its record may have expired. */
+  rejection?: Error;
 }
 
 /**
@@ -52,6 +68,8 @@ export class Execution {
    * of the work may still be running. See `markOutcomeUnknown()`.
    */
   hasUnknownEffect = false;
+  /** True once the work has made a locked or idempotent call. */
+  hasNestedCalls = false;
   readonly #ownsJob: boolean;
   #running = 0;
   #wasCutShort = false;
@@ -223,5 +241,6 @@ export function beginCall(): ((error: unknown) => void) | undefined {
     if (execution && execution === current) break;
     execution?.noteLateCall?.(); // An older copy of this package may have created `execution` without this method.
   }
+  if (current) current.hasNestedCalls = true;
   return current?.beginNestedCall();
 }

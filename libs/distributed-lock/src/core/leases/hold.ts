@@ -77,6 +77,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
    * it.
    */
   resumption: Resumption<this> | undefined = undefined;
+  /** True once the work could have learned of a loss of the lock: it took the signal or the token, or saw an unhealthy lease. */
+  isObserved = false;
   /** The decorated method that took the lock, if any. */
   takenBy: object | undefined = undefined;
   /**

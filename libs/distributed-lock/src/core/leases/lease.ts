@@ -87,6 +87,7 @@ export class Lease implements AsyncDisposable {
    */
   get token(): number {
     if (this.hold.permits !== undefined) throw hasNoToken(this.hold);
+    this.hold.isObserved = true;
     return this.hold.token;
   }
 
@@ -112,16 +113,20 @@ export class Lease implements AsyncDisposable {
 
   /** The current state, checked against the monotonic clock and the wall clock. */
   get state(): LeaseState {
-    return this.hold.state;
+    const { state } = this.hold;
+    if (state.kind !== 'acquired' && state.kind !== 'renewing') this.hold.isObserved = true;
+    return state;
   }
 
   /** Aborts when the lease is lost or released. */
   get signal(): AbortSignal {
+    this.hold.isObserved = true;
     return this.hold.signal;
   }
 
   /** How long the lease can be relied on without another renewal. 0 once it has ended. */
   get remainingMs(): number {
+    this.hold.isObserved = true;
     return this.hold.remainingMs;
   }
 
@@ -139,6 +144,7 @@ export class Lease implements AsyncDisposable {
    * lease.
    */
   onStateChange(listener: (state: LeaseState) => void): () => void {
+    this.hold.isObserved = true;
     return this.hold.onStateChange(listener);
   }
 
@@ -152,7 +158,12 @@ export class Lease implements AsyncDisposable {
    * @throws {LockNotHeldError} it has been released
    */
   assertHeld(): void {
-    this.hold.assertHeld();
+    try {
+      this.hold.assertHeld();
+    } catch (error) {
+      this.hold.isObserved = true;
+      throw error;
+    }
   }
 
   /**
@@ -162,6 +173,7 @@ export class Lease implements AsyncDisposable {
    * @throws {LeaseUncertainError} the store did not respond; the old deadline still applies
    */
   extend(ttlMs: number): Promise<void> {
+    this.hold.isObserved = true;
     return this.hold.extend(ttlMs);
   }
 
@@ -174,6 +186,7 @@ export class Lease implements AsyncDisposable {
    *   background, and the key is free within the ttl in any case.
    */
   async release(): Promise<ReleaseResult> {
+    this.hold.isObserved = true;
     const result = await this.hold.release();
     if (result instanceof Error) throw result;
     return result;
@@ -218,6 +231,7 @@ export class Lease implements AsyncDisposable {
 
   /** The error for the holder if the lease is lost. Undefined while it is held, and after its release. */
   lossError(result?: { readonly value?: unknown; readonly cause?: unknown }): LeaseLostError | undefined {
+    this.hold.isObserved = true;
     return this.hold.lossError(result);
   }
 

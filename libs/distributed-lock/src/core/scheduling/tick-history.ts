@@ -16,6 +16,8 @@ export interface PastTicks<T extends Tick = Tick> {
    * which no tick has an `expected` marker, so that those ticks are not read again.
    */
   readonly unexpectedUntilMs: Map<string, number>;
+  /** A cache of the overdue ticks that need no action, by tenant and planned time. */
+  readonly settled: Map<string, TickState>;
 }
 
 /** A tick of a scheduled job, and what the store knows of it. */
@@ -26,6 +28,10 @@ export interface TickStatus {
 
 /** The maximum number of past ticks that one search for missed ticks reads. */
 const MAX_SEARCHED = 200;
+/** The maximum number of ticks that a listing reads. Most of them are skipped ones, which are read only once. */
+const MAX_LISTED = 1_000;
+/** Once a tick is older than this, the results of the ticks before it have expired. */
+const MAX_AGE_MS = 8 * 86_400_000;
 
 /**
  * Returns the past ticks that should have run but that no replica has started, newest first. A slower replica may still
@@ -145,33 +151,84 @@ export async function recordMissedTicks(locks: LockService, past: PastTicks): Pr
   return waitMs;
 }
 
-/** The last tick of a job, and the recent ones that have not succeeded. It writes nothing. */
-export async function readRecentTicks(
-  locks: LockService,
-  past: PastTicks,
-): Promise<{ lastTick: TickStatus | null; unsuccessfulTicks: TickStatus[] }> {
-  const nowMs = locks.clock.wallMs();
-  const unsuccessfulTicks: TickStatus[] = [];
-  let lastTick: TickStatus | null = null;
-  let unstarted: number[] | undefined;
-  let searched = 0;
-  for (const tick of past()) {
-    if ((searched += 1) > MAX_SEARCHED || unsuccessfulTicks.length >= MAX_PASSED) break;
-    const { plannedAt } = tick;
-    const markers = new TickMarkers(locks, tick);
-    let state = await markers.currentState();
-    if (state === 'unknown' && overdueAtMs(tick) > nowMs) continue;
-    if (state === 'unknown') {
-      unstarted ??= (await findUnstartedTicks(locks, past)).map((one) => one.plannedAt.getTime());
-      if (unstarted.includes(plannedAt.getTime())) state = 'missed';
-    }
-    lastTick ??= { plannedAt, state };
-    if (state === 'running') continue;
-    if (state === 'done' || state === 'ended' || (state === 'unknown' && !(await markers.wasExpected())))
-      break;
-    unsuccessfulTicks.push({ plannedAt, state });
+/** Reads the states of a job's past ticks at one moment. It writes nothing. */
+export class TickReader {
+  readonly #nowMs: number;
+  #unstarted: readonly number[] | undefined;
+
+  constructor(
+    private readonly locks: LockService,
+    private readonly past: PastTicks,
+  ) {
+    this.#nowMs = locks.clock.wallMs();
   }
-  return { lastTick, unsuccessfulTicks };
+
+  /** The last tick, and the ticks that need action since the last success. */
+  async sinceLastSuccess(): Promise<{ lastTick: TickStatus | null; unsuccessfulTicks: TickStatus[] }> {
+    const unsuccessfulTicks: TickStatus[] = [];
+    let lastTick: TickStatus | null = null;
+    let searched = 0;
+    let endedInARow = 0;
+    for (const tick of this.past()) {
+      if ((searched += 1) > MAX_LISTED || unsuccessfulTicks.length >= MAX_PASSED) break;
+      const { plannedAt } = tick;
+      // A run that outlasts its period is followed by skipped ticks. Read past them, to find how that run has ended.
+      const isKnownSkip: boolean = endedInARow > 0 && this.past.settled.get(this.#idOf(tick)) === 'ended';
+      const state: TickState = isKnownSkip ? 'ended' : await this.#stateOf(tick);
+      if (state === 'unknown' && overdueAtMs(tick) > this.#nowMs) continue;
+      lastTick ??= { plannedAt, state };
+      endedInARow = state === 'ended' ? endedInARow + 1 : 0;
+      if (state === 'ended') this.#settle(tick, state);
+      else if (await this.#needsAction(tick, state)) unsuccessfulTicks.push({ plannedAt, state });
+      else if (state !== 'running') break;
+    }
+    return { lastTick, unsuccessfulTicks };
+  }
+
+  /** The ticks that need action, whether or not a later one has succeeded. It looks at the latest ticks and at `older`. */
+  async unresolved(older: readonly Tick[]): Promise<TickStatus[]> {
+    const ticks = new Map(older.map((tick) => [tick.plannedAt.getTime(), tick]));
+    let searched = 0;
+    for (const tick of this.past()) {
+      if (!this.past.settled.has(this.#idOf(tick))) ticks.set(tick.plannedAt.getTime(), tick);
+      if ((searched += 1) >= MAX_PASSED || this.#nowMs - tick.plannedAt.getTime() > MAX_AGE_MS) break;
+    }
+    const found: TickStatus[] = [];
+    for (const tick of ticks.values()) {
+      const state = await this.#stateOf(tick);
+      if (await this.#needsAction(tick, state)) found.push({ plannedAt: tick.plannedAt, state });
+      else if (state !== 'running') this.#settle(tick, state);
+    }
+    return found.sort((a, b) => b.plannedAt.getTime() - a.plannedAt.getTime());
+  }
+
+  /** Whether a tick without markers should have run, and its result would still be stored if it had one. */
+  async shouldHaveResult(tick: Tick): Promise<boolean> {
+    return overdueAtMs(tick) <= this.#nowMs && wasAnyExpected(this.locks, this.past, tick);
+  }
+
+  async #needsAction(tick: Tick, state: TickState): Promise<boolean> {
+    return state === 'failed' || state === 'missed' || (state === 'unknown' && this.shouldHaveResult(tick));
+  }
+
+  async #stateOf(tick: Tick): Promise<TickState> {
+    const { locks, past } = this;
+    const state = await new TickMarkers(locks, tick).currentState();
+    if (state !== 'unknown' || overdueAtMs(tick) > this.#nowMs) return state;
+    this.#unstarted ??= (await findUnstartedTicks(locks, past)).map((one) => one.plannedAt.getTime());
+    return this.#unstarted.includes(tick.plannedAt.getTime()) ? 'missed' : state;
+  }
+
+  /** A result is written just after `done`, under the tick's lock. An overdue tick that is not locked has its final state. */
+  #settle(tick: Tick, state: TickState): void {
+    const { settled } = this.past;
+    if (overdueAtMs(tick) <= this.#nowMs) settled.set(this.#idOf(tick), state);
+    if (settled.size > 2 * MAX_LISTED) settled.clear();
+  }
+
+  #idOf({ plannedAt, tenant }: Tick): string {
+    return this.locks.qualify(String(plannedAt.getTime()), tenant);
+  }
 }
 
 /**

@@ -50,6 +50,14 @@ export interface Tick extends LockLocation {
    */
   readonly newer?: (() => Iterable<Tick>) | undefined;
   readonly ttlMs?: number | undefined;
+  /** True if no decorator is above `@Locked`. One might undo the work when it sees `LEASE_LOST`, as a transaction does. */
+  readonly endsWithBody?: boolean;
+  /** True in a repeat whose operator has accepted that completed work may run again. */
+  readonly isConfirmed?: boolean | undefined;
+  /** Called once for each run that has started and was not skipped. It must not reject. */
+  readonly onRunEnded?: (run: EndedRun) => Promise<void>;
+  /** Called when this replica has marked the tick as missed. It must not reject. */
+  readonly onMissed?: () => Promise<void>;
   /**
    * Why the tick runs. `timer`: its schedule fired; it is marked as due, so that a replica that starts later can run
    * it. `recovery`: a replica found that `due` marker. `repeat`: the tick failed or was missed, and the application
@@ -58,9 +66,16 @@ export interface Tick extends LockLocation {
   readonly origin?: 'timer' | 'recovery' | 'repeat' | undefined;
 }
 
+export interface EndedRun {
+  /** `rejected`: a repeat stopped at a `perTick` call whose record may have expired. */
+  readonly result: 'succeeded' | 'failed' | 'interrupted' | 'rejected';
+  readonly durationMs: number;
+  readonly error?: unknown;
+}
+
 /**
  * - `running`: it runs, or waits for its turn or for a takeover.
- * - `done`: it has succeeded.
+ * - `done`: it has succeeded, or an operator has marked it as handled.
  * - `failed`: it has thrown.
  * - `missed`: no replica has completed it.
  * - `ended`: it is over, and no result is recorded, as after `onBusy: 'skip'`.
@@ -68,7 +83,12 @@ export interface Tick extends LockLocation {
  */
 export type TickState = 'running' | 'done' | 'failed' | 'missed' | 'ended' | 'unknown';
 
-export type TickResult = 'succeeded' | 'failed';
+/**
+ * - `failed kept`: the tick has failed, and all its `perTick` records last for `historyMs`. It replaces `failed`, so that
+ *   0.7 does not repeat the tick: that would add records with a shorter retention.
+ * - `ended`: the tick was skipped, or ran on a release that stores no result.
+ */
+export type TickResult = 'succeeded' | 'failed' | 'failed kept' | 'ended';
 
 /**
  * The markers that a tick can have in the store.
@@ -84,6 +104,8 @@ type Marker =
   | 'caught up'
   | TickResult
   | `recovery ${number}`
+  | `repeat ${number}`
+  | `repeat ${number} kept`
   | `expected ${string}`;
 
 /**
@@ -167,16 +189,20 @@ export class TickMarkers {
     return this.#has(this.#key, 'due');
   }
 
-  async markDue(): Promise<void> {
-    await this.#set(this.#key, 'due');
+  /** Returns false if the tick was already marked as due. */
+  markDue(): Promise<boolean> {
+    return this.#set(this.#key, 'due');
+  }
+
+  async markNextExpected(): Promise<void> {
     const { next } = this.tick;
     // Ignore a failure: without the `expected` marker, a missed tick merely shows as unknown, which is no reason to
     // stop this run.
-    if (next) await new TickMarkers(this.locks, next).#markExpected().catch(() => undefined);
+    if (next) await new TickMarkers(this.locks, next).markExpected().catch(() => undefined);
   }
 
   /**
-   * Whether the tick has an `expected` marker. If so, a replica with this schedule ran the previous tick, and the store
+   * Whether the tick has an `expected` marker. If so, a replica had this schedule before the tick, and the store
    * has not lost its data since.
    */
   wasExpected(): Promise<boolean> {
@@ -184,7 +210,35 @@ export class TickMarkers {
   }
 
   async wasStarted(): Promise<boolean> {
-    return (await this.isDue()) || (await this.state()) !== 'open';
+    return (await this.isDue()) || (await this.state()) !== 'open' || this.#has(this.#key, 'ended');
+  }
+
+  wasMissed(): Promise<boolean> {
+    return this.#has(this.#key, 'missed');
+  }
+
+  /** Records that the tick needs no run. Unlike `done`, it does not stop a replica whose timer has fired. */
+  async markEnded(): Promise<void> {
+    await this.#set(this.#key, 'ended', this.historyMs);
+  }
+
+  /** Releases before 0.7 store no result. Their tick would look as if it had never run once `done` has expired. */
+  async keepIfEnded(): Promise<void> {
+    if ((await this.recordedState()) === 'ended') await this.markEnded();
+  }
+
+  /**
+   * Begins a repeat, under the tick's lock. If all earlier runs have provably kept their `perTick` records, it suspends
+   * that proof and returns a function that restores it. So a repeat that crashes leaves no proof behind.
+   */
+  async takeRetentionProof(): Promise<(() => Promise<unknown>) | undefined> {
+    if (!(await this.#has(this.#key, 'failed kept')) || (await this.#has(this.#key, 'failed')))
+      return undefined;
+    for (let count = 1; ; count += 1) {
+      if (await this.#set(this.#key, `repeat ${count}`, this.historyMs))
+        return () => this.#set(this.#key, `repeat ${count} kept`, this.historyMs);
+      if (!(await this.#has(this.#key, `repeat ${count} kept`))) return undefined;
+    }
   }
 
   isCatchUp(): Promise<boolean> {
@@ -193,7 +247,7 @@ export class TickMarkers {
 
   /** Records that no replica was up for this tick. Returns false if that was already recorded. */
   markMissed(): Promise<boolean> {
-    return this.#set(this.#key, 'missed', this.historyMs);
+    return this.#markMissedFor(this.historyMs);
   }
 
   /**
@@ -202,7 +256,13 @@ export class TickMarkers {
    * marker, or the tick would later show as missed again.
    */
   markAbandoned(): Promise<boolean> {
-    return this.#set(this.#key, 'missed', this.retentionMs * LATE_SHARE);
+    return this.#markMissedFor(this.retentionMs * LATE_SHARE);
+  }
+
+  async #markMissedFor(lifetimeMs: number): Promise<boolean> {
+    const isFirst = await this.#set(this.#key, 'missed', lifetimeMs);
+    if (isFirst) await this.tick.onMissed?.();
+    return isFirst;
   }
 
   /**
@@ -212,6 +272,7 @@ export class TickMarkers {
   async markCaughtUp(): Promise<void> {
     await this.#set(this.#key, 'caught up');
     await this.markDue();
+    await this.markNextExpected();
   }
 
   async currentState(): Promise<TickState> {
@@ -225,10 +286,12 @@ export class TickMarkers {
    */
   async recordedState(): Promise<TickState> {
     if (await this.#has(this.#key, 'succeeded')) return 'done';
-    if (await this.#has(this.#key, 'failed')) return 'failed';
+    if ((await this.#has(this.#key, 'failed')) || (await this.#has(this.#key, 'failed kept')))
+      return 'failed';
     if ((await this.state()) !== 'open') return 'ended';
-    if (await this.#has(this.#key, 'missed')) return 'missed';
-    if (!(await this.isDue()) || !this.areRetained) return 'unknown';
+    if (await this.wasMissed()) return 'missed';
+    if (!(await this.isDue()) || !this.areRetained)
+      return (await this.#has(this.#key, 'ended')) ? 'ended' : 'unknown';
     return this.mayStartLate ? 'running' : 'missed';
   }
 
@@ -255,7 +318,11 @@ export class TickMarkers {
       await this.#set(this.#formerKey, 'done');
     }
     await this.#set(this.#key, 'done');
-    if (result) await this.#set(this.#key, result, this.historyMs);
+    if (result) await this.markResult(result);
+  }
+
+  async markResult(result: TickResult): Promise<void> {
+    await this.#set(this.#key, result, this.historyMs);
   }
 
   /** Counts one more recovery of the tick, whose lock must be held. Returns false if the limit has been reached. */
@@ -272,7 +339,7 @@ export class TickMarkers {
    * Records that this tick should run, so that it counts as missed if it never does. Skips a past tick: it may have run
    * before the store lost its data, and would then wrongly count as missed.
    */
-  async #markExpected(): Promise<void> {
+  async markExpected(): Promise<void> {
     const untilMs = -this.ageMs;
     if (untilMs > 0) await this.#set(this.#key, `expected ${this.tick.scheduleId}`, untilMs + this.historyMs);
   }

@@ -4,7 +4,7 @@
 // Every replica has the same schedule. The tick's lock admits one of them, and the others stand by to take over.
 // Markers record that the tick is due, and that it is done. See docs/adr/0023-scheduled-ticks-and-leader-terms.md.
 
-import { currentExecution } from '../context/execution.js';
+import type { ScheduledRun, TickRecords } from '../context/execution.js';
 import type { Lease } from '../leases/lease.js';
 import { isLive } from '../renewal/lease-monitor.js';
 import type { LockService } from '../locks/lock-service.js';
@@ -12,8 +12,9 @@ import { DEFAULT_STORE } from '../options/options.js';
 import { Backoff, type BackoffPolicy } from '../runtime/backoff.js';
 import { didNotRun, hasCode, LockConfigInvalidError } from '../errors/errors.js';
 import type { LockEventDetails } from '../events/events.js';
-import { pause } from '../runtime/wait.js';
-import { LATE_SHARE, TickMarkers, type Tick, type TickState } from './tick-markers.js';
+import { pause, Wait } from '../runtime/wait.js';
+import { trackBody, type BodyProgress } from './job-body.js';
+import { LATE_SHARE, TickMarkers, type EndedRun, type Tick, type TickState } from './tick-markers.js';
 
 export { isTick } from '../keys/tick-keys.js';
 export type { Tick } from './tick-markers.js';
@@ -49,13 +50,8 @@ const MAX_QUEUED = 100;
 const MAX_TURN_MS = 3_600_000;
 /** A search through past ticks stops once it has seen this many ticks that need no action, such as completed ones. */
 export const MAX_PASSED = 10;
-
-const skippedTicks = new WeakSet<object>();
-/**
- * Maps each late run of a missed tick (a catch-up) to a function that checks whether a newer tick has started. The
- * entry exists only until the run's work starts.
- */
-const catchUpChecks = new WeakMap<object, () => Promise<boolean>>();
+/** How long a success is still sent to an unavailable store after the tick's lock is lost. */
+const LATE_SUCCESS_MS = 60_000;
 
 /**
  * Runs `work` once for the tick, across all replicas. Resolves when the tick is done, missed, or left to other replicas.
@@ -85,43 +81,17 @@ export function repeatTick(locks: LockService, tick: Tick, work: Work): Promise<
 }
 
 /** @throws {LockConfigInvalidError} the tick has neither failed nor been missed */
-export function requireRepeatable({ name, plannedAt }: Tick, state: TickState): void {
-  if (state === 'failed' || state === 'missed') return;
+export function requireRepeatable({ name, plannedAt, isConfirmed }: Tick, state: TickState): void {
+  if (state === 'failed' || state === 'missed' || (state === 'unknown' && isConfirmed)) return;
   const reason = {
     running: 'is still running, or waiting to run',
-    done: 'has succeeded',
+    done: 'has succeeded, or was marked as handled',
     ended: 'has ended without a recorded result',
     unknown: 'is not recorded, or its markers have expired',
   }[state];
   throw new LockConfigInvalidError(
-    `The tick of "${name}" planned for ${plannedAt.toISOString()} ${reason}. Only a failed or missed tick can be repeated, so nothing ran.`,
+    `The tick of "${name}" planned for ${plannedAt.toISOString()} ${reason}. Only a failed or missed tick can be repeated or marked as handled, so nothing ran.`,
   );
-}
-
-/**
- * Records that the current tick's work was skipped because its lock was busy (option `onBusy`), so that the tick is not
- * stored as a success.
- */
-export function skipCurrentTick(): void {
-  const tick = currentExecution()?.scheduledRun;
-  if (tick) skippedTicks.add(tick);
-}
-
-/**
- * Runs `work`. If the current run is catching up on a missed tick and a newer tick has already started, it runs
- * `instead`. Call it while `lease`, the job's own lock, is held, so that no newer tick can run between the check and
- * the work.
- */
-export function unlessSuperseded<T>(lease: Lease, work: () => T, instead: () => T): T | Promise<T> {
-  const tick = currentExecution()?.scheduledRun;
-  const check = tick && catchUpChecks.get(tick);
-  if (!check) return work();
-  return check().then((isSuperseded) => {
-    if (isSuperseded) return instead();
-    lease.assertHeld();
-    catchUpChecks.delete(tick);
-    return work();
-  });
 }
 
 /** Runs the ticks of one job in order. Otherwise all late ticks would poll the store at once, which delays renewals. */
@@ -179,6 +149,11 @@ class TickRun {
   readonly #retryUntilMs: number;
   #isUncountedRecovery: boolean;
   #isSuperseded = false;
+  #isMarkedDue: boolean;
+  /** True while this replica holds the tick's lock, and no replica can have run the tick before. */
+  #isFirstRun = false;
+  #restoreProof: (() => Promise<unknown>) | undefined;
+  #body: BodyProgress = {};
 
   constructor(
     private readonly locks: LockService,
@@ -188,20 +163,40 @@ class TickRun {
     this.#markers = new TickMarkers(locks, tick);
     this.#closing = locks.lifecycle.closing;
     this.#isUncountedRecovery = tick.origin === 'recovery';
+    this.#isMarkedDue = tick.origin !== 'timer';
     const ageMs = tick.origin === 'recovery' ? locks.clock.wallMs() - tick.plannedAt.getTime() : 0;
     this.#retryUntilMs = locks.clock.monotonicMs() - ageMs + this.#markers.retentionMs * LATE_SHARE;
   }
 
   async run(turn: Promise<unknown> | undefined): Promise<void> {
+    // The `due` marker lets a replica that starts later run the tick. It is normally written under the tick's lock, where
+    // it proves a first run. A replica that cannot take the lock now writes it without the lock.
+    const shutdown = new Wait(this.locks.clock, { timeoutMs: Infinity, signals: [this.#closing] }, () => {
+      if (this.#closing.aborted) void failureOf(this.#markDue());
+    });
+    try {
+      await Promise.all([turn && failureOf(this.#markDue()), this.#markers.markNextExpected(), turn]);
+      await this.#attemptUntilStarted();
+    } finally {
+      shutdown.wake();
+    }
+  }
+
+  /** Returns true if this call has created the `due` marker. */
+  async #markDue(): Promise<boolean> {
+    if (this.#isMarkedDue) return false;
+    const isFirst = await this.#markers.markDue();
+    this.#isMarkedDue = true;
+    return isFirst;
+  }
+
+  async #attemptUntilStarted(): Promise<void> {
     const { locks, tick } = this;
-    // Record in the store that the tick is due, so that a replica that starts later can run it. If that write fails
-    // now, it is repeated once the tick's lock is held.
-    const isMarked = tick.origin !== 'timer' || !(await failureOf(this.#markers.markDue()));
-    await turn;
     const backoff = new Backoff(RUN_RETRIES);
     while (!this.#closing.aborted) {
-      const notStarted = await this.#attempt(isMarked);
+      const notStarted = await this.#attempt();
       if (!notStarted || this.#closing.aborted) return;
+      await failureOf(this.#markDue());
       if (!isTransient(notStarted.error) || locks.clock.monotonicMs() >= this.#retryUntilMs)
         return abandon(locks, tick, 'not-started', notStarted.error);
       await pause(locks.clock, { timeoutMs: backoff.nextMs(), signals: [this.#closing] });
@@ -209,7 +204,7 @@ class TickRun {
   }
 
   async repeat(): Promise<void> {
-    const notStarted = await this.#attempt(true);
+    const notStarted = await this.#attempt();
     if (notStarted) throw notStarted.error;
   }
 
@@ -217,18 +212,21 @@ class TickRun {
    * Takes the tick's locks, and runs its work if that is still needed. Returns the error if the work could not start.
    * The locks are released after each attempt, so that a healthier replica can try.
    */
-  async #attempt(isMarked: boolean): Promise<Failure | undefined> {
+  async #attempt(): Promise<Failure | undefined> {
     const { store, tenant, ttlMs, origin } = this.tick;
     // While another replica runs the tick, wait for its lock without a limit, to take over if needed. If the
     // application has asked to repeat a failed or missed tick, wait only for the default `waitMs`.
     const wait = origin === 'repeat' ? {} : { waitMs: Infinity };
     const leases: Lease[] = [];
+    this.#body = {};
     try {
       try {
         for (const key of this.#markers.lockKeys)
           leases.push(await this.locks.acquire(key, { store, tenant, ttlMs, ...wait, maxHoldMs: Infinity }));
         if (!(await this.#isToRun(leases))) return undefined;
-        if (!isMarked) await this.#retryCommand(leases, () => this.#markers.markDue());
+        // Every release marks a cron tick as due before it runs it.
+        this.#isFirstRun =
+          (await this.#retryCommand(leases, () => this.#markDue())) && this.#markers.areRetained;
         for (const lease of leases) lease.assertHeld();
       } catch (error) {
         return { error };
@@ -244,15 +242,17 @@ class TickRun {
     const { locks, tick } = this;
     if (tick.origin === 'repeat') {
       requireRepeatable(tick, await this.#markers.recordedState());
+      this.#restoreProof = await this.#markers.takeRetentionProof();
       return true;
     }
     const state = await this.#retryCommand(leases, () => this.#markers.state());
     if (state === 'done-as-renamed')
       reportTick(locks, tick, { type: 'tick-shared', plannedAt: tick.plannedAt });
+    if (state !== 'open' && tick.origin === 'timer') await failureOf(this.#markers.keepIfEnded());
     if (state !== 'open' || this.#closing.aborted) return false;
     if (tick.newer && (await this.#retryCommand(leases, () => this.#markers.isCatchUp()))) {
       if (await this.#dropIfSuperseded(leases)) return false;
-      catchUpChecks.set(tick, () => this.#dropIfSuperseded(leases));
+      this.#body.isSuperseded = () => this.#dropIfSuperseded(leases);
     }
     if (!this.#isUncountedRecovery) return true;
     // This recovery began because the tick had a `due` marker. If that marker is gone now, the store has lost its data,
@@ -286,7 +286,13 @@ class TickRun {
     // Run the work in the `Execution` of the tick's lock, which tracks it for termination and shutdown. The tick's
     // leases are not added to the work's async context, because they protect no database rows.
     const { execution, ttlMs } = (leases[0] as Lease).hold;
-    execution.scheduledRun = tick;
+    const { plannedAt, origin, historyMs = tick.rememberMs, isConfirmed = false } = tick;
+    const records: TickRecords = { historyMs, isConfirmed, areKept: this.#restoreProof !== undefined };
+    const run: ScheduledRun = (execution.scheduledRun = { plannedAt, origin, records });
+    const body = this.#body;
+    let isFinished = false;
+    if (tick.endsWithBody) body.onFinished = () => (isFinished = true);
+    trackBody(run, body);
     const isShutDownBy = (error: unknown): boolean => execution.isCutShort || this.#isShutdownError(error);
     const held: HeldTick = {
       ttlMs,
@@ -295,30 +301,94 @@ class TickRun {
       assertHeld: () => leases.forEach((lease) => lease.assertHeld()),
       isInterruptedBy: (error) => isShutDownBy(error) || leases.some(({ state }) => !isLive(state)),
     };
-    const failure = await failureOf(execution.run(() => this.work(held)));
+    const startedAtMs = locks.clock.monotonicMs();
+    const endedAs = (result: EndedRun['result'], error?: unknown): EndedRun => ({
+      result,
+      error,
+      durationMs: locks.clock.monotonicMs() - startedAtMs,
+    });
+    const thrown = await failureOf(execution.run(() => this.work(held)));
+    const failure = isFinished && hasCode(thrown?.error, 'LEASE_LOST') ? undefined : thrown;
     if (this.#isSuperseded) return undefined;
-    if (failure && !isShutDownBy(failure.error) && didNotRun(failure.error)) return failure;
-    const isSkipped = !failure && skippedTicks.has(tick);
-    const isRepeat = tick.origin === 'repeat';
-    if (isRepeat && isSkipped)
-      return {
-        error: new LockConfigInvalidError(
-          `"${tick.name}" is busy, so its onBusy has dropped the repeat. Try again later.`,
-        ),
-      };
-    if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort) {
-      // If the application asked to repeat this tick and the run was interrupted, no other replica takes over, so
-      // throw. The tick keeps its earlier state, failed or missed.
-      if (isRepeat)
-        throw failure ? failure.error : new Error(`A shutdown has interrupted the repeat of "${tick.name}".`);
-      reportTick(locks, tick, { type: 'tick-interrupted', plannedAt: tick.plannedAt, cause: failure?.error });
-      return undefined;
+    // The job may have caught the rejection and returned. The tick keeps its state all the same.
+    if (records.rejection) {
+      await tick.onRunEnded?.(endedAs('rejected', records.rejection));
+      throw records.rejection;
     }
-    const result = failure ? 'failed' : isSkipped ? undefined : 'succeeded';
-    const unmarked = await failureOf(this.#retryCommand(leases, () => this.#markers.markDone(result)));
-    const first = failure ?? unmarked;
-    if (first) throw first.error;
+    const notStarted = failure
+      ? !isShutDownBy(failure.error) && didNotRun(failure.error) && failure
+      : this.#droppedRepeat();
+    if (notStarted) {
+      if (!records.openCalls?.size) await this.#restoreProof?.().catch(() => undefined); // the next repeat then asks
+      return notStarted;
+    }
+    // After `maxHoldMs` or a forced release, the body is still running, and may yet finish.
+    if (failure && tick.endsWithBody)
+      body.onFinished = () => void failureOf(this.#end(leases, records, endedAs('succeeded')));
+    if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort)
+      await this.#interrupt(endedAs('interrupted', failure?.error));
+    else if (!failure && body.isSkipped)
+      await this.#retryCommand(leases, () => this.#markers.markDone('ended'));
+    else await this.#end(leases, records, endedAs(failure ? 'failed' : 'succeeded', failure?.error));
     return undefined;
+  }
+
+  #droppedRepeat(): Failure | undefined {
+    const { name, origin } = this.tick;
+    if (origin !== 'repeat' || !this.#body.isSkipped) return undefined;
+    return {
+      error: new LockConfigInvalidError(
+        `"${name}" is busy, so its onBusy has dropped the repeat. Try again later.`,
+      ),
+    };
+  }
+
+  /** Leaves the tick to another replica. Nobody takes over a repeat, so that throws, and the tick keeps its state. */
+  async #interrupt(run: EndedRun): Promise<void> {
+    const { locks, tick } = this;
+    const isRepeat = tick.origin === 'repeat';
+    if (!isRepeat)
+      reportTick(locks, tick, { type: 'tick-interrupted', plannedAt: tick.plannedAt, cause: run.error });
+    await tick.onRunEnded?.(run);
+    if (isRepeat)
+      throw (
+        (run.error as Error | undefined) ??
+        new Error(`A shutdown has interrupted the repeat of "${tick.name}".`)
+      );
+  }
+
+  /** Stores the result of a run that has succeeded or failed. @throws its error, or else that of the store */
+  async #end(leases: readonly Lease[], records: TickRecords, run: EndedRun): Promise<void> {
+    const unmarked = await failureOf(
+      run.result === 'failed'
+        ? this.#retryCommand(leases, () => this.#markFailed(leases, records))
+        : this.#markSucceeded(leases),
+    );
+    await this.tick.onRunEnded?.(run);
+    if (run.result === 'failed') throw run.error;
+    if (unmarked) throw unmarked.error;
+  }
+
+  async #markFailed(leases: readonly Lease[], { openCalls }: TickRecords): Promise<unknown> {
+    const markers = this.#markers;
+    await markers.markDone(undefined);
+    // Release 0.7 shortens the retention if it takes over the tick, repeats a missed one, or ends an open call.
+    const wasAlone = leases.every(({ state }) => isLive(state)) && !openCalls?.size;
+    if (wasAlone && this.#restoreProof) return this.#restoreProof();
+    const areKept = wasAlone && this.#isFirstRun && openCalls && !(await markers.wasMissed());
+    return markers.markResult(areKept ? 'failed kept' : 'failed');
+  }
+
+  /** A success stays true after the tick's lock is lost, so it is sent for longer. A standby may still start first. */
+  async #markSucceeded(leases: readonly Lease[]): Promise<void> {
+    const { clock } = this.locks;
+    const mark = (): Promise<void> => this.#markers.markDone('succeeded');
+    let failure = await failureOf(this.#retryCommand(leases, mark));
+    const untilMs = clock.monotonicMs() + LATE_SUCCESS_MS;
+    for (const backoff = new Backoff(COMMAND_RETRIES); failure; failure = await failureOf(mark())) {
+      if (this.#closing.aborted || clock.monotonicMs() > untilMs) throw failure.error;
+      await pause(clock, { timeoutMs: backoff.nextMs(), signals: [this.#closing] });
+    }
   }
 
   #isShutdownError(error: unknown): boolean {

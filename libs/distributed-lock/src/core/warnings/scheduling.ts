@@ -3,6 +3,13 @@
 import type { Values, WarningEntries } from './entry.js';
 
 export const SCHEDULING_WARNINGS = {
+  CRON_JOB_UNREADABLE: {
+    title: 'The version of the cron package is not supported',
+    message:
+      'This version of the package "cron" stores its callbacks in an unknown way. Its jobs are not listed, recovered or caught up, and raise no alert.',
+    fix: 'Use version 2 to 4.',
+    level: 'error',
+  },
   DYNAMIC_JOB_NOT_LOCKED: {
     message: ({ callee }: Values<'callee'>) =>
       `A dynamic cron job seems to only call ${callee}, so it runs on every replica, one after another.`,
@@ -21,6 +28,12 @@ export const SCHEDULING_WARNINGS = {
       `${method} is scheduled, and its @Idempotent key is the same in every run. So it does nothing until its record has expired.`,
     fix: 'To run it once per tick, replace @Idempotent with @Locked.',
   },
+  JOB_INTERVAL_LONG: {
+    title: 'A long interval may never run',
+    message: ({ name }: Values<'name'>) =>
+      `"${name}" has an interval of an hour or more. Each boot restarts its timer, so it never runs if you deploy more often, and no alert fires.`,
+    fix: "Use a cron expression, such as @Cron('0 */6 * * *'), with catchUpMs.",
+  },
   JOB_NAME_SHARED: {
     title: 'Several dynamic jobs have the same name',
     message: ({ name }: Values<'name'>) =>
@@ -37,6 +50,11 @@ export const SCHEDULING_WARNINGS = {
     message: ({ method, callee }: Values<'method' | 'callee'>) =>
       `${method} is scheduled and only calls ${callee}, so it runs on every replica, one after another.`,
     fix: 'To run it once per tick, add @Locked with a key of its own to the scheduled method.',
+  },
+  JOB_RUNS_ON_INIT: {
+    message: ({ name }: Values<'name'>) =>
+      `"${name}" has runOnInit. That run is no tick: every replica runs it at each boot, and its perTick calls are rejected.`,
+    fix: 'To make up for a missed tick, replace runOnInit with catchUpMs.',
   },
   LEADER_ENDED_EARLY: {
     message: ({ role, duration }: Values<'role' | 'duration'>) =>
@@ -64,10 +82,22 @@ export const SCHEDULING_WARNINGS = {
     fix: 'Let the work end when lease.signal aborts.',
     level: 'error',
   },
+  RUN_FAILED: {
+    title: 'A scheduled run has failed',
+    message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
+      `The run of "${job}" planned for ${plannedAt} has failed: ${reason}.`,
+    fix: 'Repeat it or mark it as handled, in the dashboard or with ScheduledJobs.',
+    level: 'error',
+  },
+  RUN_HANDLED: {
+    message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
+      `The run of "${job}" planned for ${plannedAt} was marked as handled: ${reason}`,
+    fix: '',
+  },
   RUN_INTERRUPTED: {
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
       `The run of "${job}" planned for ${plannedAt} was interrupted, and is left to another replica.${reason}`,
-    fix: 'Make the job safe to repeat.',
+    fix: 'Make the job safe to repeat. If it has blocked the event loop for longer than ttlMs, raise ttlMs.',
   },
   RUN_MISSED: {
     title: 'A scheduled run was missed',

@@ -1,8 +1,10 @@
-// Idempotent calls inside a scheduled run: keys them by their tick, and warns if one gets the record of an earlier
-// tick. `IdempotencyService` calls it.
+// Idempotent calls inside a scheduled run: keys them by their tick, keeps their records while it can be repeated, and
+// warns if one gets the record of an earlier tick. `IdempotencyService` calls it.
 
-import { exactKey, warnOnce, type Clock, type ScheduledRun } from '../../core/index.js';
+import { exactKey, needsConfirmation, warnOnce, type Clock, type ScheduledRun } from '../../core/index.js';
 import { IdempotencyKeyInvalidError } from '../outcomes/idempotency-errors.js';
+import type { ResolvedOptions } from '../options/idempotency-options.js';
+import type { IdempotencyHappening } from '../outcomes/idempotency-events.js';
 import type { StoredRecord } from '../store/idempotency-store.js';
 import type { IdempotentCall } from '../records/record-identity.js';
 
@@ -66,12 +68,57 @@ export function requireRetainedRecord(
   key: string,
   retentionMs: number,
 ): void {
-  const marginMs = Math.min(MAX_SKEW_MARGIN_MS, retentionMs / 10);
-  if (run.origin !== 'repeat' || clock.wallMs() - run.plannedAt.getTime() < retentionMs - marginMs) return;
-  throw new IdempotencyKeyInvalidError(
-    `"${key}" belongs to a tick that is about as old as its retentionMs of ${retentionMs} ms, or older. It may have run already, and ` +
-      'its record may have expired. The work did not start. Check its effect by hand.',
+  if (run.origin !== 'repeat') return;
+  const ageMs = clock.wallMs() - run.plannedAt.getTime();
+  const isWithin = (ms: number): boolean => ageMs < ms - Math.min(MAX_SKEW_MARGIN_MS, ms / 10);
+  const { historyMs = retentionMs, areKept = false, isConfirmed = false } = run.records ?? {};
+  // Beyond `historyMs`, today's option proves nothing: it may have been raised since the first run.
+  if (isWithin(areKept ? historyMs : Math.min(retentionMs, historyMs))) return;
+  const mayExist = isWithin(Math.max(retentionMs, historyMs));
+  if (mayExist && isConfirmed) return;
+  const error = new IdempotencyKeyInvalidError(
+    mayExist
+      ? `"${key}" did not start, because the records of its tick may have expired. If release 0.7 or earlier has worked on this tick, it kept ` +
+          'them only for retentionMs, and its completed calls would run a second time. Raising retentionMs does not bring them back. ' +
+          'To accept the risk, repeat the tick with { confirmed: true }.'
+      : `"${key}" did not start, because its tick is older than its records are kept. It may have run already. Do the remaining work by hand, and mark the tick as handled.`,
   );
+  if (run.records) run.records.rejection ??= error;
+  throw mayExist ? needsConfirmation(error) : error;
+}
+
+/** Extends the retention of a `perTick` call to the time for which its tick can be repeated. */
+export function keptForRepeats<T>(
+  options: ResolvedOptions<T>,
+  run: ScheduledRun | undefined,
+): ResolvedOptions<T> {
+  // A recovery runs outside the tick, and takes the retention that the first attempt has saved.
+  const leastMs = Math.max(run?.records?.historyMs ?? 0, options.steps?.recovery?.call.retentionMs ?? 0);
+  return {
+    ...options,
+    perTick: true,
+    retentionMs: Math.max(options.retentionMs, leastMs),
+    unknownRetentionMs: Math.max(options.unknownRetentionMs, leastMs),
+    keepMs: Math.max(options.keepMs, leastMs),
+  };
+}
+
+/**
+ * Counts a `perTick` call as open, and returns the listener for its events. An open call may be ended by the recovery or
+ * the command line of an earlier release, with a shorter retention.
+ */
+export function trackOpenCall(
+  { records }: ScheduledRun,
+  id: string,
+  hasSteps: boolean,
+): (event: IdempotencyHappening) => void {
+  const open = records && (records.openCalls ??= new Set()).add(id);
+  return (event) => {
+    const hasFailed =
+      event.type === 'failed' && (event.ending === 'done' || (event.ending === 'freed' && !hasSteps));
+    if (event.type === 'claimed') open?.add(id);
+    else if (hasFailed || event.type === 'completed' || event.type === 'replayed') open?.delete(id);
+  };
 }
 
 /**

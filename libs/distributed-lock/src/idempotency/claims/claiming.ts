@@ -18,6 +18,7 @@ import {
 import { OwnedRecord, type RunOnceCall } from './owned-record.js';
 import { claimUnconfirmed, notAdmitted } from '../outcomes/idempotency-errors.js';
 import {
+  PER_TICK_SUFFIX,
   UNLIMITED_ATTEMPTS,
   type ClaimAnswer,
   type Claimed,
@@ -156,7 +157,8 @@ function isRetryable(error: unknown): boolean {
 }
 
 export function claimBy(ownerId: string, { identity, options }: RunOnceCall): RecordClaim {
-  const { id, label } = identity;
+  const { id } = identity;
+  const label = options.perTick ? identity.label + PER_TICK_SUFFIX : identity.label;
   const { fingerprint, leaseMs, keepMs, onCrash, steps } = options;
   // For a method with steps, always ask to take over a crashed attempt's record, and set no attempt limit. Only the
   // journal shows whether such a method may be repeated, so `ClaimedWork` decides that after the claim.

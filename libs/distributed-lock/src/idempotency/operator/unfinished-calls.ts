@@ -17,6 +17,7 @@ import {
 } from '../journal/saved-call.js';
 import {
   FREED_AFTER_TAKEOVER,
+  PER_TICK_SUFFIX,
   UNLIMITED_ATTEMPTS,
   type ClaimAnswer,
   type IdempotencyStore,
@@ -208,11 +209,12 @@ export class UnfinishedCalls {
       const completion = { kind: 'done', result, keepMs: Math.max(keepMs, call?.retentionMs ?? 0) } as const;
       return this.#change(id, revision, (state) => state, { completion });
     }
-    if (revision !== undefined) {
-      const record = await this.readRecord(id);
-      if (!record || revisionOfRecord(id, record) !== revision) return 'moved-on';
-    }
-    const response = await this.#send((timeoutMs) => this.store.resolve(id, result, keepMs, timeoutMs));
+    const record = await this.readRecord(id);
+    if (revision !== undefined && (!record || revisionOfRecord(id, record) !== revision)) return 'moved-on';
+    const leastMs = record?.label.endsWith(PER_TICK_SUFFIX) ? Math.ceil(record.expiresInMs) : 0;
+    const response = await this.#send((timeoutMs) =>
+      this.store.resolve(id, result, Math.max(keepMs, leastMs), timeoutMs),
+    );
     return response === 'resolved' ? 'changed' : 'moved-on';
   }
 
@@ -362,7 +364,7 @@ export class UnfinishedCalls {
       tenant: call?.tenant,
       operation: call?.operation,
       caller: call?.caller,
-      method: call?.method ?? record?.label ?? '',
+      method: call?.method ?? record?.label.replace(PER_TICK_SUFFIX, '') ?? '',
       state: stateOf(call, record),
       reason: call && (reasonOf(call, record) ?? reasonBesideRecoveries(call)),
       step,
@@ -372,7 +374,7 @@ export class UnfinishedCalls {
       recoveries: call?.recoveries ?? 0,
       lastError: unreadable ?? call?.lastError,
       revision: revisionOf(saved),
-      label: call?.label ?? record?.label ?? '',
+      label: call?.label ?? record?.label.replace(PER_TICK_SUFFIX, '') ?? '',
       hasRecover: call?.args !== undefined,
       hasTransaction: call?.mayHaveCommitted === true,
       resultShape: call?.expected?.step === step ? call?.expected?.shape : undefined,

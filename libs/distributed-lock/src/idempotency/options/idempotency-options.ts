@@ -131,8 +131,8 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly onlyDelegates?: boolean;
   /**
    * `true` adds the planned time of the current scheduled run to the key. The work then runs in every tick,
-   * and only once if another replica repeats that tick. A call outside a scheduled run is rejected. Default
-   * false.
+   * and only once if another replica repeats that tick. The record is kept while the tick can be repeated, even if
+   * `retentionMs` is shorter. A call outside a scheduled run is rejected. Default false.
    */
   readonly perTick?: boolean;
   /**
@@ -257,6 +257,7 @@ export interface ResolvedOptions<T> extends Required<IdempotencyDefaults> {
   readonly signal: AbortSignal | undefined;
   readonly pairedLock: PairedLock | undefined;
   readonly allowsSteps: boolean;
+  readonly perTick?: true;
   /** Set for a decorated method with `@CurrentAttempt()`. */
   readonly steps: MethodWithSteps | undefined;
   /** How long the store retains a record without a result after its lease has expired. */

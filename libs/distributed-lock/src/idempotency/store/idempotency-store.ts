@@ -94,6 +94,9 @@ export interface IdempotencyStore {
   close(): Promise<void>;
 }
 
+/** Ends the stored label of a `perTick` record, so that an operator's `resolve()` does not shorten its retention. */
+export const PER_TICK_SUFFIX = ' (per tick)';
+
 /** What a call sends to become the owner of a record. */
 export interface RecordClaim {
   /** 43 characters of base64url: a digest of namespace, tenant, operation, caller and key. */

@@ -234,8 +234,7 @@ export function enabledSchedules(modules: ModulesContainer): ScheduleKind[] {
   // Assume that both kinds of schedule are enabled if the explorer's options cannot be read. Early versions of
   // `@nestjs/schedule` have no options, and in an unknown version we may not find the explorer.
   const explorers = explorersOf(modules).map(({ instance }) => instance as Explorer);
-  if (explorers.length === 0 && activeCronJobs(modules) && hasScheduleModule(modules))
-    explorers.push(undefined);
+  if (explorers.length === 0 && cronJobsOf(modules) && hasScheduleModule(modules)) explorers.push(undefined);
   return (['cronJobs', 'intervals'] as const).filter((kind) =>
     explorers.some((explorer) => !explorer?.moduleOptions || explorer.moduleOptions[kind]),
   );
@@ -252,37 +251,44 @@ function explorersOf(modules: ModulesContainer): NestProvider[] {
   });
 }
 
-interface RegisteredCronJob {
-  /** Whether the cron job is started. Before version 4 of `cron`, this property was named `running`. */
-  readonly isActive?: boolean;
-  readonly running?: boolean;
-  readonly _callbacks?: object[];
-}
-
 interface SchedulerRegistry {
-  getCronJobs(): Map<string, RegisteredCronJob>;
+  getCronJobs(): Map<string, { readonly _callbacks?: object[] }>;
+  addCronJob: (this: unknown, ...args: unknown[]) => unknown;
 }
 
-/**
- * The started jobs in the `SchedulerRegistry`, each with its callback. Undefined if the application has no such
- * registry.
- */
-export function activeCronJobs(modules: ModulesContainer): [callback: object, job: object][] | undefined {
-  return cronJobsOf(modules)?.filter(([, job]) => job.isActive ?? job.running);
-}
-
-/** As {@link activeCronJobs}, including the jobs that are stopped or disabled. */
-export function cronJobsOf(
-  modules: ModulesContainer,
-): [callback: object, job: RegisteredCronJob][] | undefined {
-  const registries = providersOf(modules).filter(({ metatype }) => {
+function registriesOf(modules: ModulesContainer): SchedulerRegistry[] {
+  return providersOf(modules).flatMap(({ metatype, instance }) => {
     const prototype = metatype?.prototype as object | undefined;
-    return prototype && 'getCronJobs' in prototype && 'doesExist' in prototype;
+    return prototype && 'getCronJobs' in prototype && 'doesExist' in prototype
+      ? [instance as SchedulerRegistry]
+      : [];
   });
+}
+
+/** The jobs in the `SchedulerRegistry`, each with its callback. Undefined if the application has no such registry. */
+export function cronJobsOf(modules: ModulesContainer): [callback: object, job: object][] | undefined {
+  const registries = registriesOf(modules);
   if (registries.length === 0) return undefined;
   return registries
-    .flatMap(({ instance }) => [...(instance as SchedulerRegistry).getCronJobs().values()])
-    .flatMap((job) => (job._callbacks ?? []).map((callback): [object, RegisteredCronJob] => [callback, job]));
+    .flatMap((registry) => [...registry.getCronJobs().values()])
+    .flatMap((job) => (job._callbacks ?? []).map((callback): [object, object] => [callback, job]));
+}
+
+export function hasUnreadableCronJob(modules: ModulesContainer): boolean {
+  return registriesOf(modules).some((registry) =>
+    [...registry.getCronJobs().values()].some((job) => !job._callbacks),
+  );
+}
+
+/** Calls `listener` before each further job is added to the `SchedulerRegistry`. */
+export function onCronJobAdded(modules: ModulesContainer, listener: () => void): void {
+  for (const registry of registriesOf(modules)) {
+    const { addCronJob } = registry;
+    registry.addCronJob = function (...args) {
+      listener();
+      return addCronJob.apply(this, args);
+    };
+  }
 }
 
 /** What a timer of `@nestjs/schedule` calls. `this` is the `CronJob`, or the timer of an interval. */

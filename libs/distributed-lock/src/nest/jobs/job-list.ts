@@ -8,10 +8,12 @@ import {
   systemClock,
   type LockService,
   type TickStatus,
+  warnOnce,
 } from '../../core/index.js';
 import { cronJobsOf } from '../framework/nest-internals.js';
 import type { PlannedRun } from '../methods/scheduled-call.js';
-import { Job, type CronJob } from './job.js';
+import { isEnabled, type CronJob } from './cron-job.js';
+import { Job, type JobHistory, type RepeatRequest } from './job.js';
 import { currentRun, currentSlot, runAfter, scheduleTextOf, type CronTime } from './planned-runs.js';
 
 /** A scheduled job, as `ScheduledJobs.list()` returns it. */
@@ -28,7 +30,16 @@ export interface JobStatus {
   readonly unsuccessfulTicks: readonly TickStatus[];
 }
 
+/** A job, as the metrics and the dashboard of this process see it. */
+export interface LocalJobStatus extends JobStatus {
+  /** False if the job is disabled or stopped in this process. */
+  readonly isEnabled: boolean;
+}
+
+export type JobOverview = LocalJobStatus & JobHistory;
+
 interface ListedJob {
+  readonly isEnabled: boolean;
   readonly name: string;
   readonly job: Job;
   /** The schedule of a cron job. Undefined for an interval job. */
@@ -41,9 +52,13 @@ interface ListedJob {
  */
 const intervalJobs = new WeakMap<LockService, Map<string, WeakRef<Job>>>();
 
+const LONG_INTERVAL_MS = 3_600_000;
+
 /** Registers an interval job for `list()` and `repeat()`, replacing one with the same names. It ignores a cron job. */
 export function addIntervalJob(locks: LockService, job: Job): void {
   if (job.definition.everyMs === undefined) return;
+  if (job.definition.everyMs >= LONG_INTERVAL_MS && !locks.lifecycle.isScript)
+    warnOnce('JOB_INTERVAL_LONG', { name: String(job.definition.names()[0]) });
   const jobs = intervalJobs.get(locks) ?? new Map<string, WeakRef<Job>>();
   for (const [id, one] of jobs) if (!one.deref()) jobs.delete(id);
   intervalJobs.set(locks, jobs.set(job.definition.names().join('\n'), new WeakRef(job)));
@@ -55,33 +70,64 @@ export class JobList {
     private readonly modules: ModulesContainer,
   ) {}
 
-  async list(): Promise<JobStatus[]> {
-    const statuses: JobStatus[] = [];
-    for (const listed of this.#jobs()) {
-      const { name, job, cronTime } = listed;
-      const ticks = await job.recentTicks(cronTime).catch((error: unknown) => {
-        if (hasCode(error, 'LOCK_KEY_INVALID')) return { lastTick: null, unsuccessfulTicks: [] };
-        throw error;
-      });
-      const nowMs = systemClock.wallMs();
-      const { plannedAt } = firstRunAfter(listed, nowMs);
-      const once = cronTime?.realDate && `once at ${plannedAt.toISOString()}`;
-      const schedule = once || (cronTime ? scheduleTextOf(cronTime) : `every ${job.definition.everyMs} ms`);
-      statuses.push({ name, schedule, nextTickAt: plannedAt.getTime() > nowMs ? plannedAt : null, ...ticks });
-    }
-    return statuses;
+  list(): Promise<JobStatus[]> {
+    return this.#readEach(statusOf);
   }
 
-  async repeat(name: string, plannedAt: Date, onAccepted?: () => void): Promise<void> {
-    const plannedMs =
-      typeof (plannedAt as Date | undefined)?.getTime === 'function' ? plannedAt.getTime() : NaN;
-    if (Number.isNaN(plannedMs))
-      throw new LockConfigInvalidError('repeat() needs the planned time of the tick as a valid Date.');
+  listLocal(): Promise<LocalJobStatus[]> {
+    return this.#readEach(localStatusOf);
+  }
+
+  overview(): Promise<JobOverview[]> {
+    return this.#readEach(async (listed) => {
+      const [status, { runs, unresolvedTicks }] = [await localStatusOf(listed), await historyOf(listed)];
+      // Behind many skipped ticks, the status may find a failure that no replica has noted in the history.
+      const byTime = new Map(
+        [...status.unsuccessfulTicks, ...unresolvedTicks].map((tick) => [tick.plannedAt.getTime(), tick]),
+      );
+      return {
+        ...status,
+        runs,
+        unresolvedTicks: [...byTime].sort(([a], [b]) => b - a).map(([, tick]) => tick),
+      };
+    });
+  }
+
+  async history(name: string): Promise<JobHistory> {
+    return historyOf(onlyJob(name, this.#named(name)));
+  }
+
+  async repeat(name: string, plannedAt: Date, request: RepeatRequest): Promise<void> {
+    const { job, planned, cronTime } = this.#tickAt('repeat()', name, plannedAt);
+    await job.repeat(planned, cronTime, request);
+  }
+
+  async markHandled(name: string, plannedAt: Date): Promise<void> {
+    const { job, planned, cronTime } = this.#tickAt('markHandled()', name, plannedAt);
+    await job.markHandled(planned, cronTime);
+  }
+
+  /** Reads one job at a time, so that a listing takes only one of the store's connections. */
+  async #readEach<T>(read: (listed: ListedJob) => Promise<T>): Promise<T[]> {
+    const results: T[] = [];
+    for (const listed of this.#jobs()) results.push(await read(listed));
+    return results;
+  }
+
+  #named(name: string): ListedJob[] {
     const all = this.#jobs();
     const exact = all.filter((one) => one.name === name);
     const named = exact.length > 0 ? exact : all.filter(({ job }) => job.definition.names().includes(name));
-    if (named.length === 0)
-      throw new LockConfigInvalidError(`No job is named "${name}". The jobs are: ${namesOf(all)}.`);
+    if (named.length > 0) return named;
+    throw new LockConfigInvalidError(`No job is named "${name}". The jobs are: ${namesOf(all)}.`);
+  }
+
+  #tickAt(caller: string, name: string, plannedAt: Date): ListedJob & { readonly planned: PlannedRun } {
+    const plannedMs =
+      typeof (plannedAt as Date | undefined)?.getTime === 'function' ? plannedAt.getTime() : NaN;
+    if (Number.isNaN(plannedMs))
+      throw new LockConfigInvalidError(`${caller} needs the planned time of the tick as a valid Date.`);
+    const named = this.#named(name);
     if (plannedMs > systemClock.wallMs())
       throw new LockConfigInvalidError(
         `${plannedAt.toISOString()} is in the future. Only a failed or missed tick of "${name}" can be repeated, so nothing ran.`,
@@ -89,16 +135,11 @@ export class JobList {
     const matches = named
       .map((one) => ({ ...one, planned: firstRunAfter(one, plannedMs - 1) }))
       .filter(({ planned }) => planned.plannedAt.getTime() === plannedMs);
-    const [match] = matches;
-    if (!match)
+    if (matches.length === 0)
       throw new LockConfigInvalidError(
         `"${name}" has no tick at ${plannedAt.toISOString()}. Take the time from list().`,
       );
-    if (matches.some(({ job }) => job !== match.job))
-      throw new LockConfigInvalidError(
-        `Several jobs are named "${name}": ${namesOf(matches)}. Use a name that only one has.`,
-      );
-    await match.job.repeat(match.planned, match.cronTime, onAccepted);
+    return onlyJob(name, matches);
   }
 
   /**
@@ -110,12 +151,14 @@ export class JobList {
       ...(cronJobsOf(this.modules) ?? []).map(([callback, cron]) => ({
         job: Job.of(callback),
         cronTime: (cron as CronJob).cronTime,
+        isEnabled: isEnabled(cron as CronJob),
       })),
       ...[...(intervalJobs.get(this.locks)?.values() ?? [])].map((one) => ({
         job: one.deref(),
         cronTime: undefined,
+        isEnabled: true,
       })),
-    ].flatMap(({ job, cronTime }) => (job ? [{ job, cronTime, names: job.definition.names() }] : []));
+    ].flatMap(({ job, ...rest }) => (job ? [{ job, ...rest, names: job.definition.names() }] : []));
     const counts = new Map<string, number>();
     for (const { names } of found)
       for (const name of new Set(names)) counts.set(name, (counts.get(name) ?? 0) + 1);
@@ -126,6 +169,44 @@ export class JobList {
       }))
       .sort((a, b) => a.name.localeCompare(b.name, 'en'));
   }
+}
+
+async function statusOf(listed: ListedJob): Promise<JobStatus> {
+  const { name, job, cronTime } = listed;
+  const ticks = await unlessKeyIsUnknown(job.recentTicks(cronTime), {
+    lastTick: null,
+    unsuccessfulTicks: [],
+  });
+  const nowMs = systemClock.wallMs();
+  const { plannedAt } = firstRunAfter(listed, nowMs);
+  const once = cronTime?.realDate && `once at ${plannedAt.toISOString()}`;
+  const schedule = once || (cronTime ? scheduleTextOf(cronTime) : `every ${job.definition.everyMs} ms`);
+  return { name, schedule, nextTickAt: plannedAt.getTime() > nowMs ? plannedAt : null, ...ticks };
+}
+
+async function localStatusOf(listed: ListedJob): Promise<LocalJobStatus> {
+  return { ...(await statusOf(listed)), isEnabled: listed.isEnabled };
+}
+
+function historyOf(listed: ListedJob): Promise<JobHistory> {
+  const history = listed.job.history(firstRunAfter(listed, systemClock.wallMs()), listed.cronTime);
+  return unlessKeyIsUnknown(history, { runs: [], unresolvedTicks: [] });
+}
+
+/** A job's key or tenant may be known only inside a run. */
+function unlessKeyIsUnknown<T>(reading: Promise<T>, instead: T): Promise<T> {
+  return reading.catch((error: unknown) => {
+    if (hasCode(error, 'LOCK_KEY_INVALID')) return instead;
+    throw error;
+  });
+}
+
+function onlyJob<T extends ListedJob>(name: string, matches: readonly T[]): T {
+  const [first] = matches;
+  if (first && matches.every(({ job }) => job === first.job)) return first;
+  throw new LockConfigInvalidError(
+    `Several jobs are named "${name}": ${namesOf(matches)}. Use a name that only one has.`,
+  );
 }
 
 /** The job's first planned run after `ms`. For a job that runs once, this is its only run, even if that has passed. */

@@ -5,7 +5,8 @@ import {
   claimCatchUp,
   findUnfinishedTicks,
   LockConfigInvalidError,
-  readRecentTicks,
+  needsConfirmation,
+  pause,
   recordMissedTicks,
   repeatTick,
   reportMissedTicks,
@@ -14,34 +15,50 @@ import {
   systemClock,
   TickMarkers,
   TickQueue,
+  TickReader,
+  warnOnce,
   type HeldTick,
   type LockService,
   type PastTicks,
   type Tick,
+  type TickStatus,
 } from '../../core/index.js';
 import type { ScheduledFunction } from '../framework/nest-internals.js';
 import type { PlannedRun } from '../methods/scheduled-call.js';
+import { CronCalls, isCronJob, type CronJob } from './cron-job.js';
 import {
   currentRun,
   currentSlot,
   pastRuns,
   pastSlots,
   runAfter,
+  runAt,
   scheduleIdOf,
   timesOf,
   type CronTime,
 } from './planned-runs.js';
+import { RunLog, type JobRun } from './run-log.js';
 
-/** The public members of a `CronJob` of the package `cron`. */
-export interface CronJob {
-  readonly cronTime: CronTime;
-  /** When a timer last called the job. A direct `fireOnTick()` does not change it. */
-  lastDate(): Date | null;
+/** The past of a scheduled job, as `ScheduledJobs.history()` returns it. */
+export interface JobHistory {
+  /**
+   * The last ten runs, the last success, and the last failure of each unresolved tick. Newest first. A run is absent if
+   * its replica crashed. Empty on Redlock, etcd, Consul and ZooKeeper.
+   */
+  readonly runs: readonly JobRun[];
+  /** The ticks that wait for `repeat()` or `markHandled()`, even if later ticks have succeeded. Newest first. */
+  readonly unresolvedTicks: readonly TickStatus[];
+}
+
+export interface RepeatRequest {
+  readonly confirmed?: boolean | undefined;
+  /** Called before the job runs, once a check under the tick's lock has confirmed that the tick may be repeated. */
+  readonly onAccepted?: () => void;
 }
 
 export type JobIdentity = Pick<
   Tick,
-  'name' | 'formerName' | 'sharesFormerName' | 'store' | 'tenant' | 'ttlMs'
+  'name' | 'formerName' | 'sharesFormerName' | 'store' | 'tenant' | 'ttlMs' | 'endsWithBody'
 >;
 type PlannedTick = Tick & PlannedRun;
 type Args = readonly unknown[];
@@ -61,6 +78,8 @@ interface JobDefinition {
   /** The names by which the application can refer to the job, in order of preference. The last is the most specific. */
   names(): readonly string[];
   identify(planned: PlannedRun, args: Args): JobIdentity;
+  /** The `CronJob` of this job in the `SchedulerRegistry`, if there is exactly one. */
+  registeredCronJob?(): object | undefined;
   runDirectly(args: Args): Promise<void>;
   /** @param tickOf returns the tick for the arguments that have reached `@Locked`, in the current tenant */
   runPlanned(planned: PlannedRun, args: Args, tickOf: (args: Args) => JobTick): Promise<void>;
@@ -88,7 +107,10 @@ export class Job {
   readonly onTick: ScheduledFunction;
   readonly #unexpectedUntilMs = new Map<string, number>();
   readonly #queue = new TickQueue();
-  readonly #lastDates = new WeakMap<CronJob, Date | null>();
+  readonly #settled: PastTicks['settled'] = new Map();
+  readonly #calls = new CronCalls();
+  /** The `CronJob` that has last called {@link onTick}. */
+  cronJob: CronJob | undefined;
 
   constructor(
     private readonly locks: LockService,
@@ -103,7 +125,7 @@ export class Job {
 
   /**
    * Runs the ticks that other replicas left unfinished before this one started. Ticks that no replica started are
-   * caught up or reported as missed.
+   * caught up or reported as missed. The next tick is marked as expected, so that it counts as missed if it never runs.
    */
   async recover({ cronTime }: CronJob): Promise<void> {
     if (cronTime.realDate || this.locks.lifecycle.isScript) return;
@@ -118,35 +140,80 @@ export class Job {
           : await claimCatchUp(locks, past, catchUpMs, this.#nextTick(cronTime, []));
       await Promise.all([tick && run(tick), reportMissedTicks(locks, past)]);
     };
+    await new TickMarkers(locks, this.#nextTick(cronTime, []) as Tick).markExpected();
+    const [latest] = past();
+    if (latest) await new TickMarkers(locks, latest).keepIfEnded();
     const unfinished = await findUnfinishedTicks(locks, past());
     await Promise.all([...unfinished.map(run), catchUp()]);
   }
 
   /** @param cronTime undefined for an interval */
-  recentTicks(cronTime: CronTime | undefined): ReturnType<typeof readRecentTicks> {
-    return readRecentTicks(this.locks, this.#pastTicks(cronTime));
+  recentTicks(cronTime: CronTime | undefined): ReturnType<TickReader['sinceLastSuccess']> {
+    return new TickReader(this.locks, this.#pastTicks(cronTime)).sinceLastSuccess();
+  }
+
+  /** @param next the job's next run, or any other */
+  async history(next: PlannedRun, cronTime: CronTime | undefined): Promise<JobHistory> {
+    const { runs, openMs } = await new RunLog(this.locks, this.#tickOf(next, [])).read();
+    const open = openMs
+      .map((ms) => (cronTime ? runAt(cronTime, ms) : { ...next, plannedAt: new Date(ms) }))
+      .flatMap((planned) => (planned ? this.#scheduledTick(planned, [], cronTime) : []));
+    return {
+      runs,
+      unresolvedTicks: await new TickReader(this.locks, this.#pastTicks(cronTime)).unresolved(open),
+    };
+  }
+
+  /** Ends a tick that needs action as a success, without running the job. */
+  async markHandled(planned: PlannedRun, cronTime: CronTime | undefined): Promise<void> {
+    const tick = await this.#requireUnresolved(planned, cronTime, true);
+    const onRunEnded = (): Promise<void> =>
+      new RunLog(this.locks, tick).addRun({ result: 'handled', durationMs: 0 });
+    await repeatTick(this.locks, { ...tick, origin: 'repeat', isConfirmed: true, onRunEnded }, () =>
+      Promise.resolve(),
+    );
   }
 
   /**
-   * Runs a failed or missed tick again, through the same decorators as a timer does. Rejects unless the run succeeds.
-   * @param onAccepted called before the job runs, once a check under the tick's lock has confirmed that the tick may be
-   * repeated
+   * Checks that the tick needs action. This is checked again later, under the tick's lock. Checking here too rejects an
+   * invalid repeat before the job's decorators run, so that a retry or monitoring decorator does not see the rejection.
    */
-  async repeat(planned: PlannedRun, cronTime: CronTime | undefined, onAccepted?: () => void): Promise<void> {
+  async #requireUnresolved(
+    planned: PlannedRun,
+    cronTime: CronTime | undefined,
+    isConfirmed = false,
+  ): Promise<Tick> {
     const { locks } = this;
-    const tick = this.#tickOf(planned, TIMER_ARGS);
+    const tick = this.#scheduledTick(planned, TIMER_ARGS, cronTime);
     const markers = new TickMarkers(locks, tick);
-    if ((await markers.currentState()) === 'unknown')
-      await recordMissedTicks(locks, this.#pastTicks(cronTime));
-    // Check that the tick failed or was missed. This is checked again later, under the tick's lock. Checking here too
-    // rejects an invalid repeat before the job's decorators run, so that a retry or monitoring decorator does not see
-    // the rejection.
-    requireRepeatable(tick, await markers.currentState());
+    const past = this.#pastTicks(cronTime);
+    if ((await markers.currentState()) === 'unknown') await recordMissedTicks(locks, past);
+    const state = await markers.currentState();
+    if (state !== 'unknown' || !(await new TickReader(locks, past).shouldHaveResult(tick)))
+      requireRepeatable(tick, state);
+    else if (!isConfirmed)
+      throw needsConfirmation(
+        new LockConfigInvalidError(
+          `The result of "${tick.name}" planned for ${tick.plannedAt.toISOString()} is not recorded. Probably no replica was up. But it may ` +
+            'have run in part, or on a release before 0.7, and a repeat would then do that work twice. Nothing ran. Check its effects. To accept the risk, repeat it with { confirmed: true }.',
+        ),
+      );
+    return tick;
+  }
+
+  /** Runs a failed or missed tick again, through the same decorators as a timer does. Rejects unless the run succeeds. */
+  async repeat(
+    planned: PlannedRun,
+    cronTime: CronTime | undefined,
+    { confirmed, onAccepted }: RepeatRequest,
+  ): Promise<void> {
+    const { locks } = this;
+    const tick = await this.#requireUnresolved(planned, cronTime, confirmed);
     // Collect the tick's own promises to learn whether it succeeded. The outer call cannot tell, because the scheduler
     // and other decorators may swallow the job's error.
     const runs: Promise<void>[] = [];
     await this.#compete(planned, TIMER_ARGS, { origin: 'repeat' }, (one, work) => {
-      const run = repeatTick(locks, one, (held) => {
+      const run = repeatTick(locks, { ...one, isConfirmed: confirmed }, (held) => {
         onAccepted?.();
         return work(held);
       });
@@ -163,27 +230,26 @@ export class Job {
   #pastTicks(cronTime: CronTime | undefined): PastTicks<PlannedTick> {
     const nowMs = systemClock.wallMs();
     const { everyMs = 0 } = this.definition;
-    const scheduleId = cronTime && !cronTime.realDate ? scheduleIdOf(cronTime) : undefined;
-    const tickOf = (planned: PlannedRun): PlannedTick => ({ ...this.#tickOf(planned, []), scheduleId });
+    const tickOf = (planned: PlannedRun): PlannedTick => this.#scheduledTick(planned, [], cronTime);
     const runsOf = function* (): Iterable<PlannedRun> {
       if (!cronTime) yield* pastSlots(everyMs, nowMs);
       else if (!cronTime.realDate) yield* pastRuns(cronTime, nowMs);
       else if (currentRun(cronTime, nowMs).plannedAt.getTime() <= nowMs) yield currentRun(cronTime, nowMs);
     };
-    // Several lookups iterate over the same past ticks, so each planned run is computed once and cached in `known`.
+    // Several lookups iterate over the same past ticks, so each is computed once and cached in `known`.
     const runs = runsOf()[Symbol.iterator]();
-    const known: PlannedRun[] = [];
+    const known: PlannedTick[] = [];
     const past = function* (): Iterable<PlannedTick> {
       for (let index = 0; ; index += 1) {
         if (index === known.length) {
           const next = runs.next();
           if (next.done) return;
-          known.push(next.value);
+          known.push(tickOf(next.value));
         }
-        yield tickOf(known[index] as PlannedRun);
+        yield known[index] as PlannedTick;
       }
     };
-    return Object.assign(past, { unexpectedUntilMs: this.#unexpectedUntilMs });
+    return Object.assign(past, { unexpectedUntilMs: this.#unexpectedUntilMs, settled: this.#settled });
   }
 
   /**
@@ -201,32 +267,59 @@ export class Job {
 
   #nextTick(cronTime: CronTime, args: Args): Tick | undefined {
     if (cronTime.realDate) return undefined;
-    return {
-      ...this.#tickOf(runAfter(cronTime, systemClock.wallMs()), args),
-      scheduleId: scheduleIdOf(cronTime),
-    };
+    return this.#scheduledTick(runAfter(cronTime, systemClock.wallMs()), args, cronTime);
+  }
+
+  #scheduledTick(planned: PlannedRun, args: Args, cronTime: CronTime | undefined): PlannedTick {
+    const scheduleId = cronTime && !cronTime.realDate ? scheduleIdOf(cronTime) : undefined;
+    return { ...this.#tickOf(planned, args), scheduleId };
   }
 
   async #fire(timer: unknown, args: Args): Promise<void> {
     const { everyMs } = this.definition;
     if (everyMs !== undefined) return this.#run(currentSlot(everyMs, systemClock.wallMs()), args, undefined);
-    const job = requireCronJob(timer);
-    if (!this.#isFiredByTimer(job)) return this.definition.runDirectly(args);
-    return this.#run(currentRun(job.cronTime, systemClock.wallMs()), args, 'timer', job.cronTime);
+    // With the option `context`, `cron` calls its callback on that object.
+    const job = (this.cronJob = requireCronJob(
+      isCronJob(timer) ? timer : this.definition.registeredCronJob?.(),
+    ));
+    const cause = this.#calls.causeOf(job);
+    if (cause !== 'fireOnTick' && this.locks.lifecycle.isScript) return;
+    if (cause === 'runOnInit') warnOnce('JOB_RUNS_ON_INIT', { name: String(this.definition.names()[0]) });
+    const ended = new AbortController();
+    // If this fails, the skipped ticks show as missed.
+    if (job.waitForCompletion && !job.cronTime.realDate)
+      this.#recordSkips(job, args, ended.signal).catch(() => undefined);
+    try {
+      if (cause === 'timer')
+        await this.#run(currentRun(job.cronTime, systemClock.wallMs()), args, 'timer', job.cronTime);
+      else await this.definition.runDirectly(args);
+    } finally {
+      if (job.waitForCompletion) this.#calls.ignoreEarlierTimers(job);
+      ended.abort();
+    }
   }
 
-  /**
-   * Distinguishes a timer's call from a direct `fireOnTick()`: only a timer changes `lastDate()`.
-   *
-   * If `cron` misses its next deadline while it handles a timer, it calls the job twice in a row with the same
-   * `lastDate()`. Both must count as timer calls, so the date is remembered only after the current call stack has
-   * ended.
-   */
-  #isFiredByTimer(job: CronJob): boolean {
-    const lastDate = job.lastDate() ?? null;
-    if (lastDate === (this.#lastDates.get(job) ?? null)) return false;
-    void Promise.resolve().then(() => this.#lastDates.set(job, lastDate));
-    return true;
+  /** Under `waitForCompletion`, `cron` drops ticks without a call until the run has `ended`. They are not missed. */
+  async #recordSkips({ cronTime }: CronJob, args: Args, ended: AbortSignal): Promise<void> {
+    const { locks } = this;
+    const { closing, isScript } = locks.lifecycle;
+    let endedMs = Infinity;
+    ended.addEventListener('abort', () => (endedMs = systemClock.wallMs()));
+    let planned = runAfter(cronTime, systemClock.wallMs());
+    while (!isScript && !closing.aborted && planned.plannedAt.getTime() <= endedMs) {
+      const timeoutMs = planned.plannedAt.getTime() - systemClock.wallMs();
+      if (timeoutMs > 0) {
+        if (ended.aborted) return;
+        await pause(systemClock, { timeoutMs, signals: [ended, closing] });
+        continue;
+      }
+      const markers = new TickMarkers(locks, {
+        ...this.#tickOf(planned, args),
+        next: this.#nextTick(cronTime, args),
+      });
+      await Promise.allSettled([markers.markEnded(), markers.markNextExpected()]);
+      planned = runAfter(cronTime, planned.plannedAt.getTime());
+    }
   }
 
   #run(planned: PlannedRun, args: Args, origin: Tick['origin'], cronTime?: CronTime): Promise<void> {
@@ -264,18 +357,21 @@ export class Job {
 
   #tickOf(planned: PlannedRun, args: Args): PlannedTick {
     const { definition } = this;
-    return {
+    const tick: PlannedTick = {
       ...planned,
       ...definition.identify(planned, args),
       ...timesOf(planned, definition.everyMs !== undefined),
+      onRunEnded: (run) => new RunLog(this.locks, tick).addRun(run),
+      onMissed: () => new RunLog(this.locks, tick).addMissed(),
     };
+    return tick;
   }
 }
 
 function requireCronJob(timer: unknown): CronJob {
-  if (typeof (timer as Partial<CronJob> | undefined)?.lastDate === 'function') return timer as CronJob;
+  if (isCronJob(timer)) return timer;
   throw new LockConfigInvalidError(
     'The callback of oncePerTick() was called without its CronJob, so the planned time is unknown. The job did not run. Pass the ' +
-      'callback itself to new CronJob(), without a context. For an interval, set the option everyMs.',
+      'callback itself to new CronJob(). If that has a context, add it to the SchedulerRegistry, and omit runOnInit. For an interval, set the option everyMs.',
   );
 }

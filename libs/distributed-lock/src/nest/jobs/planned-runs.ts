@@ -53,25 +53,75 @@ export function currentRun(cronTime: CronTime, nowMs: number): PlannedRun {
 
 /** The first run of a recurring schedule after `ms`. */
 export function runAfter(cronTime: CronTime, ms: number): PlannedRun {
-  const date = cronTime.getNextDateFrom(at(zonedDateOf(cronTime), ms));
-  const plannedMs = date.toMillis();
-  return { plannedAt: new Date(plannedMs), everyMs: cronTime.getNextDateFrom(date).toMillis() - plannedMs };
+  const plannedMs = nextMsAfter(cronTime, ms);
+  return { plannedAt: new Date(plannedMs), everyMs: nextMsAfter(cronTime, plannedMs) - plannedMs };
+}
+
+/** The run at exactly `ms`. Undefined if the schedule has none then. */
+export function runAt(cronTime: CronTime, ms: number): PlannedRun | undefined {
+  const run = cronTime.realDate ? currentRun(cronTime, ms) : runAfter(cronTime, ms - 1);
+  return run.plannedAt.getTime() === ms ? run : undefined;
+}
+
+/** The results of `cron`'s date searches for one schedule, newest first. Each search takes milliseconds. */
+interface Searches {
+  readonly forward: { readonly fromMs: number; readonly untilMs: number; readonly foundMs: number }[];
+  readonly backward: { readonly followingMs: number; readonly foundMs: number }[];
+}
+
+const MAX_CACHED_SEARCHES = 256;
+const searches = new WeakMap<CronTime, Searches>();
+
+function searchesOf(cronTime: CronTime): Searches {
+  const known = searches.get(cronTime) ?? { forward: [], backward: [] };
+  searches.set(cronTime, known);
+  return known;
+}
+
+/**
+ * A result is reused for later starts of up to a day. Near a clock change it is not, because `cron` may then find
+ * different dates from two starts that have no run between them.
+ */
+function nextMsAfter(cronTime: CronTime, ms: number): number {
+  const { forward } = searchesOf(cronTime);
+  const known = forward.find(({ fromMs, untilMs }) => fromMs <= ms && ms < untilMs);
+  if (known) return known.foundMs;
+  const start = at(zonedDateOf(cronTime), ms);
+  const foundMs = cronTime.getNextDateFrom(start).toMillis();
+  const untilMs = Math.min(foundMs, ms + DAY_MS);
+  const isSteady = start.plus(-3 * HOUR_MS).offset === at(start, untilMs + 3 * HOUR_MS).offset;
+  if (forward.unshift({ fromMs: ms, untilMs: isSteady ? untilMs : ms + 1, foundMs }) > MAX_CACHED_SEARCHES)
+    forward.pop();
+  return foundMs;
+}
+
+/** The last run up to `nowMs` that precedes the run at `followingMs`, or -Infinity if there is none. */
+function previousMsOf(cronTime: CronTime, followingMs: number, nowMs: number): number {
+  const { backward } = searchesOf(cronTime);
+  const known = backward.find((one) => one.followingMs === followingMs);
+  if (known) return known.foundMs;
+  const zoned = zonedDateOf(cronTime);
+  const lastMs = lastDateMs(cronTime, at(zoned, Math.min(nowMs, followingMs - 1)), MAX_GAP_MS);
+  if (lastMs === -Infinity) return lastMs;
+  const foundMs = withoutRepeatedHour(cronTime, at(zoned, lastMs));
+  const isAdjacent = nextMsAfter(cronTime, foundMs) === followingMs;
+  if (isAdjacent && backward.unshift({ followingMs, foundMs }) > MAX_CACHED_SEARCHES) backward.pop();
+  return foundMs;
 }
 
 /** Yields the runs of a recurring schedule up to `nowMs`, newest first. */
 export function* pastRuns(cronTime: CronTime, nowMs: number): Iterable<PlannedRun> {
   if (cronTime.realDate) return;
   const zoned = zonedDateOf(cronTime);
-  const after = (ms: number): number => cronTime.getNextDateFrom(at(zoned, ms)).toMillis();
+  const after = (ms: number): number => nextMsAfter(cronTime, ms);
   const runBefore = runBeforeByFields(cronTime as CronFields, zoned);
   let followingMs = after(nowMs);
   for (;;) {
     let plannedMs = runBefore(followingMs);
     let nextMs = followingMs;
     if (plannedMs === undefined) {
-      const foundMs = lastDateMs(cronTime, at(zoned, Math.min(nowMs, followingMs - 1)), MAX_GAP_MS);
-      if (foundMs === -Infinity) return;
-      plannedMs = withoutRepeatedHour(cronTime, at(zoned, foundMs));
+      plannedMs = previousMsOf(cronTime, followingMs, nowMs);
+      if (plannedMs === -Infinity) return;
       nextMs = after(plannedMs);
     }
     if (plannedMs <= nowMs) yield { plannedAt: new Date(plannedMs), everyMs: nextMs - plannedMs };
@@ -152,7 +202,8 @@ export function timesOf(
   const hundredPeriodsMs = Math.max(10 * MINUTE_MS, 100 * everyMs);
   const skewMs = Math.min(MINUTE_MS, Math.max(10 * SECOND_MS, everyMs));
   return {
-    rememberMs: Math.min(DAY_MS, hundredPeriodsMs),
+    // The timers of an interval fire all through its period, so `done` has to outlast that.
+    rememberMs: Math.max(Math.min(DAY_MS, hundredPeriodsMs), isInterval ? everyMs + MINUTE_MS : 0),
     historyMs: everyMs + Math.min(7 * DAY_MS, hundredPeriodsMs),
     // An interval's timer may fire at any time within the period that begins at the planned time, so allow one more
     // period.

@@ -5,9 +5,7 @@ import { Inject, Injectable, type OnApplicationBootstrap } from '@nestjs/common'
 import { ModulesContainer } from '@nestjs/core';
 
 import {
-  Backoff,
   DEFAULT_STORE,
-  hasCode,
   isLockError,
   labelledKey,
   LOCK_RULES,
@@ -15,23 +13,31 @@ import {
   LockService,
   NumberRule,
   readOptions,
+  runJobBody,
   runOutside,
   skipCurrentTick,
   type LockEvent,
   type LockOptions,
   type LockTimeoutError,
   type OptionRules,
-  unlessSuperseded,
   warn,
   WarnOnce,
 } from '../../core/index.js';
 import { AUDIT } from '../diagnostics/audit.js';
 import { withCode } from '../errors/error-log.js';
 import { logger } from '../framework/loggers.js';
-import { activeCronJobs } from '../framework/nest-internals.js';
+import { cronJobsOf } from '../framework/nest-internals.js';
 import { CATCH_UP_RULE, type LockedMethod } from '../locked/locked-call.js';
-import { addIntervalJob, JobList, type JobStatus } from './job-list.js';
-import { Job, type CronJob } from './job.js';
+import type { CronJob } from './cron-job.js';
+import {
+  addIntervalJob,
+  JobList,
+  type JobOverview,
+  type JobStatus,
+  type LocalJobStatus,
+} from './job-list.js';
+import { JobRecovery } from './job-recovery.js';
+import { Job, type JobHistory, type RepeatRequest } from './job.js';
 import { warnOfDynamicJob } from './schedules.js';
 
 /** Options of {@link ScheduledJobs.oncePerTick}. */
@@ -55,13 +61,6 @@ const RULES = {
 } satisfies OptionRules<ScheduledJobOptions>;
 
 /**
- * The delay before looking for unfinished and missed ticks. It gives the application time to register, start or stop
- * its jobs.
- */
-const RECOVERY_DELAY_MS = 1_000;
-const MAX_RECOVERY_DELAY_MS = 600_000;
-
-/**
  * Lists the scheduled jobs, and repeats their failed or missed ticks. It also runs jobs that are created at run time once
  * per tick across all replicas, as `@Cron` with `@Locked` does. Inject it.
  *
@@ -70,17 +69,17 @@ const MAX_RECOVERY_DELAY_MS = 600_000;
  */
 @Injectable()
 export class ScheduledJobs implements OnApplicationBootstrap {
-  private readonly recovery: Recovery;
+  private readonly recovery: JobRecovery;
   private readonly sharedNames: SharedNames;
   private readonly jobs: JobList;
 
   constructor(
     @Inject(LockService) private readonly locks: LockService,
-    @Inject(ModulesContainer) modules: ModulesContainer,
+    @Inject(ModulesContainer) private readonly modules: ModulesContainer,
     @Inject(AUDIT) providers: { readonly lockedMethods: readonly LockedMethod[] },
   ) {
     this.locks = locks.self;
-    this.recovery = new Recovery(this.locks, modules, (callback) =>
+    this.recovery = new JobRecovery(this.locks, modules, (callback) =>
       warnOfDynamicJob(callback, providers.lockedMethods),
     );
     this.sharedNames = new SharedNames(this.locks);
@@ -90,8 +89,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
 
   /** @internal */
   onApplicationBootstrap(): void {
-    this.recovery.isBootstrapped = true;
-    this.recovery.plan();
+    this.recovery.start();
   }
 
   /**
@@ -103,29 +101,60 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     return this.jobs.list();
   }
 
+  /** @internal As {@link list}, for the metrics. */
+  listLocal(): Promise<LocalJobStatus[]> {
+    return this.jobs.listLocal();
+  }
+
+  /** @internal All jobs with their history, for the dashboard. */
+  overview(): Promise<JobOverview[]> {
+    return this.jobs.overview();
+  }
+
+  /**
+   * Returns the recent runs of a job, with replica, duration and error, and the ticks that still need action.
+   *
+   * @param name as for {@link repeat}
+   * @throws {LockConfigInvalidError} there is no such job
+   * @throws {StoreUnavailableError} the store did not respond
+   */
+  history(name: string): Promise<JobHistory> {
+    return this.jobs.history(name);
+  }
+
+  /**
+   * Records that a failed or missed tick needs no repeat, as when you have done its work by hand. It then counts as
+   * `done`, and cannot be repeated.
+   *
+   * @param name as for {@link repeat}
+   * @throws {LockConfigInvalidError} there is no such job, or the tick needs no action
+   */
+  markHandled(name: string, plannedAt: Date): Promise<void> {
+    return runOutside(() => this.jobs.markHandled(name, plannedAt));
+  }
+
   /**
    * Runs a failed or missed tick again, in this process, and resolves when it has succeeded. Its completed `perTick` calls are
    * replayed.
    *
    * @param name the name of the `@Cron`, the key of its `@Locked`, `Class.method`, or the name given to {@link oncePerTick}
+   * @param options `confirmed: true` accepts the risk that an earlier rejection has named: completed work may run again
    * @throws the error of the job
+   * @throws {IdempotencyKeyInvalidError} the records of completed `perTick` calls may have expired
    * @throws {LockConfigInvalidError} there is no such job, or the tick is not recorded as failed or missed. Nothing ran
    */
-  repeat(name: string, plannedAt: Date): Promise<void> {
-    return runOutside(() => this.jobs.repeat(name, plannedAt));
+  async repeat(name: string, plannedAt: Date, options: { readonly confirmed?: boolean } = {}): Promise<void> {
+    const { confirmed } = readOptions('repeat()', options, { confirmed: 'flag' });
+    await this.repeatObserved(name, plannedAt, { confirmed: confirmed === true });
+  }
+
+  /** @internal As {@link repeat}, for the dashboard. */
+  repeatObserved(name: string, plannedAt: Date, request: RepeatRequest): Promise<void> {
+    return runOutside(() => this.jobs.repeat(name, plannedAt, request));
   }
 
   /**
-   * As {@link repeat}, for the dashboard. `onAccepted` is called before the job runs, once a check under the tick's
-   * lock has confirmed that the tick may be repeated.
-   * @internal
-   */
-  repeatObserved(name: string, plannedAt: Date, onAccepted: () => void): Promise<void> {
-    return runOutside(() => this.jobs.repeat(name, plannedAt, onAccepted));
-  }
-
-  /**
-   * Returns the callback for `new CronJob(time, callback)`. Errors of `work` are logged.
+   * Returns the callback for `new CronJob(time, callback)`. Errors of `work` go to the `errorHandler` of the `CronJob`, or else to the log.
    *
    * @param name identifies the job on all replicas, so each job needs its own. A run holds the lock `<name> (job)`, so `work` may itself lock `name`
    * @throws {LockKeyInvalidError | LockConfigInvalidError} the name or an option is invalid
@@ -147,20 +176,22 @@ export class ScheduledJobs implements OnApplicationBootstrap {
       throw new LockConfigInvalidError('oncePerTick() needs a function as its second argument.');
     if (onBusy !== undefined && onBusy !== 'skip')
       throw new LockConfigInvalidError(`onBusy of a job is ${String(onBusy)}. Write 'skip', or omit it.`);
-    const run = async (plannedAt: Date, onSkip?: () => void): Promise<void> => {
+    const run = async (plannedAt: Date, isTick = false): Promise<void> => {
       const wait = { waitMs: onBusy ? 0 : Infinity, signal: locks.lifecycle.closing };
       await locks
         .withLock(key, { ...lock, ...wait }, (lease) =>
-          unlessSuperseded(
-            lease,
-            () => work(plannedAt),
-            () => undefined,
-          ),
+          isTick
+            ? runJobBody(
+                lease,
+                () => work(plannedAt),
+                () => undefined,
+              )
+            : work(plannedAt),
         )
         .catch((error: unknown) => {
           if (!isLockError(error) || error.code !== 'LOCK_TIMEOUT' || error.key !== key) throw error;
           const { retryAfterMs } = error as LockTimeoutError;
-          onSkip?.();
+          if (isTick) skipCurrentTick();
           locks.events.emit({
             type: 'skipped',
             ...labelledKey(key),
@@ -169,25 +200,41 @@ export class ScheduledJobs implements OnApplicationBootstrap {
           });
         });
     };
+    const registeredCronJob = (): CronJob | undefined => {
+      const [first, second] = cronJobsOf(this.modules)?.filter(([callback]) => callback === job.onTick) ?? [];
+      return second ? undefined : (first?.[1] as CronJob | undefined);
+    };
     // Runs the job in an empty async context, and logs its error. A timer inherits the async context of the call that
     // created it, and that call may hold locks.
     const logged = (start: () => Promise<void>): Promise<void> =>
-      runOutside(start).catch((error: unknown) =>
-        isLockError(error) ? logger.error(withCode(error), error.stack) : logger.error(error),
-      );
-    this.recovery.plan();
-    const job = new Job(locks, {
+      runOutside(start)
+        .catch((error: unknown) => {
+          const cronJob = job.cronJob ?? registeredCronJob();
+          if (!cronJob?.errorHandler) throw error;
+          cronJob.errorHandler(error);
+        })
+        .catch((error: unknown) =>
+          isLockError(error) ? logger.error(withCode(error), error.stack) : logger.error(error),
+        );
+    const job: Job = new Job(locks, {
+      registeredCronJob,
       everyMs,
       catchUpMs,
       names: () => (lock.tenant ? [name, `${name} (${lock.tenant})`] : [name]),
       queues: onBusy === undefined,
-      identify: () => ({ name: key, store: lock.store, tenant: lock.tenant, ttlMs: lock.ttlMs }),
+      identify: () => ({
+        name: key,
+        store: lock.store,
+        tenant: lock.tenant,
+        ttlMs: lock.ttlMs,
+        endsWithBody: true,
+      }),
       runDirectly: () => logged(() => run(new Date(locks.clock.wallMs()))),
       runPlanned: ({ plannedAt }, args, tickOf) =>
         logged(async () => {
           const tick = tickOf(args);
           this.sharedNames.check(name, `${lock.store ?? DEFAULT_STORE} ${tick.id}`, run, everyMs);
-          await tick.run(() => run(plannedAt, skipCurrentTick));
+          await tick.run(() => run(plannedAt, true));
         }),
     });
     addIntervalJob(locks, job);
@@ -219,49 +266,6 @@ class SharedNames {
     if (other) return;
     this.#jobsByTick.set(id, job);
     this.locks.clock.schedule(everyMs ?? TIMER_SPREAD_MS, () => this.#jobsByTick.delete(id)).unref?.();
-  }
-}
-
-/** Looks once for unfinished and missed ticks of each started cron job. */
-class Recovery {
-  isBootstrapped = false;
-  #isPlanned = false;
-  readonly #visited = new WeakSet<object>();
-
-  constructor(
-    private readonly locks: LockService,
-    private readonly modules: ModulesContainer,
-    private readonly onJobWithoutTicks: (callback: object) => void,
-  ) {}
-
-  plan(): void {
-    if (!this.isBootstrapped || this.#isPlanned || !activeCronJobs(this.modules)) return;
-    this.#isPlanned = true;
-    this.#after(RECOVERY_DELAY_MS, () => {
-      this.#isPlanned = false;
-      for (const [callback, cronJob] of activeCronJobs(this.modules) ?? []) {
-        if (this.#visited.has(callback)) continue;
-        this.#visited.add(callback);
-        const job = Job.of(callback);
-        if (job) this.#recover(job, cronJob as CronJob, new Backoff({ firstMs: RECOVERY_DELAY_MS }));
-        else this.onJobWithoutTicks(callback);
-      }
-    });
-  }
-
-  #recover(job: Job, cronJob: CronJob, backoff: Backoff): void {
-    job.recover(cronJob).catch((error: unknown) => {
-      // The job's key or tenant is known only inside a call, so its past ticks cannot be looked up from here.
-      if (hasCode(error, 'LOCK_KEY_INVALID')) return;
-      const retryMs = backoff.nextMs();
-      if (retryMs < MAX_RECOVERY_DELAY_MS) this.#after(retryMs, () => this.#recover(job, cronJob, backoff));
-      else warn('RUN_RECOVERY_FAILED', { reason: String(error) });
-    });
-  }
-
-  #after(delayMs: number, run: () => void): void {
-    const { closing } = this.locks.lifecycle;
-    runOutside(() => this.locks.clock.schedule(delayMs, () => closing.aborted || run())).unref?.();
   }
 }
 

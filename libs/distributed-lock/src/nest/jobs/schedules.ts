@@ -76,6 +76,7 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
    * `JOB_ARGUMENTS_DROPPED`, because a call that has not reached `@Locked` yet may then only be delayed.
    */
   let isDeferred = false;
+  const endsWithBody = target === method.wrapper && decoratedMethodsOf(place.owner, place.name).length === 1;
   const job = new Job(locks, {
     everyMs: intervalMsOf(method),
     catchUpMs: decoratedMethodsOf(place.owner, place.name)
@@ -88,7 +89,7 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
       );
     },
     queues: method.onBusy === 'throw' || (method.options.waitMs ?? Infinity) === Infinity,
-    identify: (planned, args) => identityOf(declared, all, planned, args),
+    identify: (planned, args) => ({ ...identityOf(declared, all, planned, args), endsWithBody }),
     runDirectly: (args) =>
       scheduled(...withDate(method, { plannedAt: new Date(locks.clock.wallMs()) }, args)),
     async runPlanned(planned, args, tickOf) {
@@ -159,10 +160,13 @@ function identityOf(
       .join(' ');
   const nameOf = ({ method, instance }: DeclaredJob): string => storedNameOf(method, instance);
   const keys = keysOf(job);
-  const others = all.filter(
-    (one) => nameOf(one) !== nameOf(job) && (unlessItThrows(() => keysOf(one)) ?? keys) === keys,
-  );
   const { label, options } = job.method;
+  const others = all.filter(
+    (one) =>
+      (one.schedule === job.schedule || one.method.label === label) &&
+      (unlessItThrows(() => keysOf(one)) ?? keys) === keys &&
+      nameOf(one) !== nameOf(job),
+  );
   return {
     name: others.some(({ schedule }) => schedule === job.schedule)
       ? `${keys} ${nameOf(job)}`

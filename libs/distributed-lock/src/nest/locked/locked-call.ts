@@ -14,8 +14,8 @@ import {
   namedTenant,
   NumberRule,
   parseKeyTemplate,
+  runJobBody,
   skipCurrentTick,
-  unlessSuperseded,
   valueRule,
   type KeysInput,
   type KeyTemplate,
@@ -179,11 +179,11 @@ export async function underLock<T>(
       hasLock = true;
       for (const { hold } of lease.each) hold.takenBy ??= method;
       if (!isTick) return work(lease);
-      return unlessSuperseded(
+      return runJobBody(
         lease,
         () => work(lease),
         () => resultOf(undefined),
-      ) as Promise<T> | T;
+      );
     });
   } catch (error) {
     // `onBusy` applies only to a timeout of this method's own lock. If that lock was acquired, the timeout comes from

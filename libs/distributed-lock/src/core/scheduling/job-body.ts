@@ -1,0 +1,76 @@
+// Runs the body of a job under the job's own lock, and tells its tick whether it ran to its end. `@Locked` and
+// `oncePerTick()` call it. See docs/adr/0045-repairing-a-failed-tick.md.
+
+import { currentExecution, type ScheduledRun } from '../context/execution.js';
+import type { Lease } from '../leases/lease.js';
+import { isLive } from '../renewal/lease-monitor.js';
+
+/** What the body of a job and the run of its tick tell each other. */
+export interface BodyProgress {
+  /** True if the job's lock was busy, and `onBusy` has dropped the run. */
+  isSkipped?: boolean;
+  /** Set for a catch-up until its body starts. Checks whether a newer tick has started. */
+  isSuperseded?: (() => Promise<boolean>) | undefined;
+  /** Called if the body returns, and could not have noticed a loss of its lock. It has then done all its work. */
+  onFinished?: () => void;
+}
+
+const progressByRun = new WeakMap<ScheduledRun, BodyProgress>();
+const runningBodies = new Set<Lease>();
+
+export function trackBody(run: ScheduledRun, progress: BodyProgress): void {
+  progressByRun.set(run, progress);
+}
+
+function currentProgress(): BodyProgress {
+  const run = currentExecution()?.scheduledRun;
+  return (run && progressByRun.get(run)) ?? {};
+}
+
+/** Records that `onBusy` has dropped the current tick's work, so that the tick is not stored as a success. */
+export function skipCurrentTick(): void {
+  currentProgress().isSkipped = true;
+}
+
+/**
+ * Runs `body`. If the current run is catching up on a missed tick and a newer tick has already started, it runs
+ * `instead`. Call it while `lease`, the job's own lock, is held, so that no newer tick can run between the check and
+ * the work.
+ */
+export async function runJobBody<T>(
+  lease: Lease,
+  body: () => T | Promise<T>,
+  instead: () => T | Promise<T>,
+): Promise<T> {
+  const progress = currentProgress();
+  if (progress.isSuperseded) {
+    if (await progress.isSuperseded()) return instead();
+    lease.assertHeld();
+    progress.isSuperseded = undefined;
+  }
+  const { hold, execution } = lease;
+  hold.isObserved = false; // until now, only this library has used the lease
+  runningBodies.add(lease);
+  const stopListening = execution.onTerminate(() => runningBodies.delete(lease));
+  try {
+    const value = await body();
+    const mayBePartial =
+      hold.isObserved ||
+      hold.together ||
+      execution.hasNestedCalls ||
+      execution.hasUnknownEffect ||
+      execution.isCutShort ||
+      hold.lossError()?.reason === 'session-ended';
+    if (!mayBePartial) progress.onFinished?.();
+    return value;
+  } finally {
+    stopListening();
+    runningBodies.delete(lease);
+  }
+}
+
+/** The qualified keys of the locks of running jobs whose tick fails if they hang, because they have a `maxHoldMs`. */
+export function keysOfLimitedJobs(): ReadonlySet<string> {
+  const limited = [...runningBodies].filter(({ hold }) => hold.maxHoldMs < Infinity && isLive(hold.state));
+  return new Set(limited.flatMap(({ each }) => each).map(({ qualifiedKey }) => qualifiedKey));
+}

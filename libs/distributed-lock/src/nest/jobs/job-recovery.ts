@@ -1,0 +1,81 @@
+// Finds the cron jobs that have been started, at boot or later, and lets each look for its unfinished and missed ticks.
+// `ScheduledJobs` creates it.
+
+import type { ModulesContainer } from '@nestjs/core';
+
+import { Backoff, hasCode, runOutside, warn, warnOnce, type LockService } from '../../core/index.js';
+import { cronJobsOf, hasUnreadableCronJob, onCronJobAdded } from '../framework/nest-internals.js';
+import { isStarted, type CronJob } from './cron-job.js';
+import { Job } from './job.js';
+import type { CronTime } from './planned-runs.js';
+
+/**
+ * The delay before looking for unfinished and missed ticks. It gives the application time to register, start or stop
+ * its jobs.
+ */
+const RECOVERY_DELAY_MS = 1_000;
+const MAX_RECOVERY_DELAY_MS = 600_000;
+
+/** Looks once for unfinished and missed ticks of each started cron job. */
+export class JobRecovery {
+  #isPlanned = false;
+  /** The schedules that have been looked at. `setTime()` gives a job a new one. */
+  readonly #visited = new WeakSet<CronTime>();
+  readonly #watched = new WeakSet<CronJob>();
+
+  constructor(
+    private readonly locks: LockService,
+    private readonly modules: ModulesContainer,
+    private readonly onJobWithoutTicks: (callback: object) => void,
+  ) {}
+
+  start(): void {
+    if (!cronJobsOf(this.modules)) return;
+    onCronJobAdded(this.modules, () => this.#plan());
+    this.#plan();
+  }
+
+  #plan(): void {
+    if (this.#isPlanned) return;
+    this.#isPlanned = true;
+    this.#after(RECOVERY_DELAY_MS, () => {
+      this.#isPlanned = false;
+      if (hasUnreadableCronJob(this.modules)) warnOnce('CRON_JOB_UNREADABLE');
+      const all = (cronJobsOf(this.modules) ?? []) as [object, CronJob][];
+      for (const [callback, cronJob] of all.filter(([, one]) => !this.#visited.has(one.cronTime))) {
+        const job = Job.of(callback);
+        if (job) this.#watchStart(cronJob);
+        if (!isStarted(cronJob)) continue;
+        this.#visited.add(cronJob.cronTime);
+        if (job) this.#recover(job, cronJob, new Backoff({ firstMs: RECOVERY_DELAY_MS }));
+        else this.onJobWithoutTicks(callback);
+      }
+    });
+  }
+
+  /** `cron` has no event for a start, as after `initialDelay`, `disabled` or `setTime()`. */
+  #watchStart(cronJob: CronJob): void {
+    if (this.#watched.has(cronJob)) return;
+    this.#watched.add(cronJob);
+    const { start } = cronJob;
+    cronJob.start = () => {
+      if (!this.#visited.has(cronJob.cronTime)) this.#plan();
+      return start.call(cronJob);
+    };
+  }
+
+  #recover(job: Job, cronJob: CronJob, backoff: Backoff): void {
+    job.recover(cronJob).catch((error: unknown) => {
+      // The job's key or tenant is known only inside a call, so its past ticks cannot be looked up from here.
+      if (hasCode(error, 'LOCK_KEY_INVALID')) return;
+      const retryMs = backoff.nextMs();
+      if (retryMs < MAX_RECOVERY_DELAY_MS) this.#after(retryMs, () => this.#recover(job, cronJob, backoff));
+      else warn('RUN_RECOVERY_FAILED', { reason: String(error) });
+    });
+  }
+
+  #after(delayMs: number, run: () => void): void {
+    const { closing } = this.locks.lifecycle;
+    runOutside(() => this.locks.clock.schedule(delayMs, () => closing.aborted || run())).unref?.();
+  }
+}
