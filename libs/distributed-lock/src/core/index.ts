@@ -109,6 +109,7 @@ export {
   type LeaderWork,
 } from './scheduling/leader-election.js';
 export { LockService, type LockServiceOptions, type WithLockOptions } from './locks/lock-service.js';
+export { busyResult, type BusyLock } from './locks/on-busy.js';
 export {
   DEFAULT_STORE,
   LOCK_DEFAULT_RULES,

@@ -53,7 +53,7 @@ import {
 } from '../errors/errors.js';
 import { LockEventHub } from '../events/events.js';
 import { newOwnerId } from '../runtime/platform.js';
-import { convertOptions, type OptionRules, readOptions } from '../validation/read-options.js';
+import { convertOptions, copyOf, type OptionRules, readOptions } from '../validation/read-options.js';
 import { Strictness, type StrictVersion } from '../validation/strict.js';
 import { withinTime } from '../runtime/wait.js';
 import { openStore } from '../store/open-store.js';
@@ -61,6 +61,7 @@ import { ownerName } from '../store/owner-name.js';
 import type { LockStore } from '../store/store.js';
 import { Inspector } from './inspector.js';
 import { runReentrant } from './reentrant-call.js';
+import { busyResult, readOnBusy, type BusyHandling, type BusyResult } from './on-busy.js';
 
 /** Options for creating a {@link LockService} outside Nest. */
 export interface LockServiceOptions extends KeySpaceOptions {
@@ -111,10 +112,11 @@ export interface WithLockOptions extends LockOptions {
 }
 
 type AcquireOptions = Omit<WithLockOptions, 'lease'>;
+type AnyWithLockOptions = WithLockOptions & { readonly onBusy?: unknown };
 
 const ACQUIRE_RULES: OptionRules<AcquireOptions> = { ...LOCK_RULES, transaction: 'any' };
-const WITH_LOCK_RULES: OptionRules<WithLockOptions> = { ...ACQUIRE_RULES, lease: 'any' };
-const NO_OPTIONS: WithLockOptions = {};
+const WITH_LOCK_RULES: OptionRules<AnyWithLockOptions> = { ...ACQUIRE_RULES, lease: 'any', onBusy: 'any' };
+const NO_OPTIONS: AnyWithLockOptions = {};
 /** How long {@link LockService.close} waits for unconfirmed releases. */
 const RELEASE_GRACE_MS = 1_000;
 /** The timeout for closing a store. A driver that hangs must not prevent the process from exiting. */
@@ -216,13 +218,23 @@ export class LockService {
    * @throws {LockKeyInvalidError | LockConfigInvalidError} the key or an option is wrong; `work` did not run
    */
   async withLock<T>(key: KeysInput, work: LockedWork<T>): Promise<T>;
+  /**
+   * With `onBusy: 'skip'`, a call whose key is busy resolves with undefined. It does not wait, unless you set `waitMs`.
+   * With a function, the call waits for `waitMs`, and then gets what the function returns or throws.
+   */
+  async withLock<T, Busy extends BusyHandling = 'throw' | 'skip'>(
+    key: KeysInput,
+    options: WithLockOptions & { readonly onBusy: Busy },
+    work: LockedWork<T>,
+  ): Promise<T | BusyResult<Busy>>;
   async withLock<T>(key: KeysInput, options: WithLockOptions, work: LockedWork<T>): Promise<T>;
-  async withLock<T>(key: KeysInput, ...rest: [LockedWork<T>] | [WithLockOptions, LockedWork<T>]): Promise<T> {
+  async withLock<T>(key: KeysInput, ...rest: [LockedWork<T>] | [AnyWithLockOptions, LockedWork<T>]): Promise<unknown> {
     const [written = NO_OPTIONS, work] = rest.length === 1 ? [NO_OPTIONS, rest[0]] : rest;
     const given = convertOptions(written, WITH_LOCK_RULES, 'withLock()');
     if (typeof work !== 'function') {
       throw new LockConfigInvalidError('withLock() got no work: pass a function as its last argument.');
     }
+    if (given.onBusy !== undefined) return this.#withLockOrElse(key, given, work);
     const runInContext = this.#contextFor(key, given);
     if (runInContext) return runInContext(() => this.withLock(key, written, work));
     const onError = beginCall();
@@ -535,6 +547,22 @@ export class LockService {
     // caller of acquire() can release after the COMMIT, and a semaphore permit protects no rows.
     if (request.releasedBy === 'library' && request.permits === undefined)
       this.fences.ambient.requireOutside('Lock', request.key);
+  }
+
+  async #withLockOrElse(key: KeysInput, given: AnyWithLockOptions, work: LockedWork<unknown>): Promise<unknown> {
+    const onBusy = readOnBusy(given.onBusy);
+    const options = { ...copyOf(given, WITH_LOCK_RULES), onBusy: undefined };
+    if (onBusy === 'skip') options.waitMs ??= 0;
+    let hasLock = false;
+    try {
+      return await this.withLock(key, options, (lease) => {
+        hasLock = true;
+        return work(lease);
+      });
+    } catch (error) {
+      if (hasLock) throw error; // A timeout then comes from another lock, which the work has tried to acquire.
+      return busyResult(error, onBusy, key, this.events);
+    }
   }
 
   async #withLocks<T>(keys: readonly KeyInput[], options: WithLockOptions, work: LockedWork<T>): Promise<T> {

@@ -115,9 +115,9 @@ export function convertOptions<Options extends object>(
 }
 
 /** Keeps the getters of a configuration class, which a spread leaves out. */
-function copyOf(given: Values, rules: Rules): Values {
+export function copyOf<Options extends object>(given: Options, rules: Rules): Options {
   const copy = { ...given };
-  for (const name in rules) if (name in given) copy[name] = given[name];
+  for (const name in rules) if (name in given) (copy as Values)[name] = (given as Values)[name];
   return copy;
 }
 
@@ -177,12 +177,18 @@ function mistakesIn(owner: string, given: unknown, rules: Rules, prefix: string)
 /** Names that have had their warning. A decorator passes its options on with each call. */
 const unknownNames = new WarnOnce(100);
 
+/** Advice for options that are often written where they do not exist. */
+const MISPLACED = new Map([
+  ['onBusy', 'Pass it to @Locked or withLock(). In place of acquire(), tryAcquire() returns null for a busy key.'],
+  ['createTables', 'Write store: { url, createTables: true }, or pass it to sqlDatabase().'],
+]);
+
 function unknownName(owner: string, name: string, rules: Rules, prefix: string): Warning {
   unknownNames.isFirst(name);
   return warningOf('OPTION_UNKNOWN', {
     owner,
     option: prefix + name,
-    suggestion: suggestion(name, pathsIn(rules, prefix)).trim(),
+    suggestion: MISPLACED.get(name) ?? suggestion(name, pathsIn(rules, prefix)).trim(),
   });
 }
 

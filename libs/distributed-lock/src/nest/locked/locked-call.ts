@@ -4,10 +4,10 @@
 import { isObservable } from 'rxjs';
 
 import {
+  busyResult,
   hasCode,
   isList,
   isLockKey,
-  labelledKey,
   Lease,
   LockConfigInvalidError,
   mustOutlastTransaction,
@@ -17,11 +17,10 @@ import {
   runJobBody,
   skipCurrentTick,
   valueRule,
+  type BusyLock,
   type KeysInput,
   type KeyTemplate,
   type LockOptions,
-  type LockService,
-  type LockTimeoutError,
 } from '../../core/index.js';
 import { locksFor } from '../methods/app-services.js';
 import { positionsOf } from '../methods/filled-parameters.js';
@@ -68,8 +67,7 @@ export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOp
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- the arguments of whatever method is decorated; LockedDecorator checks them
 export type OnBusy = 'throw' | 'skip' | ((busy: BusyLock, ...args: any[]) => unknown);
 
-/** Identifies the busy lock. It is an error, so `onBusy` may throw it. */
-export type BusyLock = LockTimeoutError & { readonly key: string; readonly store: string };
+export type { BusyLock };
 
 /**
  * A function that picks, from the method's arguments, a lease that the caller already holds. If it returns undefined,
@@ -190,7 +188,7 @@ export async function underLock<T>(
     // another lock that the method tried to acquire, so rethrow it.
     if (hasLock || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
     if (isTick && method.onBusy !== 'throw') skipCurrentTick();
-    return resultOf(busyResult(method, args, locks, keys, error as BusyLock));
+    return resultOf(busyResult(error, method.onBusy, keys, locks.events, args));
   } finally {
     untracked?.onEnd();
   }
@@ -206,22 +204,6 @@ export function passedLease(
 ): Lease | undefined {
   const index = leaseParameters.find((one) => args[one] instanceof Lease);
   return index === undefined ? leaseOf?.(...args) : (args[index] as Lease);
-}
-
-function busyResult(
-  { onBusy }: LockedMethod,
-  args: readonly unknown[],
-  locks: LockService,
-  keys: KeysInput,
-  busy: BusyLock,
-): unknown {
-  if (onBusy === 'throw') throw busy;
-  if (typeof onBusy === 'function') return onBusy(busy, ...args);
-  const { key, retryAfterMs, store } = busy;
-  const labelled = [keys].flat().map((one) => labelledKey(one));
-  const { template = key } = labelled.find((one) => one.key === key) ?? {};
-  locks.events.emit({ type: 'skipped', key, template, store, retryAfterMs });
-  return undefined;
 }
 
 /** Calls the method, with the lease in its `@CurrentLease()` parameter. */

@@ -1,0 +1,52 @@
+// The option `onBusy`: what a call returns if its lock stays busy. `withLock()` and `@Locked` both use it.
+
+import { hasCode, type LockTimeoutError } from '../errors/errors.js';
+import type { LockEventHub } from '../events/events.js';
+import { labelledKey, type KeysInput } from '../keys/keys.js';
+import { warnOnce } from '../warnings/index.js';
+
+/** Identifies the busy lock. It is an error, so `onBusy` may throw it. */
+export type BusyLock = LockTimeoutError & { readonly key: string; readonly store: string };
+
+export type BusyHandling = 'throw' | 'skip' | ((busy: BusyLock, ...args: never[]) => unknown);
+
+/** What a call resolves with if its lock stays busy. */
+export type BusyResult<Busy> = Busy extends 'skip'
+  ? undefined
+  : Busy extends (busy: BusyLock) => infer Fallback
+    ? Awaited<Fallback>
+    : never;
+
+/** An unknown value counts as `'throw'`, so that a typo drops no work. */
+export function readOnBusy(given: unknown): BusyHandling {
+  if (given === 'throw' || given === 'skip' || typeof given === 'function') return given as BusyHandling;
+  warnOnce('OPTION_VALUE_INVALID', {
+    owner: 'withLock()',
+    option: 'onBusy',
+    problem: 'has an unknown value, so the call waits for a busy lock',
+    advice: "Write 'throw', 'skip' or a function.",
+  });
+  return 'throw';
+}
+
+/**
+ * The result of a call that has failed before its work began. Only a busy lock has one: any other error is rethrown.
+ *
+ * @param args what a function gets after the busy lock
+ */
+export function busyResult(
+  error: unknown,
+  onBusy: BusyHandling,
+  keys: KeysInput,
+  events: LockEventHub,
+  args: readonly unknown[] = [],
+): unknown {
+  if (onBusy === 'throw' || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
+  const busy = error as BusyLock;
+  if (typeof onBusy === 'function') return onBusy(busy, ...(args as never[]));
+  const { key, retryAfterMs, store } = busy;
+  const labelled = [keys].flat().map((one) => labelledKey(one));
+  const { template = key } = labelled.find((one) => one.key === key) ?? {};
+  events.emit({ type: 'skipped', key, template, store, retryAfterMs });
+  return undefined;
+}
