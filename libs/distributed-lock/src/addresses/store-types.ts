@@ -75,6 +75,11 @@ export interface StoreUrlOptions {
 export interface StoreUrl extends StoreUrlOptions {
   /** Undefined or blank means the same as no store at all. */
   readonly url: string | undefined;
+  /**
+   * SQL: creates the store's missing tables at boot, so that your migrations can run under a lock. SQLite always creates
+   * them. Default: true, unless `NODE_ENV` is `production`.
+   */
+  readonly createTables?: boolean;
 }
 
 /** Options of {@link storesAt}. */

@@ -97,7 +97,6 @@ function checkMissingStore(strict: Strictness): void {
   if (process.env['NODE_ENV'] !== 'test') raise(mistake);
 }
 
-/** Missing tables are created only outside production. In production, migrations create them. */
 const inProduction = (): boolean => process.env['NODE_ENV'] === 'production';
 
 async function storesFrom(name: string, source: StoreSource): Promise<StoresAt> {
@@ -134,6 +133,7 @@ const URL_RULES: OptionRules<StoreUrl> = {
   minReplicas: 'number',
   tokenOffset: 'number',
   poolSize: 'number',
+  createTables: 'flag',
 };
 
 function readUrl(source: string | StoreUrl): StoreUrl {
@@ -143,7 +143,7 @@ function readUrl(source: string | StoreUrl): StoreUrl {
 function storesAtUrl(source: string | StoreUrl): Promise<StoresAt> {
   const { url = '', ...options } = readUrl(source);
   if ('ssl' in options) throw invalidOption('a store URL has no option ssl. Name it tls');
-  return storesAt(url, { ...options, createTables: !inProduction() });
+  return storesAt(url, { ...options, createTables: options.createTables ?? !inProduction() });
 }
 
 /** Returns the store option, or undefined for `{ url: undefined }`, which an unset environment variable produces. */

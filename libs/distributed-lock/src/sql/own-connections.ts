@@ -1,7 +1,8 @@
 // Runs statements on the library's own connections, with timeouts and retries. The SQL stores and the fence use it.
 
 import { NumberRule, Opening, systemClock, withinTime, onResponseTimeout } from '../core/index.js';
-import type { OwnSession, SqlDatabase, SqlPool } from './connection.js';
+import type { OwnSession, SqlDatabase, SqlPool, SqlSession } from './connection.js';
+import type { Dialect } from './dialect.js';
 import { prepareMysqlSession } from './drivers/index.js';
 import { cut, type ServerConnection } from './server-connection.js';
 import { withResetAdvice } from './test-resets.js';
@@ -129,7 +130,7 @@ async function inOwnSession<T>(
 export async function createOnce(database: SqlDatabase, statements: readonly string[]): Promise<void> {
   const own = new OwnConnections(database, 1);
   const create = (statement: string): Promise<unknown> =>
-    own.run(CREATE_TIMEOUT_MS, (session) => session.query(statement));
+    own.run(CREATE_TIMEOUT_MS, (session) => createUnlessPresent(session, database.dialect, statement));
   try {
     for (const statement of statements)
       await create(statement).catch((error: unknown) => {
@@ -139,4 +140,22 @@ export async function createOnce(database: SqlDatabase, statements: readonly str
   } finally {
     await own.close();
   }
+}
+
+const CREATE_INDEX = /^CREATE INDEX IF NOT EXISTS "(\w+)" ON (.+?) \(/;
+const FIND_INDEX =
+  'SELECT 1 FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid WHERE relname = $1::name AND indrelid = to_regclass($2)';
+
+/**
+ * Runs one `CREATE … IF NOT EXISTS`. For an index, PostgreSQL requires the table's owner and blocks all writes to the
+ * table even if the index exists. So an existing index is left out, or a boot could stall the running replicas.
+ */
+export async function createUnlessPresent(
+  session: Pick<SqlSession, 'query'>,
+  dialect: Dialect,
+  statement: string,
+): Promise<void> {
+  const names = dialect === 'postgres' && CREATE_INDEX.exec(statement)?.slice(1);
+  const isPresent = names && ((await session.query(FIND_INDEX, names)) as unknown[]).length > 0;
+  if (!isPresent) await session.query(statement);
 }

@@ -17,8 +17,8 @@ import {
   journalTableOf,
 } from '../stores/sql/idempotency-table/index.js';
 import { DEFAULT_LEASE_TABLE, leaseTableSql } from '../stores/sql/lease-table/index.js';
-import { createOnce } from '../sql/index.js';
-import { dataSourceOf, databaseOf, placeOf } from './database/index.js';
+import { createOnce, createUnlessPresent } from '../sql/index.js';
+import { dataSourceOf, databaseOf, dialectOf, placeOf } from './database/index.js';
 import { runStatements } from './migrations/index.js';
 
 /**
@@ -47,10 +47,12 @@ export async function createLockTables(
   target: DataSource | QueryRunner,
   options: Omit<LockTablesSqlOptions, 'schema'> = {},
 ): Promise<void> {
-  if (isRunner(target))
-    return runStatements(target, (dialect) =>
-      createLockTablesSql(dialect, { ...options, schema: schemaOf(target) }),
-    );
+  if (isRunner(target)) {
+    const dialect = dialectOf(dataSourceOf(target));
+    for (const statement of createLockTablesSql(dialect, { ...options, schema: schemaOf(target) }))
+      await createUnlessPresent(target, dialect, statement);
+    return;
+  }
   if (isJournalOnly(options))
     return createOnce(databaseOf(target), journalTableOf(placeOf(target), options.recordTable).create);
   await createLeaseTable(target);

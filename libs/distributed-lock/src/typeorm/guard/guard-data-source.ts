@@ -59,6 +59,7 @@ import {
 } from '../fence/index.js';
 import { markGuardedWrites } from '../migrations/index.js';
 import { currentPersistCall, isUnfenced } from './calls/call-context.js';
+import { exemptMigrations } from './calls/migration-calls.js';
 import { bypassQueryCacheUnderLocks } from './calls/query-cache.js';
 import { trackHttpRequests } from './calls/request-reads.js';
 import { DataSourceFence } from './fence/data-source-fence.js';
@@ -265,6 +266,7 @@ function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options
   guards.set(dataSource, guard);
   noteGuarded(dataSource);
   guardedNow.add(dataSource);
+  exemptMigrations(dataSource);
   const removeFence = locks.fences.add(guard.fence);
   locks.fences.keyChecks.add(guard.checkKey);
   const removeEntities = knownClassesOf(locks).add({
