@@ -1,7 +1,8 @@
 // Acquires locks. `LockService` has one `StoreLocks` for each store, and calls its `acquire()`, which takes these steps:
 //
 // 1. Wait for the local turn. Callers in this process queue for a key first come, first served, and only the first one
-//    contacts the store (local-key.ts).
+//    contacts the store (local-key.ts). A queue alone does not prove that the key is busy. So a caller whose `waitMs`
+//    ends there awaits the response to the first one, or asks for a permit itself (last-attempts.ts).
 // 2. If other replicas want the key too, wait for this replica's turn in the store's wait queue (wait-queue.ts).
 // 3. Send an attempt with a new owner id, or inherit the attempt that an earlier caller has left in flight.
 // 4. If the attempt failed or timed out, release it in the background, because the store may have granted it
@@ -29,6 +30,8 @@ import { Renewals } from '../renewal/renewals.js';
 import { permitsDiffer } from '../options/permits.js';
 import type { Clock, Instant } from '../runtime/clock.js';
 import { ConcurrencyLimit, type EventLoopPacer } from '../runtime/concurrency-limit.js';
+import { newOwnerId } from '../runtime/platform.js';
+import { ResponseTimeoutError, type WaitLimit } from '../runtime/wait.js';
 import { TransientMap, TransientSet } from '../runtime/transient-collections.js';
 import {
   endedTooEarly,
@@ -51,6 +54,7 @@ import {
 } from './acquire-policy.js';
 import { Attempts } from './attempts.js';
 import type { Fences } from './fence.js';
+import { LastAttempts } from './last-attempts.js';
 import { LocalKey, type AcquireCommand, type PendingAttempt } from './local-key.js';
 import { RESUMABLE } from './retained-locks.js';
 import { WaitQueues } from './wait-queue.js';
@@ -152,8 +156,8 @@ export class StoreLocks {
     let hasTurn = key.turns.tryTake();
     try {
       if (key.permits !== request.permits) throw permitsDiffer(request, key.permits);
-      if (!hasTurn) await this.#waitForTurn(policy, key); // step 1
-      hasTurn = true;
+      if (!hasTurn) hold = await this.#waitForTurn(policy, key); // step 1
+      hasTurn = !hold;
       while (!hold) {
         throwIfAborted(request);
         policy.tries += 1;
@@ -283,6 +287,7 @@ export class StoreLocks {
     if (!this.#waiting.delete(policy)) return;
     key.waiters -= 1;
     if (key.waiters > 0) return;
+    this.#dropIfIdle(key);
     const awaitedMs = this.shared.clock.monotonicMs() - key.awaitedSinceMs;
     this.shared.events.tellOften(policy.request, () => ({ type: 'awaited', awaitedMs }));
   }
@@ -340,26 +345,58 @@ export class StoreLocks {
   }
 
   readonly #dropIfIdle = (key: LocalKey): void => {
-    if (!key.turns.idle || key.pending || this.#keys.get(key.name) !== key) return;
+    if (!key.turns.idle || key.pending || key.waiters > 0 || this.#keys.get(key.name) !== key) return;
     this.#keys.delete(key.name);
     this.#queues.leave(key.name);
     key.untrack();
   };
 
-  async #waitForTurn(policy: AcquirePolicy, key: LocalKey): Promise<void> {
+  /** Resolves with undefined once the caller has the turn, or with a permit that it has got without the turn. */
+  async #waitForTurn(policy: AcquirePolicy, key: LocalKey): Promise<Hold | undefined> {
     const { request } = policy;
     throwIfAborted(request);
     this.#beginWait(policy, key);
-    const end = await key.turns.take(this.shared.clock, policy.limit);
+    if (await this.#takeTurn(request, key, policy.limit)) return undefined;
+    const outcome =
+      key.responseWithoutSending(this.shared.clock, policy.attemptTimeoutMs) ??
+      (await (request.permits === undefined ? this.#awaitResponse(policy, key) : this.#lastAttempt(policy, key, request.permits)));
+    if (outcome === undefined || outcome instanceof Hold) return outcome;
+    requireSamePermits(request, outcome);
+    throw await this.#timeoutError(outcome, key, policy);
+  }
+
+  async #takeTurn(request: LockRequest, key: LocalKey, limit: WaitLimit): Promise<boolean> {
+    const end = await key.turns.take(this.shared.clock, limit);
     // Thousands of waits may end at once, so resume them in batches that do not block the event loop.
     await this.shared.pace.step(WAIT_ENDED);
-    if (end === 'timed-out')
-      throw await this.#timeoutError(
-        key.responseWithoutSending(this.shared.clock, policy.attemptTimeoutMs),
-        key,
-        policy,
-      );
     if (end === 'aborted') throwIfAborted(request);
+    return end === 'woken';
+  }
+
+  /**
+   * Waits for the response to the caller ahead, for as long as an attempt of this caller could take. Resolves with
+   * undefined if this caller gets the turn first.
+   */
+  async #awaitResponse(policy: AcquirePolicy, key: LocalKey): Promise<Busy | FailedAttempt | undefined> {
+    const { request, limit, attemptTimeoutMs: timeoutMs } = policy;
+    const { nextResponse } = key;
+    if (await this.#takeTurn(request, key, { timeoutMs, signals: [...limit.signals, nextResponse] })) return undefined;
+    if (nextResponse.aborted) return nextResponse.reason as Busy | FailedAttempt;
+    return { kind: 'failed', cause: new ResponseTimeoutError(timeoutMs) };
+  }
+
+  /** Asks the store for a permit, beside the caller that has the turn. */
+  #lastAttempt(policy: AcquirePolicy, key: LocalKey, permits: number): Promise<Hold | Busy | FailedAttempt> {
+    this.#endWait(policy, key);
+    return (key.lastAttempts ??= new LastAttempts(this.shared.clock, permits)).run(policy, async () => {
+      const own = this.#keyForPermit({ ownerId: newOwnerId(), permits });
+      policy.tries += 1;
+      const outcome = await this.#attempt(policy, own);
+      if (outcome instanceof Hold) return outcome;
+      own.pass();
+      throwIfAborted(policy.request);
+      return outcome as Busy | FailedAttempt; // On a key of its own, only an aborted call gets 'retry'.
+    });
   }
 
   /**
@@ -394,10 +431,12 @@ export class StoreLocks {
     throwIfAborted(request); // an abort also ends an attempt, and must not be reported as a store failure
     if (response.kind === 'failed')
       this.shared.events.tell(request, () => ({ type: 'acquire-unanswered', cause: response.cause }));
-    key.lastResponse = response;
-    if (response.kind === 'busy' && response.permits !== undefined)
-      throw permitsDiffer(request, response.permits);
-    if (policy.remainingMs === 0) throw await this.#timeoutError(response, key, policy);
+    key.noteResponse(response);
+    requireSamePermits(request, response);
+    const givesUp = policy.remainingMs === 0;
+    // This caller will not notice a release, so its response must not reject later callers.
+    if (givesUp && response.kind === 'busy') key.lastResponse = undefined;
+    if (givesUp) throw await this.#timeoutError(response, key, policy);
     this.#beginWait(policy, key);
     const polling = response.kind === 'busy' ? this.#queues.stay(policy)?.polling : undefined;
     await pauses.after(response, policy.limit, polling);
@@ -436,7 +475,7 @@ export class StoreLocks {
     const place = request.permits === undefined ? key : this.#keyForPermit(claim);
     const hold = new Hold(request, grant, this.#dependencies, place);
     place.hold = hold;
-    key.lastResponse = undefined;
+    key.noteResponse(undefined);
     if (this.#waiting.has(policy)) this.activity.noteWait(request.key, policy.waitedMs);
     this.shared.events.tellOften(request, () => ({
       type: 'acquired',
@@ -454,9 +493,13 @@ export class StoreLocks {
    * Creates the local state for an acquired semaphore permit, stored under its owner id instead of the semaphore's key.
    * The next caller in this process can thus request another permit without queueing behind this holder.
    */
-  #keyForPermit({ ownerId, permits }: LockClaim): LocalKey {
+  #keyForPermit({ ownerId, permits }: Pick<LockClaim, 'ownerId' | 'permits'>): LocalKey {
     const place = this.#newKey(ownerId, permits);
     place.turns.tryTake();
     return place;
   }
+}
+
+function requireSamePermits(request: LockRequest, response: Busy | FailedAttempt): void {
+  if (response.kind === 'busy' && response.permits !== undefined) throw permitsDiffer(request, response.permits);
 }

@@ -10,6 +10,7 @@ import type { LockHolder } from '../errors/errors.js';
 import { ResponseTimeoutError, withinTime } from '../runtime/wait.js';
 import type { Busy, LockClaim, Grant, Holder, LockStore } from '../store/store.js';
 import type { FailedAttempt } from './acquire-policy.js';
+import type { LastAttempts } from './last-attempts.js';
 
 /** The timeout for looking up the holder of a key. */
 const LOOKUP_TIMEOUT_MS = 250;
@@ -35,11 +36,13 @@ export class LocalKey implements LocalTurn {
   readonly turns = new TurnQueue();
   pending: PendingAttempt | undefined = undefined;
   hold: Hold | undefined = undefined;
-  /** The last response of the store. Undefined after a grant. */
+  /** The last response of the store. Undefined after a grant, and if no caller waits for the busy key any more. */
   lastResponse: Busy | FailedAttempt | undefined = undefined;
   /** The number of calls that wait for the key in this process. `awaitedSinceMs` is when it last rose from 0. */
   waiters = 0;
   awaitedSinceMs = 0;
+  lastAttempts: LastAttempts | undefined = undefined;
+  #nextResponse: AbortController | undefined = undefined;
   /** The holder lookup in flight, if any. */
   #lookup: Promise<LockHolder | null> | undefined = undefined;
 
@@ -59,6 +62,22 @@ export class LocalKey implements LocalTurn {
     this.dropIfIdle(this);
   }
 
+  /** Aborts when the store next responds to a caller that has the turn. Its reason is the response for the others. */
+  get nextResponse(): AbortSignal {
+    return (this.#nextResponse ??= new AbortController()).signal;
+  }
+
+  /** @param response undefined for a grant */
+  noteResponse(response: Busy | FailedAttempt | undefined): void {
+    this.lastResponse = response;
+    this.#nextResponse?.abort(response ?? this.#heldHere);
+    this.#nextResponse = undefined;
+  }
+
+  get #heldHere(): Busy {
+    return { kind: 'busy', retryAfterMs: this.hold?.remainingMs || null };
+  }
+
   /** Looks up the holder for a timeout error. Thousands of calls may time out together, so they share one query. */
   lookUpHolder(clock: Clock, store: LockStore): Promise<LockHolder | null> {
     const look = async (): Promise<Holder | null> =>
@@ -71,17 +90,18 @@ export class LocalKey implements LocalTurn {
 
   /**
    * The response for a caller that timed out in the local queue, before it could send an attempt. If the store is
-   * unavailable, the caller must not get an error that says the key is busy.
+   * unavailable, the caller must not get an error that says the key is busy. Undefined if nothing is known yet.
    *
    * @param attemptTimeoutMs how long that caller would have waited for a response
    */
-  responseWithoutSending(clock: Clock, attemptTimeoutMs: number): Busy | FailedAttempt {
-    if (this.hold) return { kind: 'busy', retryAfterMs: this.hold.remainingMs || null };
+  responseWithoutSending(clock: Clock, attemptTimeoutMs: number): Busy | FailedAttempt | undefined {
+    if (this.hold) return this.#heldHere;
     const sentAt = this.pending?.sentAt;
     const inFlightMs = sentAt ? clock.monotonicMs() - sentAt.monotonicMs : 0;
     if (inFlightMs >= attemptTimeoutMs)
       return { kind: 'failed', cause: new ResponseTimeoutError(inFlightMs) };
-    return this.lastResponse ?? { kind: 'busy', retryAfterMs: null };
+    // An exclusive lock that was released since then is due to the first waiter. A semaphore may have more to give.
+    return this.permits === undefined || this.lastResponse?.kind === 'failed' ? this.lastResponse : undefined;
   }
 }
 
