@@ -14,8 +14,9 @@ import {
   type Strictness,
 } from '../core/index.js';
 import { storesAt } from '../store-loader/index.js';
+import { warnOfMemoryStores } from './diagnostics/memory-stores.js';
 import { waitingForStores } from './late-stores.js';
-import { openIdempotency, type IdempotencyModuleOptions } from './methods/app-services.js';
+import { idempotencyOf, openIdempotency, type IdempotencyModuleOptions } from './methods/app-services.js';
 import {
   invalidOption,
   MODULE_RULES,
@@ -49,6 +50,11 @@ export async function openLocks(options: DistributedLockOptions): Promise<LockSe
       },
       patiently,
     );
+    warnOfMemoryStores({
+      store: source && locks.kindOf(), // A missing store has a warning of its own.
+      ...Object.fromEntries(Object.keys(options.stores ?? {}).map((name) => [`stores.${name}`, locks.kindOf(name)])),
+      'idempotency.store': ownRecords && idempotencyOf(locks)?.service.storeKind,
+    });
     return locks;
   } catch (error) {
     await locks.close(0);

@@ -80,6 +80,12 @@ export const SETUP_WARNINGS = {
       'stay taken until their ttl expires.',
     fix: 'Call app.enableShutdownHooks() in main.ts.',
   },
+  STORE_IN_MEMORY: {
+    message: ({ evidence, options }: Values<'evidence' | 'options'>) =>
+      `${evidence}, and these stores are in memory: ${options}. No other process sees their locks and records, so each ` +
+      'replica runs the same work, and a retry runs again after a restart.',
+    fix: "Use a store that all processes share, such as 'redis://localhost:6379', or 'sqlite:locks.db' on a single machine.",
+  },
   STORE_LATE: {
     message: ({ reason, waitMs }: Values<'reason' | 'waitMs'>) =>
       `The boot waits up to ${waitMs} ms for a store. ${reason}`,
