@@ -21,6 +21,7 @@ import { knownClassesOf } from '../../idempotency/index.js';
 import { auditOf, type AuditedMethod, type StrictAudit } from '../diagnostics/audit.js';
 import { checkOwner, checkTransactional, requireSamePermits } from '../diagnostics/checks.js';
 import { dataSourcesOf, rememberDataSources } from '../diagnostics/data-sources.js';
+import { warnOfLateClasses } from '../diagnostics/late-classes.js';
 import { missedPlaceholdersOf } from '../diagnostics/likely-mistakes.js';
 import { rejectNestedCalls } from '../diagnostics/nested-calls.js';
 import { queuedFunctions } from '../diagnostics/queued-functions.js';
@@ -110,6 +111,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     // them.
     this.strict.checkSilently(...this.#missedPlaceholders());
     this.strict.check(...this.#idempotentMistakes());
+    warnOfLateClasses(this.locks, this.#checked);
     for (const { instance } of providersOf(this.modules)) this.#warnOfQueues(instance);
     // Audit warnings are for developers, so they are not logged in production or in tests.
     if (process.env['NODE_ENV'] !== 'production' && !isUnderTest(this.modules))

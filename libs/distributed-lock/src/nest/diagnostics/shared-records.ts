@@ -14,7 +14,7 @@ export function sharedRecords(
 }
 
 /** A key that a function computes is not known at boot. */
-function sharedBusinessKeys(methods: readonly IdempotentMethod[]): readonly Warning[] {
+export function sharedBusinessKeys(methods: readonly IdempotentMethod[]): readonly Warning[] {
   const groups = new Map<string, IdempotentMethod[]>();
   for (const method of methods) {
     const literals = method.keyOf?.parsedTemplate?.literals;

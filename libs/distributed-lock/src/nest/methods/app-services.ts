@@ -53,6 +53,12 @@ interface WithLocks {
 const standalone = globalSlot<LockService>('standaloneLocks');
 /** The `LockService` instances of applications that have stopped. */
 const retired = new WeakSet<LockService>();
+const injectionListeners = new WeakMap<LockService, (instance: object) => void>();
+
+/** From now on, `listener` gets each object with decorated methods that Nest creates for this application. */
+export function onInjection(locks: LockService, listener: (instance: object) => void): void {
+  injectionListeners.set(locks, listener);
+}
 
 /**
  * Makes Nest inject the `LockService` into all instances of a class, like any other dependency. The boot therefore
@@ -64,6 +70,7 @@ export function injectLocks(prototype: object): void {
     configurable: true,
     set(this: object, locks: LockService) {
       putLocks(this, locks.self);
+      injectionListeners.get(locks.self)?.(this);
     },
   });
   Inject(LOCKS)(prototype, LOCKS_PROPERTY);
