@@ -127,12 +127,14 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
     return queue.served;
   }
 
-  /** Waits up to `timeoutMs` for the pending releases, and abandons the rest. Never rejects. */
-  async close(timeoutMs: number): Promise<void> {
+  /** Waits up to `timeoutMs` for the pending releases, and resolves with those that it abandons. Never rejects. */
+  async close(timeoutMs: number): Promise<readonly Request[]> {
     const allServed = (): Promise<unknown> => Promise.allSettled([...this.#pending]);
     await withinTime(this.clock, timeoutMs, allServed).catch(() => undefined); // after a timeout, the rest is abandoned below
+    const queues = [...this.#queues.values()].flatMap((keys) => [...keys.values()]);
     this.#giveUp.abort();
     await allServed();
+    return queues.flatMap(({ releases }) => releases.map(({ request }) => request));
   }
 
   async #serve(queue: KeyQueue<Request, Response>, onEnd: () => void): Promise<void> {

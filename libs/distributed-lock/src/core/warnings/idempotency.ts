@@ -88,6 +88,16 @@ export const IDEMPOTENCY_WARNINGS = {
       'IDEMPOTENCY_RESULT_OMITTED.',
     fix: 'Return a value that can be stored.',
   },
+  RESULT_UNCONFIRMED: {
+    title: 'The application stopped before the store had confirmed a result',
+    message: ({ label, key }: Values<'label' | 'key'>) =>
+      `The call "${key}" (${label}) is done, but the application stopped before the store had confirmed its result. A retry ` +
+      'may treat the call as crashed, and run it again.',
+    fix:
+      'Check this call for a duplicate. If the store uses your own client, close that in onApplicationShutdown(): ' +
+      'calls still run after onModuleDestroy().',
+    level: 'error',
+  },
   ROUTE_NOT_IDEMPOTENT: {
     message: ({ method }: Values<'method'>) => `${method} is not idempotent: it sends its own response.`,
     fix: 'Return it, and use @Res({ passthrough: true }).',

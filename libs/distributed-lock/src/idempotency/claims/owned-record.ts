@@ -7,6 +7,7 @@ import {
   Releases,
   Renewals,
   runOutside,
+  warn,
   withinTime,
   type LockClaim,
   type Clock,
@@ -224,7 +225,7 @@ export class RecordLeases {
     ownerId: string,
     ending: RecordEnding,
   ): Promise<SettleOutcome> {
-    const release = { key: identity.id, ownerId, ending };
+    const release = { key: identity.id, identity, ownerId, ending  };
     const untilMs = this.clock.monotonicMs() + TIMEOUT_MS;
     const timeoutMs = Math.min(commandTimeoutMs(leaseMs), TIMEOUT_MS);
     try {
@@ -254,7 +255,7 @@ export class RecordLeases {
     ending: RecordEnding,
     underWay?: Promise<unknown>,
   ): Promise<void> {
-    const release = { key: identity.id, ownerId, ending };
+    const release = { key: identity.id, identity, ownerId, ending  };
     if ((await this.#sendUntilConfirmed(release, leaseMs, underWay)) === 'settled') return;
     const undo = (timeoutMs: number): Promise<'settled' | 'refused'> =>
       this.#store.release(release, timeoutMs);
@@ -291,9 +292,10 @@ export class RecordLeases {
   }
 
   /** Waits up to one second for the store to confirm the pending outcomes of attempts, and then stops retrying them. */
-  close(): Promise<void> {
+  async close(): Promise<void> {
     this.#lateClaims.close();
-    return this.#pendingEndings.close(CLOSE_MS);
+    for (const { ending, identity } of await this.#pendingEndings.close(CLOSE_MS))
+      if (ending.kind === 'done') warn('RESULT_UNCONFIRMED', { label: identity.label, key: identity.key });
   }
 
   #sendUntilConfirmed(
@@ -326,6 +328,7 @@ interface RecordLease extends LockClaim {
 
 interface RecordRelease {
   readonly key: string;
+  readonly identity: RecordIdentity;
   readonly ownerId: string;
   readonly ending: RecordEnding;
 }
