@@ -19,6 +19,7 @@ import { UnguardedEntities } from './diagnostics/unguarded-entities.js';
 import { filterFor, FilterOrderModule } from './filters/application-filters.js';
 import { adaptCatchAllFilters, UnconvertedErrors } from './filters/catch-all-filters.js';
 import { overriddenModules } from './framework/nest-internals.js';
+import { LockOpenApiModule } from './idempotent/openapi-module.js';
 import { explainMissingModule } from './injection/missing-module.js';
 import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/service-providers.js';
 import { callerSettings, hasCaller, idempotencyOf, LOCKS, STRICTNESS } from './methods/app-services.js';
@@ -47,7 +48,7 @@ explainMissingModule();
  * // in the imports of your root module
  * DistributedLockModule.forRoot({ store: process.env.LOCK_STORE, strict: '0.8' });
  */
-@Module({ imports: [FilterOrderModule] })
+@Module({ imports: [FilterOrderModule, LockOpenApiModule] })
 export class DistributedLockModule {
   /** @throws {LockConfigInvalidError} at boot, when the module is registered twice or nowhere */
   constructor(@Inject(ModulesContainer) modules: ModulesContainer) {

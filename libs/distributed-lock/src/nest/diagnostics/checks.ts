@@ -13,7 +13,6 @@ import {
   sendsEvents,
 } from '../framework/nest-internals.js';
 import { notConfigured } from '../idempotent/idempotent-call.js';
-import { describeRoutes } from '../idempotent/openapi.js';
 import { isAccepting, type AcceptingMethod } from '../locked/accept-fencing-token.js';
 import { leadingMethodsOf } from '../locked/leading.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
@@ -38,7 +37,6 @@ export function checkOwner(owner: object, locks: LockService): void {
   for (const outermost of lastByName(methods)) warnIfReplaced(outermost);
   checkFilledParameters(owner, methods);
   provideRequestContext(owner);
-  describeRoutes(owner);
 }
 
 /** The outermost decorator of each method. */

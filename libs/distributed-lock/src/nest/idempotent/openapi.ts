@@ -1,4 +1,4 @@
-// Describes the headers and error responses of decorated routes to `@nestjs/swagger`. The boot check calls it for each
+// Describes the headers and error responses of decorated routes to `@nestjs/swagger`. openapi-module.ts calls it for each
 // prototype.
 //
 // It only writes metadata, so that package need not be installed. What the application has declared takes precedence.
