@@ -2,7 +2,7 @@ import { Injectable, type DynamicModule } from '@nestjs/common';
 import { Test, type TestingModule } from '@nestjs/testing';
 import {
   DistributedLockModule,
-  Locked,
+  Locked, LockService,
   memoryStore,
   type DistributedLockOptions,
   type DistributedLockOptionsFactory,
@@ -78,8 +78,7 @@ describe('a registration that is wrong fails at boot and names the fix', () => {
   it('no registration at all', async () => {
     @Injectable()
     class Forgotten {
-      @Locked('x')
-      async run(): Promise<void> {}
+      constructor(readonly locks: LockService) {}
     }
     await expect(Test.createTestingModule({ providers: [Forgotten] }).compile()).rejects.toThrow(
       /^Forgotten needs DistributedLockModule.*LockTesting\.setup\(\)/,

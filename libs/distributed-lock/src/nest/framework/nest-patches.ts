@@ -5,6 +5,7 @@ import type { ArgumentsHost, HttpServer, InjectionToken, Provider } from '@nestj
 import { BaseExceptionFilter, NestContainer, type ModulesContainer } from '@nestjs/core';
 import { ExceptionsHandler } from '@nestjs/core/exceptions/exceptions-handler.js';
 import { Injector } from '@nestjs/core/injector/injector.js';
+import { InstanceWrapper } from '@nestjs/core/injector/instance-wrapper.js';
 
 /** Marks a wrapped method. Two copies of this package share it. */
 const PATCHED = Symbol.for('nestjs-distributed-lock/patched');
@@ -40,10 +41,13 @@ export function addGlobalProviders(choose: (modules: ModulesContainer) => Global
   );
 }
 
-/** When one of `tokens` cannot be injected, `explain` may return an error to replace Nest's. Optional and mocked dependencies still work. */
+/**
+ * When one of `tokens` cannot be injected, `explain` may return an error to replace Nest's, or a value to inject instead.
+ * Optional and mocked dependencies still work.
+ */
 export function explainUnknownDependencies(
   tokens: readonly unknown[],
-  explain: (dependent: string, modules: ModulesContainer) => Error | undefined,
+  explain: (dependent: string, modules: ModulesContainer, token: unknown) => Error | { readonly standIn: object } | undefined,
 ): void {
   patch(
     Injector.prototype,
@@ -56,7 +60,11 @@ export function explainUnknownDependencies(
         return found.catch((error: unknown) => {
           const container = Reflect.get(module, 'container') as NestContainer;
           const dependent = typeof wrapper.name === 'string' ? wrapper.name : module.metatype.name;
-          throw explain(dependent, container.getModules()) ?? error;
+          const explained = explain(dependent, container.getModules(), token);
+          if (!explained || !('standIn' in explained)) throw explained ?? error;
+          const { mocker } = this as { mocker?: (token: unknown) => unknown }; // set by `useMocker()`
+          const instance = mocker?.(token) || explained.standIn;
+          return new InstanceWrapper({ name: token, token, instance, isResolved: true, host: module });
         });
       },
   );

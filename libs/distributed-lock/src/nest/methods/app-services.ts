@@ -38,6 +38,10 @@ export const LOCKS = Symbol.for(
     'or LockTesting.module() to those of a test',
 );
 
+/** What Nest injects in place of the `LockService` in a testing module that has none. */
+export const NO_LOCKS = { self: null };
+export const TEST_SETUP_ADVICE = 'Call LockTesting.setup() in the setup file of your tests, or import LockTesting.module().';
+
 /** The property that holds the `LockService` of an object, or of a class with static methods. */
 const LOCKS_PROPERTY = Symbol.for('nestjs-distributed-lock/locks');
 
@@ -47,7 +51,7 @@ class SharedBetween {
 }
 
 interface WithLocks {
-  [LOCKS_PROPERTY]?: LockService | SharedBetween;
+  [LOCKS_PROPERTY]?: LockService | SharedBetween | null;
 }
 
 const standalone = globalSlot<LockService>('standaloneLocks');
@@ -127,7 +131,7 @@ export function locksFor(method: DecoratedMethod, self: unknown): LockService {
   if (locks) return locks;
   if (!isInstanceOf(self, method.owner)) throw calledWithoutObject(method);
   if (standalone.value) return standalone.value;
-  throw madeOutsideNest(method);
+  throw locks === null ? missingInTest(method) : madeOutsideNest(method);
 }
 
 function theRunningOne({ label }: DecoratedMethod, { services }: SharedBetween): LockService {
@@ -148,7 +152,7 @@ function putLocks(target: object, value: LockService | SharedBetween): void {
 function servicesOf(target: object): readonly LockService[] {
   const locks = Object.getOwnPropertyDescriptor(target, LOCKS_PROPERTY)
     ?.value as WithLocks[typeof LOCKS_PROPERTY];
-  if (locks === undefined) return [];
+  if (!locks) return [];
   return locks instanceof SharedBetween ? locks.services : [locks];
 }
 
@@ -165,6 +169,10 @@ function calledWithoutObject({ decorator, label, name }: DecoratedMethod): LockC
     `${label} was called without its object, which ${decorator} needs. It did not run. ` +
       `Pass () => this.${String(name)}(…) instead of this.${String(name)}.`,
   );
+}
+
+function missingInTest({ decorator, label }: DecoratedMethod): LockConfigInvalidError {
+  return new LockConfigInvalidError(`${label} has ${decorator}, and this testing module has no locks. It did not run. ${TEST_SETUP_ADVICE}`);
 }
 
 function madeOutsideNest({ decorator, label, owner }: DecoratedMethod): LockConfigInvalidError {
