@@ -24,6 +24,9 @@ DistributedLockModule.forRootAsync({
 declare const ofRequest: (request: never) => string | undefined;
 declare const ofArguments: (...args: never[]) => string | undefined;
 export const caller: CallerOfRequest = ofRequest;
+export const name: string | undefined = caller({});
+export const numbered: CallerOfRequest = (request: AppRequest<number>) => request.user.id;
+DistributedLockModule.forRoot({ idempotency: { caller: numbered } });
 Idempotent({ caller: ofArguments, fingerprint: ofArguments });
 
 // @ts-expect-error -- a promise identifies nobody

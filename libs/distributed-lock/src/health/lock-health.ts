@@ -62,7 +62,7 @@ export class LockHealthIndicator {
   }
 
   /** @param name the name of this check in the response */
-  async check<const Name extends string>(
+  async check<Name extends string>(
     name: Name,
     options: LockHealthOptions = {},
   ): Promise<HealthIndicatorResult<Name>> {

@@ -49,7 +49,7 @@ export function isList<One>(one: One | readonly One[]): one is readonly One[] {
  * @throws {LockConfigInvalidError} the template has an unclosed `<`, one of `{ } # %`, or two placeholders with nothing between them that a
  *   value cannot contain
  */
-export function lockKey<const Text extends string>(text: Text): LockKey<Text> {
+export function lockKey<Text extends string>(text: Text): LockKey<Text> {
   const template = parseKeyTemplate(text);
   registerTemplate(template);
   const render = (values: Values<Text>): string =>

@@ -204,7 +204,7 @@ export interface IdempotencyModuleOptions {
    * or `{ headers, user, context, data }` on other transports. `'anybody'` is for an application without
    * authentication: all requests with one client key share its record.
    */
-  readonly caller?: CallerOfRequest | 'anybody';
+  readonly caller?: CallerFunction | 'anybody';
   /**
    * For `recover` in an application with tenants. It must call `run` so that `forRoot({ tenant })` returns this tenant,
    * and return its result.
@@ -240,7 +240,11 @@ interface UserSignatures<Result> {
 export type UserFunction<Result> = UserSignatures<Result>['ofArguments'];
 
 /** Identifies the sender of a request, by a string or a number. `7` and `'7'` are the same caller. */
-export type CallerOfRequest = UserSignatures<string | number | undefined>['ofRequest'];
+type CallerFunction = UserSignatures<string | number | undefined>['ofRequest'];
+
+/** Identifies the sender of a request. It returns a string, a number or undefined. `7` and `'7'` are the same caller. */
+// eslint-disable-next-line @typescript-eslint/no-explicit-any -- programs return numbers from it, and others use its result as a string
+export type CallerOfRequest = UserSignatures<any>['ofRequest'];
 
 /** The part of the module's options that matters for `@Idempotent`. */
 interface IdempotencySetting {
