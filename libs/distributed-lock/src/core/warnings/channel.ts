@@ -40,6 +40,7 @@ const early: Warning[] = [];
 const listeners = new Set<WarningListener>();
 const warned = new WarnOnce(1_000);
 let log: ((line: LogLine) => void) | undefined;
+let isLogEnough: (() => boolean) | undefined;
 
 /** Raises the warning that the catalogue has under `code`. */
 export function warn<Code extends WarningCode>(code: Code, ...rest: Arguments<Code>): void {
@@ -82,20 +83,31 @@ export function warningText({ message, fix }: LogLine): string {
 export function raise(warning: Warning): void {
   const { code } = warning;
   const { process: released }: WarningEntry = WARNINGS[code as WarningCode];
-  if (released) emitProcessWarning(warningText(warning), { ...released, detail: `Warning code: ${code}` });
+  if (released && (released.type === 'DeprecationWarning' || !isLogEnough?.()))
+    emitProcessWarning(warningText(warning), { ...released, detail: detailOf(code, released.type) });
   else if (!log) emitProcessWarning(warningText(warning), { type: 'LockWarning', code });
   if (released && isSilenced(released.type)) return;
   if (log) deliver(warning, log);
   else if (early.length < MAX_EARLY_WARNINGS) early.push(warning);
 }
 
+function detailOf(code: string, type: string): string {
+  const advice = `. If your log has it too, run node --disable-warning=${type} to print it once.`;
+  return `Warning code: ${code}${log && type !== 'DeprecationWarning' ? advice : ''}`;
+}
+
 function deliver(warning: Warning, logger: WarningListener): void {
   for (const listener of [logger, ...listeners]) emitSafely(listener, warning);
 }
 
-/** Sets the logger of the process, and delivers the warnings that have waited for one. */
-export function logWarningsWith(logger: (line: LogLine) => void): void {
+/**
+ * Sets the logger of the process, and delivers the warnings that have waited for one.
+ *
+ * @param isEnough whether a process warning would only print the logged line a second time
+ */
+export function logWarningsWith(logger: (line: LogLine) => void, isEnough?: () => boolean): void {
   log = logger;
+  isLogEnough = isEnough;
   for (const warning of early.splice(0)) deliver(warning, logger);
 }
 

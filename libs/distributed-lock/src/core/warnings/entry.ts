@@ -18,7 +18,7 @@ export interface WarningEntry {
   readonly level?: 'warn' | 'error';
   /**
    * Set only for warnings that a release up to 0.4 emitted as Node process warnings. Programs may listen for them, so
-   * they are still emitted with this type and code.
+   * they are still emitted with this type and code, unless that would only repeat a line of the log.
    */
   readonly process?: ProcessWarning;
 }

@@ -1,6 +1,6 @@
 // Sends the library's warnings to the application's logger, and turns them into the `warning` events of `LockEvents`.
 
-import { Injectable, type OnApplicationBootstrap } from '@nestjs/common';
+import { Injectable, type ConsoleLogger, type OnApplicationBootstrap } from '@nestjs/common';
 
 import {
   emitSafely,
@@ -30,7 +30,7 @@ export class ApplicationWarnings implements OnApplicationBootstrap {
   readonly stop: () => void = onWarning((warning) => this.#emit(warning));
 
   constructor() {
-    logWarningsWith(log);
+    logWarningsWith(log, isLogEnough);
   }
 
   onApplicationBootstrap(): void {
@@ -57,4 +57,16 @@ export class ApplicationWarnings implements OnApplicationBootstrap {
 function log(warning: LogLine): void {
   const { level, code, cause } = warning;
   logger[level](`[${code}] ${warningText(warning)}`, ...(cause === undefined ? [] : [cause]));
+}
+
+/**
+ * True if the logger prints warnings, and only Node's own printer listens for process warnings. Tests keep theirs:
+ * they may spy on `process.emitWarning`, and the logger of a testing module drops warnings.
+ */
+function isLogEnough(): boolean {
+  const target = logger.localInstance as Partial<ConsoleLogger> | undefined;
+  if (!target || target.isLevelEnabled?.('warn') === false) return false;
+  if (process.env['NODE_ENV'] === 'test' || target.constructor?.name === 'TestingLogger') return false;
+  const [first, another] = process.listeners('warning');
+  return !another && (!first || first.name === 'onWarning');
 }
