@@ -11,8 +11,10 @@ describe('the repository', () => {
     expect(addresses).toEqual([]);
   });
 
-  it('accepts any version under the name mysql, because projects install mysql2 under it', () => {
-    const { peerDependencies } = JSON.parse(readFileSync(join(REPOSITORY, 'package.json'), 'utf8'));
-    expect(peerDependencies.mysql).toBe('*');
+  it('accepts any version of each optional peer, so that an unused one cannot fail an install', () => {
+    const { peerDependencies, peerDependenciesMeta } = JSON.parse(readFileSync(join(REPOSITORY, 'package.json'), 'utf8'));
+    const lock = JSON.parse(readFileSync(join(REPOSITORY, 'package-lock.json'), 'utf8'));
+    expect(Object.keys(peerDependenciesMeta).filter((name) => peerDependencies[name] !== '*')).toEqual([]);
+    expect(lock.packages[''].peerDependencies).toEqual(peerDependencies);
   });
 });

@@ -1,6 +1,7 @@
 import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
+import { OLDEST_PEERS } from '../../libs/distributed-lock/src/addresses/index.js';
 import { Opened } from '../support/opened.js';
 import { describeWithServers, startPostgres, startRedis } from '../support/servers/index.js';
 import { npm, run, type PackedLibrary } from './packed-library.js';
@@ -108,6 +109,7 @@ const VERSIONS = {
 export function peersAt(end: keyof typeof VERSIONS, { source }: PackedLibrary) {
   const { peerDependencies } = JSON.parse(readFileSync(join(source, 'package.json'), 'utf8'));
   const ranges = Object.entries<string>(peerDependencies).filter(([, range]) => range !== '*');
+  for (const [name, oldest] of Object.entries(OLDEST_PEERS)) ranges.push([name, `>=${oldest}`]);
   return Object.fromEntries(ranges.map(([name, range]) => [name, VERSIONS[end](range)]));
 }
 

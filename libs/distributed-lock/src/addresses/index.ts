@@ -14,4 +14,5 @@ export { normalizeRedisUrl } from './redis-url.js';
 export { mergeTls, takeTlsParameters } from './tls-parameters.js';
 export { withoutPassword } from './url-text.js';
 export { missingPackageError } from './missing-package.js';
+export { OLDEST_PEERS, warnOfOldPeer } from './peer-versions.js';
 export { urlFlag, urlOf, withUrl } from './command-flags.js';

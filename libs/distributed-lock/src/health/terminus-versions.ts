@@ -5,6 +5,10 @@
 import * as terminus from '@nestjs/terminus';
 import type { HealthIndicatorResult, HealthIndicatorService } from '@nestjs/terminus';
 
+import { warnOfOldPeer } from '../addresses/index.js';
+
+warnOfOldPeer('@nestjs/terminus');
+
 type Details = Record<string, unknown>;
 
 interface Indicator<Name extends string> {

@@ -1,5 +1,6 @@
 // The OpenTelemetry metrics backend. `LockMetricsModule` selects it if the `meter` option is set.
 
+import { warnOfOldPeer } from '../addresses/index.js';
 import type { MetricsBackend } from './recorder.js';
 import type { Labels } from './signals.js';
 
@@ -26,6 +27,7 @@ export interface OpenTelemetryMeter {
 
 /** The meter of the provider that the application has registered. */
 export async function globalMeter(): Promise<OpenTelemetryMeter> {
+  warnOfOldPeer('@opentelemetry/api');
   const { metrics } = await import('@opentelemetry/api');
   return metrics.getMeter('nestjs-distributed-lock');
 }

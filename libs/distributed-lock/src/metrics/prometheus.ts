@@ -1,6 +1,7 @@
 // The Prometheus metrics backend, which registers the metrics with `prom-client`. `LockMetricsModule` selects it by
 // default.
 
+import { warnOfOldPeer } from '../addresses/index.js';
 import { joined, type Add, type MetricsBackend } from './recorder.js';
 import { prometheusName, type Labels, type Readings, type Signal, type StateSignal } from './signals.js';
 
@@ -12,6 +13,7 @@ export interface PrometheusRegistry {
 
 /** @param given default: the global registry of `prom-client` */
 export async function prometheus(given?: PrometheusRegistry): Promise<MetricsBackend> {
+  warnOfOldPeer('prom-client');
   const registry = given ?? (await import('prom-client')).register;
 
   /** Applications in one process may share a registry, and then share its metrics too. */

@@ -1,5 +1,6 @@
 // Turns events into OpenTelemetry spans. `LockMetricsModule` subscribes it if the `tracer` option is set.
 
+import { warnOfOldPeer } from '../addresses/index.js';
 import { systemClock } from '../core/index.js';
 import type { ApplicationEvent } from '../nest/index.js';
 
@@ -22,6 +23,7 @@ export interface OpenTelemetryTracer {
 
 /** The tracer of the provider that the application has registered. */
 export async function globalTracer(): Promise<OpenTelemetryTracer> {
+  warnOfOldPeer('@opentelemetry/api');
   const { trace } = await import('@opentelemetry/api');
   return trace.getTracer('nestjs-distributed-lock');
 }

@@ -12,11 +12,16 @@ import {
   type Provider,
 } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
-import { DataSource } from 'typeorm';
+// TypeORM 0.2 has no DataSource, so a named import would fail before the warning below.
+import * as typeorm from 'typeorm';
+import type { DataSource } from 'typeorm';
 
+import { warnOfOldPeer } from '../addresses/index.js';
 import { LockConfigInvalidError, LockService } from '../core/index.js';
 import { fenceNotes } from './fence/index.js';
 import { guardDataSource, guardOf, type GuardOptions } from './guard/index.js';
+
+warnOfOldPeer('typeorm');
 
 interface DataSourceChoice {
   /** The DataSource name from `TypeOrmModule.forRoot({ name })`. Default: the unnamed one. */
@@ -87,7 +92,7 @@ export class DistributedLockTypeOrmModule implements OnModuleInit, OnApplication
   async onModuleInit(): Promise<void> {
     for (const { providers } of this.modules.values()) {
       for (const [token, { instance }] of providers) {
-        if (instance instanceof DataSource) requireGuarded(token, instance);
+        if (instance instanceof typeorm.DataSource) requireGuarded(token, instance);
       }
     }
     await guardOf(this.guarded)?.fence.proveAtBoot();
@@ -118,7 +123,7 @@ function registration(name: string | undefined, options: Provider): DynamicModul
 
 /** The injection token that @nestjs/typeorm uses. It is repeated here because that package need not be installed. */
 function dataSourceToken(name: string | undefined): InjectionToken {
-  return name === undefined || name === 'default' ? DataSource : `${name}DataSource`;
+  return name === undefined || name === 'default' ? typeorm.DataSource : `${name}DataSource`;
 }
 
 function requireGuarded(token: unknown, dataSource: DataSource): void {

@@ -66,6 +66,13 @@ export const SETUP_WARNINGS = {
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
     process: AS_INVALID_CONFIG,
   },
+  PACKAGE_TOO_OLD: {
+    title: 'A feature uses a package whose version is not supported',
+    message: ({ name, installed, oldest }: Values<'name' | 'installed' | 'oldest'>) =>
+      `${name} ${installed} is installed, and a feature that this application uses needs ${oldest} or newer.`,
+    fix: ({ name, oldest }: Values<'name' | 'oldest'>) => `Run: npm install "${name}@^${oldest}"`,
+    level: 'error',
+  },
   QUEUE_HOOK_MISSING: {
     title: 'A queue library lacks a member that the shutdown needs',
     message: ({ library, member }: Values<'library' | 'member'>) =>

@@ -1,6 +1,6 @@
 // Imports the optional driver package of a dialect, when a database that was given as a URL opens its pool.
 
-import { missingPackageError } from '../../addresses/index.js';
+import { missingPackageError, warnOfOldPeer } from '../../addresses/index.js';
 import type { Dialect } from '../dialect.js';
 import type { MysqlDriver } from './mysql.js';
 import type { PgPoolClass } from './postgres.js';
@@ -11,6 +11,8 @@ interface Drivers {
   readonly mysql: MysqlDriver;
   readonly sqlite: SqliteDriver;
 }
+
+const PACKAGES = { postgres: 'pg', mysql: 'mysql2', sqlite: 'better-sqlite3' } as const;
 
 /** The names are literals, so that bundlers include the drivers that are installed. */
 const IMPORTS: Readonly<Record<Dialect, () => Promise<{ readonly default: unknown }>>> = {
@@ -45,6 +47,7 @@ async function importMysql(): Promise<{ readonly default: unknown }> {
 
 /** @throws {LockConfigInvalidError} the package is not installed */
 export async function loadDriver<D extends Dialect>(dialect: D): Promise<Drivers[D]> {
+  warnOfOldPeer(PACKAGES[dialect]);
   try {
     return (await IMPORTS[dialect]()).default as Drivers[D];
   } catch (error) {
