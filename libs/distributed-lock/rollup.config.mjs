@@ -121,11 +121,11 @@ const optionalDrivers = {
           right: ') }; } catch (error) { throw error; } })()',
         }
       : null,
+  // A store with the application's client needs no ioredis. stores/redis/server/driver.ts throws the error for the others.
   renderChunk: (code) =>
-    code.replace(
-      /^var [\w$]+ = require\('ioredis'\);$|^require\('ioredis'\);$/gm,
-      'try { $& } catch (error) { throw error; }',
-    ),
+    code
+      .replace(/^var ([\w$]+) = require\('ioredis'\);$/gm, 'try { $& } catch (importError) { $1 = { importError }; }')
+      .replace(/^require\('ioredis'\);$/gm, ''),
 };
 
 const forRequire = {

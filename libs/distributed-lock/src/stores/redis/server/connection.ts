@@ -3,7 +3,7 @@
 
 import type { ConnectionOptions } from 'node:tls';
 
-import ioredis, { Cluster, type Redis, type RedisOptions } from 'ioredis';
+import type { Cluster, Redis, RedisOptions } from 'ioredis';
 
 import { mergeTls } from '../../../addresses/index.js';
 import {
@@ -15,11 +15,9 @@ import {
   type BackoffPolicy,
 } from '../../../core/index.js';
 import { serverOptions, sharesLoginWithSentinels, type RedisAccess } from './client-options.js';
+import { driver } from './driver.js';
 
 export type { RedisAccess };
-
-/** Uses the default export, because early 5.x releases of ioredis have no named export `Redis`. */
-const IoRedis: typeof Redis = ioredis.default;
 
 /** Where a Sentinel, or a node of a cluster, listens. */
 export interface RedisAddress {
@@ -42,7 +40,7 @@ type RedisTopology =
       readonly cluster?: undefined;
     }
   | {
-      /** An ioredis `Redis` or `Cluster`. The store neither configures nor closes it. */
+      /** A `Redis` or `Cluster` of ioredis or iovalkey. The store neither configures nor closes it. */
       readonly client: RedisClient;
       readonly url?: undefined;
       readonly sentinels?: undefined;
@@ -181,7 +179,7 @@ export function connectTo(target: RedisTarget, factory: string): RedisConnection
 
 function managedConnection(text: string, access: RedisAccess): RedisConnection {
   const { url, options, address } = serverOptions(text, access);
-  return new ManagedConnection(new IoRedis(url, { ...options, ...OWN_CLIENT }), address);
+  return new ManagedConnection(new (driver().Redis)(url, { ...options, ...OWN_CLIENT }), address);
 }
 
 function sentinelConnection(
@@ -197,7 +195,7 @@ function sentinelConnection(
     );
   }
   const sharesLogin = sharesLoginWithSentinels(access);
-  const client = new IoRedis({
+  const client = new (driver().Redis)({
     // List each sentinel twice, so that it gets a second try without a pause. If the first try fails with NOAUTH, the
     // `sentinelError` handler below adds the login for the second.
     sentinels: sharesLogin ? [...sentinels, ...sentinels] : sentinels,
@@ -430,7 +428,7 @@ class ManagedClusterConnection implements RedisConnection {
     private readonly access: RedisOptions,
   ) {
     this.address = `the cluster of ${listed(nodes)}`;
-    this.#cluster = new Cluster(nodes, {
+    this.#cluster = new (driver().Cluster)(nodes, {
       lazyConnect: true,
       enableOfflineQueue: true, // each node is connected on first use, and commands wait for that
       maxRedirections: 8, // a redirected command had no effect, so it may be resent
