@@ -31,7 +31,7 @@ import { permitsDiffer } from '../options/permits.js';
 import type { Clock, Instant } from '../runtime/clock.js';
 import { ConcurrencyLimit, type EventLoopPacer } from '../runtime/concurrency-limit.js';
 import { newOwnerId } from '../runtime/platform.js';
-import { ResponseTimeoutError, type WaitLimit } from '../runtime/wait.js';
+import type { WaitLimit } from '../runtime/wait.js';
 import { TransientMap, TransientSet } from '../runtime/transient-collections.js';
 import {
   endedTooEarly,
@@ -382,7 +382,8 @@ export class StoreLocks {
     const { nextResponse } = key;
     if (await this.#takeTurn(request, key, { timeoutMs, signals: [...limit.signals, nextResponse] })) return undefined;
     if (nextResponse.aborted) return nextResponse.reason as Busy | FailedAttempt;
-    return { kind: 'failed', cause: new ResponseTimeoutError(timeoutMs) };
+    // An attempt that still waits behind the store's concurrency limit is no sign of an outage.
+    return key.responseWithoutSending(this.shared.clock, timeoutMs) ?? this.#awaitResponse(policy, key);
   }
 
   /** Asks the store for a permit, beside the caller that has the turn. */
