@@ -2,6 +2,7 @@ import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { pathsBelow } from '../architecture/repository-files.js';
 import { openInEditor, type OpenFile } from './editor.js';
+import { describeExistingProjects } from './existing-projects.js';
 import { ENTRY_POINTS, NAME, packLibrary, readJson, run, type PackedLibrary } from './packed-library.js';
 
 describe('the tarball of npm pack', () => {
@@ -186,6 +187,8 @@ describe('the tarball of npm pack', () => {
         expect(struck).not.toContain(name);
     });
   });
+
+  describeExistingProjects(() => library);
 
   it('runs its CLI', () => {
     const { folder } = library.project();
