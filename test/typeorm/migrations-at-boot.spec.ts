@@ -67,7 +67,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'migrations at boot', (start) => {
 
     expect(replicas.map(({ applied }) => applied).sort()).toEqual([0, 0, 2]);
     expect(await replicas[0].accounts.find()).toMatchObject([{ id: 1, balance: 200 }]);
-    expect(await replicas[0].app.get(IdempotencyService).runOnce('a', () => 'ran')).toBe('ran');
+    expect(await replicas[0].app.get(IdempotencyService).runOnce('a', {}, () => 'ran')).toBe('ran');
   });
 
   it('can be reverted, and leave all other writes guarded', async () => {

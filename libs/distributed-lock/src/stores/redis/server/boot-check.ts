@@ -182,6 +182,7 @@ export async function readInfo(
       .map((line): [string, string] => [line.split(':', 1).join(), line.replace(/^.*?:/, '')]);
     return Object.fromEntries(lines);
   } catch (cause) {
+    if (cause instanceof LockConfigInvalidError) throw cause;
     if (/^NOPERM|unknown command/i.test(messageOf(cause))) return {};
     throw connectionFailure(`Redis at ${link.address}`, (await seedFailure(link)) ?? cause);
   }

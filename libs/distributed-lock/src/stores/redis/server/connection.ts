@@ -15,7 +15,7 @@ import {
   type BackoffPolicy,
 } from '../../../core/index.js';
 import { serverOptions, sharesLoginWithSentinels, type RedisAccess } from './client-options.js';
-import { driver } from './driver.js';
+import { driver, rejectMock } from './driver.js';
 
 export type { RedisAccess };
 
@@ -253,10 +253,14 @@ function borrowedConnection(client: RedisClient, tls: ConnectionOptions | undefi
     throw new LockConfigInvalidError(
       'tls cannot be applied to an existing Redis client. Configure TLS on the client.',
     );
+  const onFailure = (error: unknown): never => {
+    rejectMock(client);
+    return rethrowSanitized(error);
+  };
   const own = {
     address: 'the given Redis client',
     send: <T>(_timeoutMs: number, command: (given: RedisClient) => Promise<T>): Promise<T> =>
-      command(client).catch(rethrowSanitized),
+      command(client).catch(onFailure),
     close: () => Promise.resolve(),
   };
   if (isCluster(client)) {
@@ -510,6 +514,7 @@ class Connecting {
       await this.#connecting;
     }
     if (this.client.status === 'ready') return;
+    rejectMock(this.client);
     throw new Error(`not connected to ${this.address}`, { cause: this.#lastError });
   }
 
