@@ -124,7 +124,10 @@ const optionalDrivers = {
   // A store with the application's client needs no ioredis. stores/redis/server/driver.ts throws the error for the others.
   renderChunk: (code) =>
     code
-      .replace(/^var ([\w$]+) = require\('ioredis'\);$/gm, 'try { $& } catch (importError) { $1 = { importError }; }')
+      .replace(
+        /^var ([\w$]+) = require\('ioredis'\);$/gm,
+        'try { $& } catch (importError) { $1 = { importError }; }',
+      )
       .replace(/^require\('ioredis'\);$/gm, ''),
 };
 

@@ -5,7 +5,7 @@ import type { WarningEntry } from '../../libs/distributed-lock/src/core/warnings
 
 const HEAD = `# Warnings
 
-Each warning has a code that never changes, and a message that explains it and names its fix. In Nest, it is logged as \`[CODE] message\`, and \`LockEvents\` emits it with the type \`warning\`. Without Nest, it is a process warning. Some are also process warnings in Nest; \`node --disable-warning=TYPE\` keeps those off stderr. \`CALL_PENDING\` and \`CALL_FINISHED\` are only logged.
+Each warning has a code that never changes, and a message that explains it and names its fix. In Nest, it is logged as \`[CODE] message\`, and \`LockEvents\` emits it with the type \`warning\`. Without Nest, it is a process warning. Deprecations are always process warnings too. So are some other warnings, under a more general code such as \`UNFENCED_WRITE\`, but only before the boot, in tests, if your logger prints no warnings, or if you listen with \`process.on('warning')\`. To keep those off stderr, run \`node --disable-warning=TYPE\`. \`CALL_PENDING\` and \`CALL_FINISHED\` are only logged.
 
 Those with the log level \`error\` have a summary here. "Strict" marks the mistakes that [strict mode](strict.md) rejects.
 `;

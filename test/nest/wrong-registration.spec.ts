@@ -2,7 +2,8 @@ import { Injectable, type DynamicModule } from '@nestjs/common';
 import { Test, type TestingModule } from '@nestjs/testing';
 import {
   DistributedLockModule,
-  Locked, LockService,
+  Locked,
+  LockService,
   memoryStore,
   type DistributedLockOptions,
   type DistributedLockOptionsFactory,

@@ -71,14 +71,23 @@ function typeErrors(ts: typeof newest, folder: string): string[] {
   return program
     .getSourceFiles()
     .filter(({ fileName }) => fileName.startsWith(folder))
-    .flatMap((source) => [...program.getSyntacticDiagnostics(source), ...program.getSemanticDiagnostics(source)])
-    .map(({ file: source, messageText }) => `${source?.fileName}: ${ts.flattenDiagnosticMessageText(messageText, ' ')}`);
+    .flatMap((source) => [
+      ...program.getSyntacticDiagnostics(source),
+      ...program.getSemanticDiagnostics(source),
+    ])
+    .map(
+      ({ file: source, messageText }) =>
+        `${source?.fileName}: ${ts.flattenDiagnosticMessageText(messageText, ' ')}`,
+    );
 }
 
 export function describeExistingProjects(packed: () => PackedLibrary): void {
-  it.each([oldest, newest].map((ts) => [ts.version, ts] as const))('has types that compile and infer keys on TypeScript %s', (_, ts) => {
-    expect(typeErrors(ts as typeof newest, packed().project().folder)).toEqual([]);
-  });
+  it.each([oldest, newest].map((ts) => [ts.version, ts] as const))(
+    'has types that compile and infer keys on TypeScript %s',
+    (_, ts) => {
+      expect(typeErrors(ts as typeof newest, packed().project().folder)).toEqual([]);
+    },
+  );
 
   it.each([
     ['typeorm', '0.2.45', `await import('${NAME}/typeorm')`],
@@ -112,7 +121,13 @@ export function describeExistingProjects(packed: () => PackedLibrary): void {
       const program = join(packed().project(without).folder, 'main.cjs');
       const bundle = join(mkdtempSync(join(packed().folder, 'bundle-')), 'main.cjs'); // no node_modules in reach
       writeFileSync(program, VALKEY_PROGRAM);
-      buildSync({ entryPoints: [program], outfile: bundle, bundle: true, platform: 'node', logLevel: 'error' });
+      buildSync({
+        entryPoints: [program],
+        outfile: bundle,
+        bundle: true,
+        platform: 'node',
+        logLevel: 'error',
+      });
       for (const file of [program, bundle])
         expect(run(process.execPath, [file, url], packed().folder)).toBe(`granted busy\n${withUrl}\n`);
     });

@@ -1,7 +1,13 @@
 // Runs an application's migrations from main.ts, in production, under a lock in the same database.
 import { NestFactory } from '@nestjs/core';
 import { DistributedLockModule, IdempotencyService, LockService, storesAt } from 'nestjs-distributed-lock';
-import { addLockTokenColumn, createLockTables, DistributedLockTypeOrmModule, FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
+import {
+  addLockTokenColumn,
+  createLockTables,
+  DistributedLockTypeOrmModule,
+  FencedBy,
+  LockTokenColumn,
+} from 'nestjs-distributed-lock/typeorm';
 import { Column, DataSource, Entity, PrimaryColumn, type QueryRunner } from 'typeorm';
 
 import { describeOnDatabases, type TestDatabase } from '../support/databases.js';
@@ -41,12 +47,18 @@ beforeEach(() => void jest.replaceProperty(process, 'env', { ...process.env, NOD
 afterEach(() => jest.restoreAllMocks());
 
 async function startReplica(database: TestDatabase) {
-  const dataSource = await database.connect({ entities: [Account], migrations: [Tables1767225600000, Balances1767225600001] });
+  const dataSource = await database.connect({
+    entities: [Account],
+    migrations: [Tables1767225600000, Balances1767225600001],
+  });
   const root = {
     module: class App {},
     global: true,
     imports: [
-      DistributedLockModule.forRoot({ store: { url: database.place, createTables: true }, strict: NEWEST_STRICT }),
+      DistributedLockModule.forRoot({
+        store: { url: database.place, createTables: true },
+        strict: NEWEST_STRICT,
+      }),
       DistributedLockTypeOrmModule.forRoot(),
     ],
     providers: [{ provide: DataSource, useValue: dataSource }],
@@ -63,7 +75,11 @@ async function startReplica(database: TestDatabase) {
 describeOnDatabases(['postgres', 'mariadb'], 'migrations at boot', (start) => {
   it('run once when three replicas start on an empty database', async () => {
     const database = opened.server(await start());
-    const replicas = await Promise.all([startReplica(database), startReplica(database), startReplica(database)]);
+    const replicas = await Promise.all([
+      startReplica(database),
+      startReplica(database),
+      startReplica(database),
+    ]);
 
     expect(replicas.map(({ applied }) => applied).sort()).toEqual([0, 0, 2]);
     expect(await replicas[0].accounts.find()).toMatchObject([{ id: 1, balance: 200 }]);
@@ -72,7 +88,9 @@ describeOnDatabases(['postgres', 'mariadb'], 'migrations at boot', (start) => {
 
   it('can be reverted, and leave all other writes guarded', async () => {
     const { dataSource, accounts } = await startReplica(opened.server(await start()));
-    await expect(accounts.update({ id: 1 }, { balance: 0 })).rejects.toMatchObject({ code: 'UNFENCED_WRITE' });
+    await expect(accounts.update({ id: 1 }, { balance: 0 })).rejects.toMatchObject({
+      code: 'UNFENCED_WRITE',
+    });
     await dataSource.undoLastMigration();
     expect(await accounts.count()).toBe(0);
   });
@@ -97,6 +115,8 @@ describeOnDatabases(['postgres'], 'creating tables that exist', (start) => {
         await createLockTables(queryRunner as QueryRunner);
       });
     });
-    expect(await source.query("SELECT 1 FROM pg_indexes WHERE indexname = 'idempotency_record_expires_at'")).toHaveLength(1);
+    expect(
+      await source.query("SELECT 1 FROM pg_indexes WHERE indexname = 'idempotency_record_expires_at'"),
+    ).toHaveLength(1);
   });
 });

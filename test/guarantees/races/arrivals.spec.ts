@@ -3,7 +3,16 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Test } from '@nestjs/testing';
-import { DistributedLockModule, Idempotent, Locked, LockService, memoryIdempotencyStore, memoryStore, type DistributedLockOptions, type LockStore } from 'nestjs-distributed-lock';
+import {
+  DistributedLockModule,
+  Idempotent,
+  Locked,
+  LockService,
+  memoryIdempotencyStore,
+  memoryStore,
+  type DistributedLockOptions,
+  type LockStore,
+} from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { defer, lastValueFrom } from 'rxjs';
 
@@ -95,7 +104,10 @@ async function differences(kind: Kind, setup: DistributedLockOptions): Promise<o
   const random = seededRandom(kind.name);
   const below = (limit: number) => Math.floor(random() * limit);
   const clock = new ManualClock();
-  const replicas = [await callersOfReplica(kind, { ...setup, clock }), await callersOfReplica(kind, { ...setup, clock })];
+  const replicas = [
+    await callersOfReplica(kind, { ...setup, clock }),
+    await callersOfReplica(kind, { ...setup, clock }),
+  ];
   const capacity = kind.permits ?? 1;
   const found: object[] = [];
   for (let program = 0; program < PROGRAMS; program += 1) {
@@ -109,7 +121,8 @@ async function differences(kind: Kind, setup: DistributedLockOptions): Promise<o
       while (!(await Promise.race([arrivals, sleep(1)]))) await clock.advance(0.01);
       const admitted = (await arrivals).filter((end) => end !== undefined);
       const expected = Math.min(chosen.length, capacity - holders.length);
-      if (admitted.length !== expected) found.push({ program, burst, chosen, expected, admitted: admitted.length });
+      if (admitted.length !== expected)
+        found.push({ program, burst, chosen, expected, admitted: admitted.length });
       holders.push(...admitted);
       for (const end of holders.splice(0, below(holders.length + 1))) await end();
     }
@@ -136,7 +149,9 @@ function distantStore(): LockStore {
 
 describe('calls that arrive together, on a store that reorders commands', () => {
   it.each(ALL)('fill exactly the free places of $name', async (kind) => {
-    expect(await differences(kind, { store: distantStore(), idempotency: { store: memoryIdempotencyStore } })).toEqual([]);
+    expect(
+      await differences(kind, { store: distantStore(), idempotency: { store: memoryIdempotencyStore } }),
+    ).toEqual([]);
   });
 });
 

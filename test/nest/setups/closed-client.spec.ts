@@ -22,7 +22,8 @@ class Payments {
 
 describeWithServers(['redis'], 'calls that end during the shutdown', () => {
   const opened = new Opened();
-  const payBoth = (payments: Payments, work: () => Promise<string>) => Promise.all([payments.pay('7', work), payments.payLocked('7', work)]);
+  const payBoth = (payments: Payments, work: () => Promise<string>) =>
+    Promise.all([payments.pay('7', work), payments.payLocked('7', work)]);
 
   async function shutDown(hook: string) {
     const { url } = opened.server(await startRedis());

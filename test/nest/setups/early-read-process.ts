@@ -3,7 +3,12 @@ import 'reflect-metadata';
 
 import { NestFactory } from '@nestjs/core';
 import { DistributedLockModule, LockService } from 'nestjs-distributed-lock';
-import { createLockTables, FencedBy, guardDataSource, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
+import {
+  createLockTables,
+  FencedBy,
+  guardDataSource,
+  LockTokenColumn,
+} from 'nestjs-distributed-lock/typeorm';
 import { Column, Entity, PrimaryColumn } from 'typeorm';
 
 import { databaseAt } from '../../support/store-places.js';
@@ -17,7 +22,8 @@ class Account {
 }
 
 const [file = '', setup] = process.argv.slice(2);
-if (setup === 'a listener') process.on('warning', (warning) => console.log(`heard ${Reflect.get(warning, 'code')}`));
+if (setup === 'a listener')
+  process.on('warning', (warning) => console.log(`heard ${Reflect.get(warning, 'code')}`));
 const app = await NestFactory.createApplicationContext(DistributedLockModule.forRoot({ store: 'memory:' }), {
   logger: setup === 'a logger without warnings' ? ['error'] : ['warn'],
 });

@@ -32,7 +32,8 @@ afterEach(async () => {
 });
 
 describe.each([Billing, BillingPerRequest, Payments])('a testing module with only %p', (type) => {
-  const builder = () => Test.createTestingModule({ [type === Payments ? 'controllers' : 'providers']: [type] });
+  const builder = () =>
+    Test.createTestingModule({ [type === Payments ? 'controllers' : 'providers']: [type] });
 
   it('compiles, and never runs a decorated method unprotected', async () => {
     const instance = await (await builder().compile()).resolve(type);
@@ -41,7 +42,9 @@ describe.each([Billing, BillingPerRequest, Payments])('a testing module with onl
   });
 
   it('compiles with a mocker that knows only its own tokens', async () => {
-    const module = await builder().useMocker(() => undefined).compile();
+    const module = await builder()
+      .useMocker(() => undefined)
+      .compile();
     expect(await module.resolve(type)).toBeInstanceOf(type);
   });
 

@@ -13,11 +13,15 @@ const ADVICE = /ioredis-mock.*overrideProvider\(LockService\)/;
 const opened = new Opened();
 afterEach(() => LockTesting.uninstall());
 
-const moduleWith = (options: DistributedLockOptions) => Test.createTestingModule({ imports: [DistributedLockModule.forRoot(options)] });
+const moduleWith = (options: DistributedLockOptions) =>
+  Test.createTestingModule({ imports: [DistributedLockModule.forRoot(options)] });
 
 describe('with ioredis-mock', () => {
   it('a URL fails the boot without waiting for a server', async () => {
-    await expect(moduleWith({ store: URL }).compile()).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID', message: expect.stringMatching(ADVICE) });
+    await expect(moduleWith({ store: URL }).compile()).rejects.toMatchObject({
+      code: 'LOCK_CONFIG_INVALID',
+      message: expect.stringMatching(ADVICE),
+    });
   });
 
   it('a given client boots, and its first lock names the fix', async () => {
@@ -27,7 +31,10 @@ describe('with ioredis-mock', () => {
   });
 
   it('the advised override gives working locks', async () => {
-    const app = await moduleWith({ store: URL }).overrideProvider(LockService).useValue(LockTesting.install()).compile();
+    const app = await moduleWith({ store: URL })
+      .overrideProvider(LockService)
+      .useValue(LockTesting.install())
+      .compile();
     opened.atEnd(() => app.close());
     const locks = app.get(LockService);
     expect(await locks.withLock('report', () => locks.tryAcquire('report'))).toBeNull();

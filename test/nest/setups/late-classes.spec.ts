@@ -33,7 +33,11 @@ function newSender() {
 type Create = <T>(app: INestApplicationContext, type: Type<T>) => Promise<T>;
 
 describe.each<[string, Create]>([
-  ['a lazy module', async (app, type) => (await app.get(LazyModuleLoader).load(() => ({ module: class Lazy {}, providers: [type] }))).get(type)],
+  [
+    'a lazy module',
+    async (app, type) =>
+      (await app.get(LazyModuleLoader).load(() => ({ module: class Lazy {}, providers: [type] }))).get(type),
+  ],
   ['ModuleRef.create()', (app, type) => app.get(ModuleRef).create(type)],
 ])('a class of %s', (_, create) => {
   const opened = new Opened();

@@ -6,7 +6,11 @@ import type { Opened } from '../../support/opened.js';
 import { NEWEST_STRICT } from '../../support/strict.js';
 
 /** Boots an application as main.ts does. `logged()` returns its log lines with one warning code. */
-export async function loggedApp(opened: Opened, options: DistributedLockOptions, { providers }: ModuleMetadata = {}) {
+export async function loggedApp(
+  opened: Opened,
+  options: DistributedLockOptions,
+  { providers }: ModuleMetadata = {},
+) {
   const lines: string[] = [];
   const note = (line: unknown) => void lines.push(String(line));
   const imports = [DistributedLockModule.forRoot({ strict: NEWEST_STRICT, ...options })];

@@ -12,7 +12,9 @@ it.each([
   ['a listener', ['[READ_BEFORE_LOCK]', 'heard UNFENCED_WRITE', '[UNFENCED_WRITE]']],
 ])('an early read in an application with %s prints %j', async (setup, printed) => {
   const { place } = opened.server(await databases.sqlite.start());
-  const scripts = ['../../support/processes/run-typescript.mjs', 'early-read-process.ts'].map((path) => join(import.meta.dirname, path));
+  const scripts = ['../../support/processes/run-typescript.mjs', 'early-read-process.ts'].map((path) =>
+    join(import.meta.dirname, path),
+  );
   const { stdout, stderr } = spawnSync(process.execPath, [...scripts, place, setup], {
     encoding: 'utf8',
     env: { ...process.env, NODE_ENV: 'development' },

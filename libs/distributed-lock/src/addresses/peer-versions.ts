@@ -27,7 +27,8 @@ const checked = new WarnOnce();
 export function warnOfOldPeer(name: keyof typeof OLDEST_PEERS): void {
   if (!checked.isFirst(name)) return;
   const [installed, oldest] = [installedVersion(name), OLDEST_PEERS[name]];
-  if (installed && sortable(installed) < sortable(oldest)) warn('PACKAGE_TOO_OLD', { name, installed, oldest });
+  if (installed && sortable(installed) < sortable(oldest))
+    warn('PACKAGE_TOO_OLD', { name, installed, oldest });
 }
 
 function sortable(version: string): string {
@@ -39,7 +40,10 @@ function installedVersion(name: string): string | undefined {
   try {
     // webpack would rewrite a named import of createRequire, and warn.
     const load = Module.createRequire(resolve(typeof __filename === 'string' ? __filename : 'package.json'));
-    const file = load.resolve.paths(name)?.map((folder) => join(folder, name, 'package.json')).find(existsSync);
+    const file = load.resolve
+      .paths(name)
+      ?.map((folder) => join(folder, name, 'package.json'))
+      .find(existsSync);
     if (!file) return undefined;
     const manifest = JSON.parse(readFileSync(file, 'utf8')) as { name?: string; version?: string };
     return manifest.name === name ? manifest.version : undefined;

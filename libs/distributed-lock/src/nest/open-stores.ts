@@ -52,7 +52,9 @@ export async function openLocks(options: DistributedLockOptions): Promise<LockSe
     );
     warnOfMemoryStores({
       store: source && locks.kindOf(), // A missing store has a warning of its own.
-      ...Object.fromEntries(Object.keys(options.stores ?? {}).map((name) => [`stores.${name}`, locks.kindOf(name)])),
+      ...Object.fromEntries(
+        Object.keys(options.stores ?? {}).map((name) => [`stores.${name}`, locks.kindOf(name)]),
+      ),
       'idempotency.store': ownRecords && idempotencyOf(locks)?.service.storeKind,
     });
     return locks;

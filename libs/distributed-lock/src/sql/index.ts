@@ -44,7 +44,13 @@ export {
 } from './dialect.js';
 export { asLoginUser } from './login-user.js';
 export { type OldRows, removeOldRows } from './old-rows.js';
-export { createOnce, createUnlessPresent, openOwnConnection, OwnConnections, POOL_SIZE_RULE } from './own-connections.js';
+export {
+  createOnce,
+  createUnlessPresent,
+  openOwnConnection,
+  OwnConnections,
+  POOL_SIZE_RULE,
+} from './own-connections.js';
 export { type DriverQuery, textOf, withText } from './query-objects.js';
 export {
   canPipeline,

@@ -17,7 +17,8 @@ import { driverCode, isReadOnly } from './transient.js';
 const BOOT_TIMEOUT_MS = 5_000;
 const MISSING = /^(?:42|3F)...$|^SQLITE_ERROR$|^ER_(?:NO_SUCH_TABLE|BAD_FIELD_ERROR|NO_DB_ERROR)$/;
 const DENIED = /^(?:42501|ER_\w+ACCESS_DENIED_ERROR)$/;
-const AT_BOOT = 'If your migrations run under a lock, let the store create its tables: store: { url, createTables: true }.';
+const AT_BOOT =
+  'If your migrations run under a lock, let the store create its tables: store: { url, createTables: true }.';
 const USE_PRIMARY = 'Connect to the primary';
 
 /** True if the database reports that a table or column is missing, or denies access to it. */

@@ -359,7 +359,9 @@ export class StoreLocks {
     if (await this.#takeTurn(request, key, policy.limit)) return undefined;
     const outcome =
       key.responseWithoutSending(this.shared.clock, policy.attemptTimeoutMs) ??
-      (await (request.permits === undefined ? this.#awaitResponse(policy, key) : this.#lastAttempt(policy, key, request.permits)));
+      (await (request.permits === undefined
+        ? this.#awaitResponse(policy, key)
+        : this.#lastAttempt(policy, key, request.permits)));
     if (outcome === undefined || outcome instanceof Hold) return outcome;
     requireSamePermits(request, outcome);
     throw await this.#timeoutError(outcome, key, policy);
@@ -380,7 +382,8 @@ export class StoreLocks {
   async #awaitResponse(policy: AcquirePolicy, key: LocalKey): Promise<Busy | FailedAttempt | undefined> {
     const { request, limit, attemptTimeoutMs: timeoutMs } = policy;
     const { nextResponse } = key;
-    if (await this.#takeTurn(request, key, { timeoutMs, signals: [...limit.signals, nextResponse] })) return undefined;
+    if (await this.#takeTurn(request, key, { timeoutMs, signals: [...limit.signals, nextResponse] }))
+      return undefined;
     if (nextResponse.aborted) return nextResponse.reason as Busy | FailedAttempt;
     // An attempt that still waits behind the store's concurrency limit is no sign of an outage.
     return key.responseWithoutSending(this.shared.clock, timeoutMs) ?? this.#awaitResponse(policy, key);
@@ -502,5 +505,6 @@ export class StoreLocks {
 }
 
 function requireSamePermits(request: LockRequest, response: Busy | FailedAttempt): void {
-  if (response.kind === 'busy' && response.permits !== undefined) throw permitsDiffer(request, response.permits);
+  if (response.kind === 'busy' && response.permits !== undefined)
+    throw permitsDiffer(request, response.permits);
 }

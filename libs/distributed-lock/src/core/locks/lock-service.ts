@@ -228,7 +228,10 @@ export class LockService {
     work: LockedWork<T>,
   ): Promise<T | BusyResult<Busy>>;
   async withLock<T>(key: KeysInput, options: WithLockOptions, work: LockedWork<T>): Promise<T>;
-  async withLock<T>(key: KeysInput, ...rest: [LockedWork<T>] | [AnyWithLockOptions, LockedWork<T>]): Promise<unknown> {
+  async withLock<T>(
+    key: KeysInput,
+    ...rest: [LockedWork<T>] | [AnyWithLockOptions, LockedWork<T>]
+  ): Promise<unknown> {
     const [written = NO_OPTIONS, work] = rest.length === 1 ? [NO_OPTIONS, rest[0]] : rest;
     const given = convertOptions(written, WITH_LOCK_RULES, 'withLock()');
     if (typeof work !== 'function') {
@@ -549,7 +552,11 @@ export class LockService {
       this.fences.ambient.requireOutside('Lock', request.key);
   }
 
-  async #withLockOrElse(key: KeysInput, given: AnyWithLockOptions, work: LockedWork<unknown>): Promise<unknown> {
+  async #withLockOrElse(
+    key: KeysInput,
+    given: AnyWithLockOptions,
+    work: LockedWork<unknown>,
+  ): Promise<unknown> {
     const onBusy = readOnBusy(given.onBusy);
     const options = { ...copyOf(given, WITH_LOCK_RULES), onBusy: undefined };
     if (onBusy === 'skip') options.waitMs ??= 0;

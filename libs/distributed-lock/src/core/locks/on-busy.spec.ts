@@ -4,16 +4,19 @@ import { connectionRefused } from '../../../test/scripted-store.js';
 describe('withLock() with onBusy', () => {
   afterEach(() => jest.restoreAllMocks());
 
-  it.each([['report'], [['mail', 'report']]])('runs one of three calls for %j, and skips the others', async (key) => {
-    const { locks, clock, events } = lockBench();
-    const end = gate<string>();
-    const calls = [1, 2, 3].map(() => locks.withLock(key, { onBusy: 'skip' }, () => end.passed));
-    await clock.advance(0);
-    end.open('ran');
+  it.each([['report'], [['mail', 'report']]])(
+    'runs one of three calls for %j, and skips the others',
+    async (key) => {
+      const { locks, clock, events } = lockBench();
+      const end = gate<string>();
+      const calls = [1, 2, 3].map(() => locks.withLock(key, { onBusy: 'skip' }, () => end.passed));
+      await clock.advance(0);
+      end.open('ran');
 
-    expect(await Promise.all(calls)).toEqual(['ran', undefined, undefined]);
-    expect(events.filter(({ type }) => type === 'skipped')).toHaveLength(2);
-  });
+      expect(await Promise.all(calls)).toEqual(['ran', undefined, undefined]);
+      expect(events.filter(({ type }) => type === 'skipped')).toHaveLength(2);
+    },
+  );
 
   it('waits for a waitMs that the call sets', async () => {
     const { locks, clock, store } = lockBench();
@@ -26,14 +29,19 @@ describe('withLock() with onBusy', () => {
   it('resolves with the result of a function', async () => {
     const { locks, store } = lockBench();
     await store.giveToAnother('report');
-    const result = await locks.withLock('report', { waitMs: 0, onBusy: ({ key }) => `${key} is busy` }, () => 'ran');
+    const result = await locks.withLock(
+      'report',
+      { waitMs: 0, onBusy: ({ key }) => `${key} is busy` },
+      () => 'ran',
+    );
     expect(result).toBe('report is busy');
   });
 
   it('hides neither the timeout of an inner lock nor an outage', async () => {
     const { locks, store } = lockBench();
     await store.giveToAnother('inner');
-    const call = () => locks.withLock('report', { onBusy: 'skip' }, () => locks.acquire('inner', { waitMs: 0 }));
+    const call = () =>
+      locks.withLock('report', { onBusy: 'skip' }, () => locks.acquire('inner', { waitMs: 0 }));
     await expect(call()).rejects.toMatchObject({ code: 'LOCK_TIMEOUT', key: 'inner' });
     store.onAcquire = connectionRefused;
     await expect(call()).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
@@ -45,7 +53,9 @@ describe('withLock() with onBusy', () => {
     await store.giveToAnother('report');
     const options = { waitMs: 0, onBusy: 'skipp' };
 
-    expect(await outcomeOf(locks.withLock('report', options, () => 'ran'))).toMatchObject({ code: 'LOCK_TIMEOUT' });
+    expect(await outcomeOf(locks.withLock('report', options, () => 'ran'))).toMatchObject({
+      code: 'LOCK_TIMEOUT',
+    });
     expect(await outcomeOf(locks.acquire('report', options))).toMatchObject({ code: 'LOCK_TIMEOUT' });
     expect(warnings.mock.calls.map(([text]) => text)).toEqual([
       expect.stringContaining("Write 'throw', 'skip' or a function"),

@@ -179,7 +179,10 @@ const unknownNames = new WarnOnce(100);
 
 /** Advice for options that are often written where they do not exist. */
 const MISPLACED = new Map([
-  ['onBusy', 'Pass it to @Locked or withLock(). In place of acquire(), tryAcquire() returns null for a busy key.'],
+  [
+    'onBusy',
+    'Pass it to @Locked or withLock(). In place of acquire(), tryAcquire() returns null for a busy key.',
+  ],
   ['createTables', 'Write store: { url, createTables: true }, or pass it to sqlDatabase().'],
 ]);
 

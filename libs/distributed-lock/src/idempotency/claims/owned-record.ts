@@ -225,7 +225,7 @@ export class RecordLeases {
     ownerId: string,
     ending: RecordEnding,
   ): Promise<SettleOutcome> {
-    const release = { key: identity.id, identity, ownerId, ending  };
+    const release = { key: identity.id, identity, ownerId, ending };
     const untilMs = this.clock.monotonicMs() + TIMEOUT_MS;
     const timeoutMs = Math.min(commandTimeoutMs(leaseMs), TIMEOUT_MS);
     try {
@@ -255,7 +255,7 @@ export class RecordLeases {
     ending: RecordEnding,
     underWay?: Promise<unknown>,
   ): Promise<void> {
-    const release = { key: identity.id, identity, ownerId, ending  };
+    const release = { key: identity.id, identity, ownerId, ending };
     if ((await this.#sendUntilConfirmed(release, leaseMs, underWay)) === 'settled') return;
     const undo = (timeoutMs: number): Promise<'settled' | 'refused'> =>
       this.#store.release(release, timeoutMs);

@@ -47,7 +47,11 @@ export function addGlobalProviders(choose: (modules: ModulesContainer) => Global
  */
 export function explainUnknownDependencies(
   tokens: readonly unknown[],
-  explain: (dependent: string, modules: ModulesContainer, token: unknown) => Error | { readonly standIn: object } | undefined,
+  explain: (
+    dependent: string,
+    modules: ModulesContainer,
+    token: unknown,
+  ) => Error | { readonly standIn: object } | undefined,
 ): void {
   patch(
     Injector.prototype,

@@ -40,7 +40,8 @@ export const LOCKS = Symbol.for(
 
 /** What Nest injects in place of the `LockService` in a testing module that has none. */
 export const NO_LOCKS = { self: null };
-export const TEST_SETUP_ADVICE = 'Call LockTesting.setup() in the setup file of your tests, or import LockTesting.module().';
+export const TEST_SETUP_ADVICE =
+  'Call LockTesting.setup() in the setup file of your tests, or import LockTesting.module().';
 
 /** The property that holds the `LockService` of an object, or of a class with static methods. */
 const LOCKS_PROPERTY = Symbol.for('nestjs-distributed-lock/locks');
@@ -172,7 +173,9 @@ function calledWithoutObject({ decorator, label, name }: DecoratedMethod): LockC
 }
 
 function missingInTest({ decorator, label }: DecoratedMethod): LockConfigInvalidError {
-  return new LockConfigInvalidError(`${label} has ${decorator}, and this testing module has no locks. It did not run. ${TEST_SETUP_ADVICE}`);
+  return new LockConfigInvalidError(
+    `${label} has ${decorator}, and this testing module has no locks. It did not run. ${TEST_SETUP_ADVICE}`,
+  );
 }
 
 function madeOutsideNest({ decorator, label, owner }: DecoratedMethod): LockConfigInvalidError {
