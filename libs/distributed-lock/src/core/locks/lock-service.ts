@@ -222,7 +222,7 @@ export class LockService {
    * With `onBusy: 'skip'`, a call whose key is busy resolves with undefined. It does not wait, unless you set `waitMs`.
    * With a function, the call waits for `waitMs`, and then gets what the function returns or throws.
    */
-  async withLock<T, Busy extends BusyHandling = 'throw' | 'skip'>(
+  async withLock<T, Busy extends BusyHandling = BusyHandling<T>>(
     key: KeysInput,
     options: WithLockOptions & { readonly onBusy: Busy },
     work: LockedWork<T>,

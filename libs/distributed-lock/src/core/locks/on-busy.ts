@@ -8,7 +8,8 @@ import { warnOnce } from '../warnings/index.js';
 /** Identifies the busy lock. It is an error, so `onBusy` may throw it. */
 export type BusyLock = LockTimeoutError & { readonly key: string; readonly store: string };
 
-export type BusyHandling = 'throw' | 'skip' | ((busy: BusyLock, ...args: never[]) => unknown);
+export type BusyHandling<Fallback = unknown> =
+  'throw' | 'skip' | ((busy: BusyLock, ...args: never[]) => Fallback);
 
 /** What a call resolves with if its lock stays busy. */
 export type BusyResult<Busy> = Busy extends 'skip'

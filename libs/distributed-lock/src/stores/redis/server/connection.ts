@@ -464,7 +464,10 @@ class ManagedClusterConnection implements RedisConnection {
   seeds(): readonly RedisConnection[] {
     return this.nodes.map(
       (node) =>
-        new ManagedConnection(new IoRedis({ ...node, ...this.access, ...OWN_CLIENT }), listed([node])),
+        new ManagedConnection(
+          new (driver().Redis)({ ...node, ...this.access, ...OWN_CLIENT }),
+          listed([node]),
+        ),
     );
   }
 
