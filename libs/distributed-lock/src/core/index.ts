@@ -108,7 +108,8 @@ export {
   type LeaderStatus,
   type LeaderWork,
 } from './scheduling/leader-election.js';
-export { LockService, type LockServiceOptions, type WithLockOptions } from './locks/lock-service.js';
+export type { LockServiceOptions, WithLockOptions } from './locks/service-options.js';
+export { LockService } from './locks/lock-service.js';
 export { busyResult, type BusyLock } from './locks/on-busy.js';
 export {
   DEFAULT_STORE,

@@ -1,7 +1,6 @@
 // The public entry point for locks, which applications and `@Locked` call. It validates keys and options, and leaves
 // the acquisition to one `StoreLocks` (../acquisition/acquiring.ts) for each store.
 
-import type { CommandFlags } from '../activity/format.js';
 import type { LockRequest } from '../acquisition/acquire-policy.js';
 import { StoreLocks } from '../acquisition/acquiring.js';
 import type { AcquireCommand } from '../acquisition/local-key.js';
@@ -28,7 +27,7 @@ import type { Hold, Lease } from '../leases/lease.js';
 import { requireLeaseOf } from '../leases/passed-leases.js';
 import { leaseFor, leaseForAll } from '../leases/resumed-lease.js';
 import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from '../leases/several-keys.js';
-import { KeySpace, type KeySpaceOptions } from '../keys/key-space.js';
+import { KeySpace } from '../keys/key-space.js';
 import { isList, labelledKey, type KeyInput, type KeysInput } from '../keys/keys.js';
 import { namedTenant } from '../keys/scope.js';
 import { Releases } from '../renewal/releases.js';
@@ -53,69 +52,25 @@ import {
 } from '../errors/errors.js';
 import { LockEventHub } from '../events/events.js';
 import { newOwnerId } from '../runtime/platform.js';
-import { convertOptions, copyOf, type OptionRules, readOptions } from '../validation/read-options.js';
-import { Strictness, type StrictVersion } from '../validation/strict.js';
+import { convertOptions, readOptions } from '../validation/read-options.js';
+import { Strictness } from '../validation/strict.js';
 import { withinTime } from '../runtime/wait.js';
 import { openStore } from '../store/open-store.js';
 import { ownerName } from '../store/owner-name.js';
 import type { LockStore } from '../store/store.js';
 import { Inspector } from './inspector.js';
 import { runReentrant } from './reentrant-call.js';
-import { busyResult, readOnBusy, type BusyHandling, type BusyResult } from './on-busy.js';
+import { withLockOrElse, type BusyHandling, type BusyResult } from './on-busy.js';
+import {
+  ACQUIRE_RULES,
+  WITH_LOCK_RULES,
+  type AcquireOptions,
+  type AnyWithLockOptions,
+  type LockedWork,
+  type LockServiceOptions,
+  type WithLockOptions,
+} from './service-options.js';
 
-/** Options for creating a {@link LockService} outside Nest. */
-export interface LockServiceOptions extends KeySpaceOptions {
-  /**
-   * @internal The CLI flags that select each store, by store name. Messages use them in the commands that they suggest.
-   */
-  readonly flags?: Readonly<Record<string, CommandFlags>>;
-  /** The stores by name. `default` is used when a call names none. */
-  readonly stores: Readonly<Record<string, LockStore>>;
-  /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. The value names a set of rules that never
-   * changes. An explicit option wins over a rule. Default: none, so that existing programs keep working.
-   */
-  readonly strict?: StrictVersion | false | undefined;
-  /**
-   * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in one
-   * transaction. Elsewhere, prefer the option of a single method. Default: calls are checked.
-   */
-  readonly outerTransaction?: 'ignore' | undefined;
-  /**
-   * `'ignore'` turns off the warning that another namespace fences the same table. Set it only if each row belongs to
-   * one namespace, as with a namespace per tenant. Default: it warns.
-   */
-  readonly otherNamespaces?: 'ignore' | undefined;
-  readonly defaults?: LockDefaults;
-  /** The name under which this process appears as a lock holder. Default: host name and process id. */
-  readonly name?: string;
-  readonly clock?: Clock;
-  readonly events?: LockEventHub;
-}
-
-/** The work that runs under a lock. */
-export type LockedWork<T> = (lease: Lease) => Promise<T> | T;
-
-/** The options of `withLock()`. */
-export interface WithLockOptions extends LockOptions {
-  /**
-   * The caller's lease, for a reentrant call with the same lock and token. Calls that share a lease run one
-   * at a time. Each waits up to `waitMs` if given, otherwise one minute.
-   */
-  readonly lease?: Lease | undefined;
-  /**
-   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. If it retains the lock
-   * from an earlier call, this call resumes it. `@Locked` also checks the method's arguments. Without a manager,
-   * the guard's options `currentManager` and `resume` decide. `acquire()` takes this option too.
-   */
-  readonly transaction?: object | undefined;
-}
-
-type AcquireOptions = Omit<WithLockOptions, 'lease'>;
-type AnyWithLockOptions = WithLockOptions & { readonly onBusy?: unknown };
-
-const ACQUIRE_RULES: OptionRules<AcquireOptions> = { ...LOCK_RULES, transaction: 'any' };
-const WITH_LOCK_RULES: OptionRules<AnyWithLockOptions> = { ...ACQUIRE_RULES, lease: 'any', onBusy: 'any' };
 const NO_OPTIONS: AnyWithLockOptions = {};
 /** How long {@link LockService.close} waits for unconfirmed releases. */
 const RELEASE_GRACE_MS = 1_000;
@@ -237,7 +192,7 @@ export class LockService {
     if (typeof work !== 'function') {
       throw new LockConfigInvalidError('withLock() got no work: pass a function as its last argument.');
     }
-    if (given.onBusy !== undefined) return this.#withLockOrElse(key, given, work);
+    if (given.onBusy !== undefined) return withLockOrElse(this, key, given, work);
     const runInContext = this.#contextFor(key, given);
     if (runInContext) return runInContext(() => this.withLock(key, written, work));
     const onError = beginCall();
@@ -550,26 +505,6 @@ export class LockService {
     // caller of acquire() can release after the COMMIT, and a semaphore permit protects no rows.
     if (request.releasedBy === 'library' && request.permits === undefined)
       this.fences.ambient.requireOutside('Lock', request.key);
-  }
-
-  async #withLockOrElse(
-    key: KeysInput,
-    given: AnyWithLockOptions,
-    work: LockedWork<unknown>,
-  ): Promise<unknown> {
-    const onBusy = readOnBusy(given.onBusy);
-    const options = { ...copyOf(given, WITH_LOCK_RULES), onBusy: undefined };
-    if (onBusy === 'skip') options.waitMs ??= 0;
-    let hasLock = false;
-    try {
-      return await this.withLock(key, options, (lease) => {
-        hasLock = true;
-        return work(lease);
-      });
-    } catch (error) {
-      if (hasLock) throw error; // A timeout then comes from another lock, which the work has tried to acquire.
-      return busyResult(error, onBusy, key, this.events);
-    }
   }
 
   async #withLocks<T>(keys: readonly KeyInput[], options: WithLockOptions, work: LockedWork<T>): Promise<T> {

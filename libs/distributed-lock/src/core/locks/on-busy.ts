@@ -3,7 +3,14 @@
 import { hasCode, type LockTimeoutError } from '../errors/errors.js';
 import type { LockEventHub } from '../events/events.js';
 import { labelledKey, type KeysInput } from '../keys/keys.js';
+import { copyOf } from '../validation/read-options.js';
 import { warnOnce } from '../warnings/index.js';
+import {
+  WITH_LOCK_RULES,
+  type AnyWithLockOptions,
+  type LockedWork,
+  type WithLockOptions,
+} from './service-options.js';
 
 /** Identifies the busy lock. It is an error, so `onBusy` may throw it. */
 export type BusyLock = LockTimeoutError & { readonly key: string; readonly store: string };
@@ -18,8 +25,35 @@ export type BusyResult<Busy> = Busy extends 'skip'
     ? Awaited<Fallback>
     : never;
 
+interface Locks {
+  readonly events: LockEventHub;
+  withLock(key: KeysInput, options: WithLockOptions, work: LockedWork<unknown>): Promise<unknown>;
+}
+
+/** A call of `withLock()` that has the option `onBusy`. */
+export async function withLockOrElse(
+  locks: Locks,
+  key: KeysInput,
+  given: AnyWithLockOptions,
+  work: LockedWork<unknown>,
+): Promise<unknown> {
+  const onBusy = readOnBusy(given.onBusy);
+  const options = { ...copyOf(given, WITH_LOCK_RULES), onBusy: undefined };
+  if (onBusy === 'skip') options.waitMs ??= 0;
+  let hasLock = false;
+  try {
+    return await locks.withLock(key, options, (lease) => {
+      hasLock = true;
+      return work(lease);
+    });
+  } catch (error) {
+    if (hasLock) throw error; // A timeout then comes from another lock, which the work has tried to acquire.
+    return busyResult(error, onBusy, key, locks.events);
+  }
+}
+
 /** An unknown value counts as `'throw'`, so that a typo drops no work. */
-export function readOnBusy(given: unknown): BusyHandling {
+function readOnBusy(given: unknown): BusyHandling {
   if (given === 'throw' || given === 'skip' || typeof given === 'function') return given as BusyHandling;
   warnOnce('OPTION_VALUE_INVALID', {
     owner: 'withLock()',
