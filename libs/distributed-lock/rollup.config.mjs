@@ -153,7 +153,9 @@ const forRequire = {
 const typesOfModules = {
   name: 'types-of-modules',
   // Before 5.8, TypeScript says that CommonJS cannot load NestJS 12, which consists of ES modules. Node can.
-  renderChunk: (code) => code.replace(/^import .* from '@nestjs\//gm, '// @ts-ignore\n$&'),
+  // Before 5.2, it knows Symbol.asyncDispose only from a recent @types/node.
+  renderChunk: (code) =>
+    code.replace(/^import .* from '@nestjs\/|^ +\[Symbol\.asyncDispose\]/gm, '// @ts-ignore\n$&'),
   generateBundle() {
     for (const name of Object.keys(modules.input).filter((entry) => !(entry in program)))
       this.emitFile({ type: 'asset', fileName: `${name}.d.ts`, source: `export * from './${name}.cjs';\n` });

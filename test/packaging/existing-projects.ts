@@ -61,13 +61,20 @@ const VALKEY_PROGRAM = `
 function typeErrors(ts: typeof newest, folder: string): string[] {
   const file = join(folder, 'main.ts');
   writeFileSync(file, TYPED_PROGRAM);
-  const program = ts.createProgram([file], {
-    module: ts.ModuleKind.CommonJS,
-    target: ts.ScriptTarget.ES2021,
-    types: ['node'],
-    strict: true,
-    experimentalDecorators: true,
-  });
+  // As with an @types/node of the time of TypeScript 4.9, which has no Symbol.asyncDispose.
+  const host = ts.createCompilerHost({});
+  host.readFile = (path) => (path.endsWith('disposable.d.ts') ? '' : ts.sys.readFile(path));
+  const program = ts.createProgram(
+    [file],
+    {
+      module: ts.ModuleKind.CommonJS,
+      target: ts.ScriptTarget.ES2021,
+      types: ['node'],
+      strict: true,
+      experimentalDecorators: true,
+    },
+    host,
+  );
   return program
     .getSourceFiles()
     .filter(({ fileName }) => fileName.startsWith(folder))

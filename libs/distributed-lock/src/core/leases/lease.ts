@@ -31,7 +31,7 @@ const BRAND = Symbol.for('nestjs-distributed-lock/lease');
  * @example
  * await locks.withLock('feed', (lease) => feed.read({ signal: lease.signal }));
  */
-export class Lease implements AsyncDisposable {
+export class Lease {
   /** True for the leases of another copy of the package as well. */
   static [Symbol.hasInstance](value: unknown): boolean {
     return typeof value === 'object' && value !== null && BRAND in value;
