@@ -219,6 +219,8 @@ const commands = {
     await app.listen(0, '127.0.0.1');
   },
 
+  setNodeEnv: (name: string) => void (process.env['NODE_ENV'] = name),
+
   async close() {
     await Promise.allSettled([...paused.keys()].map((name) => commands.resume(name)));
     await app.close();

@@ -1,0 +1,64 @@
+/* The replicas and the command line of 0.7 work on a `lock_fence` that has the rows of the namespace check. */
+import { execFile } from 'node:child_process';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+
+import { describeWithServers } from '../support/servers/index.js';
+import { deploy } from './deployment.js';
+import { Replica, REPOSITORY, sourcesOf } from './releases.js';
+
+const runOldCommand = (...args: string[]) =>
+  promisify(execFile)(process.execPath, [
+    join(REPOSITORY, 'test/support/processes/run-typescript.mjs'),
+    join(sourcesOf('0.7'), 'libs/distributed-lock/src/cli/main.ts'),
+    ...args,
+  ]);
+
+describeWithServers(['postgres'], 'the signatures of a namespace', () => {
+  const cleanups: (() => unknown)[] = [];
+  afterEach(async () => {
+    for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
+  });
+
+  it('do not disturb 0.7, which leaves them as they are', async () => {
+    const deployment = await deploy('postgres');
+    const [old, present] = [new Replica('0.7'), new Replica('present')];
+    cleanups.push(
+      () => deployment.stop(),
+      () => old.kill(),
+      () => present.kill(),
+    );
+    const { places, sql } = deployment;
+    const signatures = () =>
+      sql.query("SELECT key, owner_id FROM lock_fence WHERE store_id = 'namespace' ORDER BY key");
+    await deployment.migrate(await old.do('schema', 'postgres'));
+    await present.do('setNodeEnv', 'production');
+    for (const replica of [present, old]) {
+      await replica.do('open', places);
+      await replica.do('hold', '1', { writer: 'owner' });
+      await replica.do('resume', '1');
+    }
+
+    const token = await old.do('hold', '1', { writer: 'stale' });
+    const flags = ['--store', places.locks, '--namespace', 'shop', '--fence', places.database];
+    await runOldCommand('doctor', ...flags);
+    await runOldCommand(
+      'release',
+      'account:1',
+      '--token',
+      `${token}`,
+      '--tenant',
+      'Nord & Süd',
+      '--reason',
+      'stuck',
+      ...flags,
+    );
+    await expect(old.do('resume', '1')).rejects.toThrow(/FENCED_OUT|LEASE_LOST/);
+
+    expect(await sql.query('SELECT writer FROM account')).toEqual([{ writer: 'owner' }]);
+    expect(await signatures()).toEqual([
+      { key: '\\@keys account:<>', owner_id: 'shop' },
+      { key: '\\@table public.account', owner_id: 'shop' },
+    ]);
+  });
+});

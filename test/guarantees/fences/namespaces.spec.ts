@@ -1,0 +1,183 @@
+/* Locks of two namespaces do not exclude each other, so a program warns if another namespace fences its table. */
+import { LockService, type LockServiceOptions, memoryStore } from 'nestjs-distributed-lock';
+import { FencedDatabase, pgAdapter } from 'nestjs-distributed-lock/orm';
+import { ManualClock } from 'nestjs-distributed-lock/testing';
+import {
+  createFenceTable,
+  FencedBy,
+  guardDataSource,
+  LockTokenColumn,
+  unfenced,
+} from 'nestjs-distributed-lock/typeorm';
+import pg from 'pg';
+import { Column, type DataSource, Entity, PrimaryColumn } from 'typeorm';
+
+import { logWarningsWith } from '../../../libs/distributed-lock/src/core/index.js';
+import { SignatureRows } from '../../../libs/distributed-lock/src/sql/fence/signature-rows.js';
+import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
+
+function entityOf(table: string, schema?: string) {
+  @Entity(table, { schema })
+  @FencedBy('account:<id>')
+  class Account {
+    @PrimaryColumn('int') id!: number;
+    @Column('int') balance!: number;
+    @LockTokenColumn() lockToken!: number;
+  }
+  return Account;
+}
+const [Account, Login] = [entityOf('account'), entityOf('login')];
+
+describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
+  let database: TestDatabase;
+  let admin: DataSource;
+  let warnings: string[];
+  let reads: jest.SpyInstance;
+  const clock = new ManualClock();
+  const cleanups: (() => unknown)[] = [];
+  const stopAll = async () => {
+    for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
+  };
+
+  beforeAll(async () => {
+    database = await start();
+    admin = await database.connect({ entities: [Account, Login], synchronize: true });
+    await createFenceTable(admin);
+  });
+  beforeEach(async () => {
+    jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'development' });
+    reads = jest.spyOn(SignatureRows.prototype, 'read');
+    warnings = [];
+    logWarningsWith(({ code, message }) => void (code === 'NAMESPACES_DIFFER' && warnings.push(message)));
+    await admin.query('DELETE FROM lock_fence');
+  });
+  afterEach(() => stopAll().finally(() => jest.restoreAllMocks()));
+  afterAll(() => database.stop());
+
+  function locksOf(options: Partial<LockServiceOptions>) {
+    const locks = new LockService({ stores: { default: memoryStore() }, strict: '0.8', clock, ...options });
+    cleanups.push(() => locks.close());
+    return locks;
+  }
+
+  /** Takes a lock, and waits for the check that it starts in the background. */
+  async function lock(locks: LockService) {
+    await locks.withLock('account:1', () => undefined);
+    await Promise.allSettled(reads.mock.results.map(({ value }) => value));
+  }
+
+  async function boot(options: Partial<LockServiceOptions>, entity = Account) {
+    const locks = locksOf(options);
+    const dataSource = await database.connect({ entities: [entity] });
+    cleanups.push(() => dataSource.destroy());
+    guardDataSource(dataSource, locks);
+    await lock(locks);
+    return Object.assign(locks, { manager: dataSource.manager });
+  }
+
+  async function runFor2Minutes(...programs: LockService[]) {
+    for (let minute = 0; minute < 2; minute++) {
+      await clock.advance(60_000);
+      for (const locks of programs) await lock(locks);
+    }
+  }
+
+  const LONG = '請求'.repeat(20);
+
+  it.each([
+    ['shop-api', 'shop-worker', /"shop-api".*"shop-worker".*: table (\w+\.)?account\./],
+    ['shop', undefined, /"shop".* with no namespace/],
+    [undefined, "o'shop", /has no namespace.*"o'shop"/],
+    [`${LONG}a`, `${LONG}b`, /account/],
+  ])('warn once, and keep running: %s and %s', async (first, second, message) => {
+    await runFor2Minutes(await boot({ namespace: first }), await boot({ namespace: second }));
+    expect(warnings).toEqual([expect.stringMatching(message)]);
+  });
+
+  it.each([
+    ['one namespace', { namespace: LONG }, Account],
+    ['equal keys for another table', { namespace: 'auth' }, Login],
+    ['a namespace per tenant and the option', { namespace: 'tenant', otherNamespaces: 'ignore' }, Account],
+  ] as const)('do not warn with %s', async (_, options, entity) => {
+    const before = await boot(options, entity);
+    await runFor2Minutes(before, await boot({ namespace: LONG }), await boot(options, entity));
+    expect(reads).toHaveBeenCalled();
+    expect(warnings).toEqual([]);
+  });
+
+  it('add up, without a warning, after their namespaces were merged', async () => {
+    const stores = { default: memoryStore() };
+    const deposit = (program: Awaited<ReturnType<typeof boot>>) =>
+      program.withLock('account:1', async () => {
+        const account = await program.manager.findOneByOrFail(Account, { id: 1 });
+        await program.manager.update(Account, 1, { balance: account.balance + 1 });
+      });
+    await admin.manager.insert(Account, { id: 1, balance: 0 });
+    for (const namespace of ['shop-api', 'shop-worker']) await deposit(await boot({ namespace }));
+    await stopAll();
+    const merged = { namespace: 'shop-api', stores, clock: undefined, defaults: { waitMs: 60_000 } };
+    const programs = [await boot(merged), await boot(merged)];
+    await Promise.all([...programs, ...programs, ...programs].map(deposit));
+    expect([(await admin.manager.findOneByOrFail(Account, { id: 1 })).balance, warnings]).toEqual([8, []]);
+  });
+
+  it('can write a row of the other namespace once its higher token is reset', async () => {
+    await admin.manager.insert(Account, { id: 2, balance: 0, lockToken: Number.MAX_SAFE_INTEGER });
+    const program = await boot({ namespace: 'shop' });
+    const write = () =>
+      program.withLock('account:2', () => program.manager.update(Account, 2, { balance: 1 }));
+    await expect(write()).rejects.toMatchObject({ code: 'FENCED_OUT' });
+    await unfenced('merge', () =>
+      program.manager.query(`UPDATE account SET ${admin.driver.escape('lockToken')} = 0`),
+    );
+    await expect(write()).resolves.toMatchObject({ affected: 1 });
+  });
+
+  if (dialect !== 'postgres') return;
+
+  it('read only when a check is due, and again after a failure', async () => {
+    const api = await boot({ namespace: 'api' });
+    for (let count = 0; count < 5; count++) await lock(api);
+    expect(reads).toHaveBeenCalledTimes(1);
+    await boot({ namespace: 'worker' }, entityOf('account', 'public'));
+    reads.mockRejectedValueOnce(new Error('connection lost'));
+    await runFor2Minutes(api);
+    expect(warnings).toHaveLength(1);
+  });
+
+  it('run if the database rejects the signature', async () => {
+    await boot({ namespace: 'old' });
+    await admin.query("ALTER TABLE lock_fence ADD CONSTRAINT no_new CHECK (owner_id <> 'renamed')");
+    cleanups.push(() => admin.query('ALTER TABLE lock_fence DROP CONSTRAINT no_new'));
+    await runFor2Minutes(await boot({ namespace: 'renamed' }));
+    expect(warnings).toEqual([]);
+  });
+
+  it('write no signature in tests', async () => {
+    process.env['NODE_ENV'] = 'test';
+    await boot({ namespace: 'api' });
+    expect(await admin.query('SELECT key FROM lock_fence')).toEqual([{ key: 'api:account:1' }]);
+  });
+
+  async function bootAdapter(options: Partial<LockServiceOptions>) {
+    const [locks, pool] = [locksOf(options), new pg.Pool({ connectionString: database.place })];
+    const db = new FencedDatabase({
+      adapter: pgAdapter(pool),
+      database: pool,
+      keys: ['account:<accountId>'],
+      locks,
+    });
+    cleanups.push(() => db.close().then(() => pool.end()));
+    await db.open();
+    return locks;
+  }
+
+  it.each([
+    ['both have', bootAdapter, bootAdapter],
+    ['the first has', bootAdapter, boot],
+    ['the second has', boot, bootAdapter],
+  ])('compare key templates if %s a FencedDatabase', async (_, first, second) => {
+    await runFor2Minutes(await first({ namespace: 'api' }), await second({ namespace: 'worker' }));
+    expect(warnings).toEqual([expect.stringContaining('keys account:<>')]);
+  });
+});
