@@ -45,7 +45,7 @@ export class Bank {
 
   constructor(
     readonly kind: DatabaseKind,
-    private readonly library: Library,
+    readonly library: Library,
   ) {
     let database: TestDatabase;
     beforeAll(async () => {

@@ -5,15 +5,10 @@ import { startPgBouncer } from '../support/servers/pgbouncer-server.js';
 import { describeWithServers, startPostgres } from '../support/servers/index.js';
 import { acquireShort, Bank, deposit } from './bank.js';
 import { adapterContract } from './contract.js';
-import { driver, drizzle, kysely, prisma } from './libraries.js';
+import { driver, librariesOn, prisma } from './libraries.js';
 
-for (const [name, library] of Object.entries({
-  'the driver': driver,
-  Kysely: kysely,
-  Drizzle: drizzle,
-  Prisma: prisma,
-}))
-  adapterContract(name, library, ['postgres', 'mariadb', 'mysql']);
+adapterContract('the driver', driver, ['postgres', 'mariadb', 'mysql']);
+for (const each of librariesOn('postgres', 'mariadb', 'mysql')) adapterContract(...each);
 
 describeOnDatabases(['mysql'], 'Prisma with prepared statements', () => {
   const bank = new Bank('mysql', (url, _kind, size) => prisma(url, 'mariadb', size));

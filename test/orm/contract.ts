@@ -1,4 +1,4 @@
-import { ManualClock } from 'nestjs-distributed-lock/testing';
+import { ManualClock, transactionAdapterConformance } from 'nestjs-distributed-lock/testing';
 
 import { type DatabaseKind, databases, describeOnDatabases } from '../support/databases.js';
 import { startProxy } from '../support/servers/tcp-proxy.js';
@@ -14,11 +14,21 @@ export function adapterContract(
   name: string,
   library: Library,
   kinds: readonly DatabaseKind[],
-  parts = [transactions, idempotentCalls, pausedOwners],
+  parts = [conformance, transactions, idempotentCalls, pausedOwners],
 ): void {
   describeOnDatabases(kinds, `fenced transactions with ${name}`, (_start, _dialect, kind) => {
     const bank = new Bank(kind, library);
     for (const part of parts) part(bank);
+  });
+}
+
+function conformance(bank: Bank): void {
+  it.each(transactionAdapterConformance)('$name', async ({ run }) => {
+    const client = await bank.library(bank.url, bank.kind, 2);
+    bank.afterTest(() => client.close());
+    await expect(
+      run({ ...client, dialect: bank.kind === 'postgres' ? 'postgres' : 'mysql' }),
+    ).resolves.toBeUndefined();
   });
 }
 
@@ -281,7 +291,10 @@ export function transactions(bank: Bank): void {
         await untilSessionsWait('mysql', bank.admin, 1);
         await Promise.allSettled([client.write(tx, second.id, 1), blocked]);
         await rival.query('ROLLBACK');
-        await client.execute(tx, `UPDATE account SET balance = 2 WHERE id = ${first.id}`);
+        // Sequelize rejects this statement by itself.
+        await Promise.allSettled([
+          client.execute(tx, `UPDATE account SET balance = 2 WHERE id = ${first.id}`),
+        ]);
       };
       await expect(locks.withLock(first.key, () => db.transaction(work))).rejects.toMatchObject(ROLLED_BACK);
       expect(await first.balance()).toBe(0);

@@ -14,6 +14,7 @@ import { describeOnDatabases, type TestDatabase } from '../support/databases.js'
 import { eventually, until } from '../support/eventually.js';
 import { gate, urlOf } from './bank.js';
 import { type Fault, FaultyNetwork, type Step, STEPS } from './faulty-network.js';
+import { runsOn } from './libraries.js';
 import {
   Account,
   NESTINGS,
@@ -232,10 +233,24 @@ async function run(failure: (cell: Cell) => Promise<void>, cell: Cell): Promise<
   return error;
 }
 
-const orms = Object.keys(ORMS) as (keyof typeof ORMS)[];
 const nestings = Object.keys(NESTINGS) as (keyof typeof NESTINGS)[];
 
+/** More at once would exhaust the server's connections. */
+const ORMS_AT_ONCE = 6;
+
 describeOnDatabases(['postgres', 'mariadb'], 'A locked, idempotent payment', (start, _dialect, kind) => {
+  const all = Object.keys(ORMS).filter((orm) => runsOn(orm, kind));
+  for (let group = 1; all.length > 0; group += 1) {
+    const orms = all.splice(-ORMS_AT_ONCE);
+    describe(`in group ${group}`, () => describeCells(orms, start, kind));
+  }
+});
+
+function describeCells(
+  orms: readonly string[],
+  start: () => Promise<TestDatabase>,
+  kind: Servers['kind'],
+): void {
   const cells = new Map<string, Cell>();
   const cleanups: (() => Promise<unknown>)[] = [];
   let database: TestDatabase;
@@ -281,4 +296,4 @@ describeOnDatabases(['postgres', 'mariadb'], 'A locked, idempotent payment', (st
       },
     );
   });
-});
+}

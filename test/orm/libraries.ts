@@ -1,24 +1,30 @@
 import { join } from 'node:path';
 
+import type * as Mikro from '@mikro-orm/postgresql';
+import type { Dialect } from 'kysely';
 import { createPool } from 'mysql2/promise';
 import {
   drizzleAdapter,
+  knexAdapter,
   kyselyAdapter,
+  mikroOrmAdapter,
   mysql2Adapter,
   pgAdapter,
   prismaAdapter,
+  sequelizeAdapter,
   type TransactionAdapter,
 } from 'nestjs-distributed-lock/orm';
 import pg from 'pg';
 
 import type { DatabaseKind } from '../support/databases.js';
-import { generatedPrismaClient } from './prisma-client.js';
 
 /** A database library, with the table `account` accessed in its own way. */
 export interface Client<Tx = unknown> {
   readonly adapter: TransactionAdapter<Tx>;
   /** The library's client or pool, outside any transaction. */
   readonly main: unknown;
+  /** True if it has a unit of work, so that a call may write without a statement. */
+  readonly defersWrites?: boolean;
   read(tx: Tx, id: number): Promise<number | undefined>;
   write(tx: Tx, id: number, balance: number): PromiseLike<unknown>;
   execute(tx: Tx, sql: string): PromiseLike<unknown>;
@@ -28,7 +34,7 @@ export interface Client<Tx = unknown> {
 
 export type Library = (url: string, kind: DatabaseKind, poolSize: number) => Promise<Client>;
 
-interface Account {
+export interface Account {
   id: number;
   balance: number;
 }
@@ -64,9 +70,31 @@ export const driver: Library = async (url, kind, size) => {
 };
 
 export const kysely: Library = async (url, kind, size) => {
-  const { CamelCasePlugin, CompiledQuery, Kysely, MysqlDialect, PostgresDialect } = await import('kysely');
+  const { MysqlDialect, PostgresDialect } = await import('kysely');
   const pool = kind === 'postgres' ? pgPool(url, size) : mysqlPool(url, size).pool;
   const dialect = pool instanceof pg.Pool ? new PostgresDialect({ pool }) : new MysqlDialect({ pool });
+  return kyselyOn(dialect, pool);
+};
+
+export const kyselyOnPostgresJs: Library = async (url, _kind, size) => {
+  const { PostgresJSDialect } = await import('kysely-postgres-js');
+  const postgres = await postgresJs(url, size);
+  const kyselyClient = await kyselyOn(new PostgresJSDialect({ postgres }), postgres);
+  return { ...kyselyClient, close: () => postgres.end({ timeout: 0 }) };
+};
+
+export async function postgresJs(url: string, max: number) {
+  const { default: postgres } = await import('postgres');
+  return postgres(url, {
+    max,
+    transform: postgres.camel,
+    connection: { application_name: '' },
+    backoff: () => 0,
+  });
+}
+
+async function kyselyOn(dialect: Dialect, pool: object): Promise<Client> {
+  const { CamelCasePlugin, CompiledQuery, Kysely } = await import('kysely');
   const db = new Kysely<{ account: Account }>({ dialect, plugins: [new CamelCasePlugin()] });
   return client({
     adapter: kyselyAdapter(db, pool),
@@ -77,7 +105,7 @@ export const kysely: Library = async (url, kind, size) => {
     execute: (tx, sql) => tx.executeQuery(CompiledQuery.raw(sql)),
     close: () => db.destroy(),
   });
-};
+}
 
 export const drizzle: Library = async (url, kind, size) => {
   const { eq } = await import('drizzle-orm');
@@ -117,6 +145,7 @@ interface PrismaTx {
 }
 
 export const prisma: Library = async (url, kind, size) => {
+  const { generatedPrismaClient } = await import('./prisma-client.js');
   const { PrismaClient } = await import(
     join(generatedPrismaClient(kind === 'postgres' ? 'postgresql' : 'mysql'), 'client.ts')
   );
@@ -139,3 +168,134 @@ export const prisma: Library = async (url, kind, size) => {
     close: () => db.$disconnect(),
   });
 };
+
+export const drizzleOnPostgresJs: Library = async (url, _kind, size) => {
+  const { eq } = await import('drizzle-orm');
+  const { pgTable, integer } = await import('drizzle-orm/pg-core');
+  const account = pgTable('account', { id: integer(), balance: integer().notNull() });
+  const db = (await import('drizzle-orm/postgres-js')).drizzle(await postgresJs(url, size));
+  return client({
+    adapter: drizzleAdapter(db),
+    main: db,
+    read: async (tx, id) => (await tx.select().from(account).where(eq(account.id, id)))[0]?.balance,
+    write: (tx, id, balance) => tx.update(account).set({ balance }).where(eq(account.id, id)),
+    execute: (tx, sql) => tx.execute(sql),
+    nested: (tx, work) => tx.transaction(work),
+    close: () => db.$client.end({ timeout: 0 }),
+  });
+};
+
+export const knex: Library = async (connection, kind, max) => {
+  const { default: create } = await import('knex');
+  const db = create({ client: kind === 'postgres' ? 'pg' : 'mysql2', connection, pool: { min: 0, max } });
+  return client({
+    adapter: knexAdapter(db),
+    main: db,
+    read: async (tx, id) => (await tx<Account>('account').where({ id }).first())?.balance,
+    write: (tx, id, balance) => tx('account').where({ id }).update({ balance }),
+    execute: (tx, sql) => tx.raw(sql),
+    nested: (tx, work) => tx.transaction(work),
+    close: () => db.destroy(),
+  });
+};
+
+export const sequelize: Library = async (url, kind, max) => {
+  const { DataTypes, Sequelize } = await import('sequelize');
+  const dialectOptions = kind === 'mariadb' ? { connectTimeout: 30_000 } : {};
+  const db = new Sequelize(url.replace('mysql:', `${kind}:`), {
+    logging: false,
+    pool: { max },
+    dialectOptions,
+  });
+  const account = db.define(
+    'account',
+    { balance: DataTypes.INTEGER },
+    { freezeTableName: true, timestamps: false },
+  );
+  const within = <Tx>(tx: Tx) => (tx === db ? {} : { transaction: tx });
+  return client({
+    adapter: sequelizeAdapter(db),
+    main: db,
+    read: async (tx, id) => (await account.findByPk(id, within(tx)))?.getDataValue('balance'),
+    write: (tx, id, balance) => account.update({ balance }, { where: { id }, ...within(tx) }),
+    execute: (tx, sql) => db.query(sql, within(tx)),
+    nested: (transaction, work) => db.transaction({ transaction }, work),
+    close: () => db.close(),
+  });
+};
+
+export type MikroOrmPackage = typeof Mikro & Record<'MySqlDriver' | 'MariaDbDriver', unknown>;
+
+export async function mikroOrmPackage(version: 6 | 7): Promise<MikroOrmPackage> {
+  if (version === 7) return import((await import('./mikro-orm-7.js')).mikroOrm7File());
+  const [{ MySqlDriver }, { MariaDbDriver }] = [
+    await import('@mikro-orm/mysql'),
+    await import('@mikro-orm/mariadb'),
+  ];
+  return { ...(await import('@mikro-orm/postgresql')), MySqlDriver, MariaDbDriver };
+}
+
+export interface MikroOrmClient extends Client<Mikro.EntityManager> {
+  readonly orm: Mikro.MikroORM;
+  readonly Account: Mikro.EntitySchema<Account>;
+}
+
+let mikroOrms = 0;
+
+/** Its reads and writes are statements, as the shared contract expects. mikro-orm.full.spec.ts tests the unit of work. */
+export const mikroOrm =
+  (version: 6 | 7) =>
+  async (clientUrl: string, kind: DatabaseKind, max: number): Promise<MikroOrmClient> => {
+    const { EntitySchema, MikroORM, PostgreSqlDriver, MySqlDriver, MariaDbDriver } =
+      await mikroOrmPackage(version);
+    const Account = new EntitySchema<Account>({
+      name: 'Account',
+      properties: { id: { type: 'number', primary: true }, balance: { type: 'number' } },
+    });
+    const orm: Mikro.MikroORM = await Object.getPrototypeOf(MikroORM).init({
+      driver: kind === 'postgres' ? PostgreSqlDriver : kind === 'mysql' ? MySqlDriver : MariaDbDriver,
+      clientUrl,
+      entities: [Account],
+      pool: { min: 0, max },
+      ensureDatabase: false,
+      contextName: `replica ${(mikroOrms += 1)}`, // or one replica would find the transaction of another in its context
+    });
+    return {
+      orm,
+      Account,
+      adapter: mikroOrmAdapter(orm),
+      main: orm.em.fork(),
+      defersWrites: true,
+      read: async (em, id) => (await em.findOne(Account, id, { disableIdentityMap: true }))?.balance,
+      write: (em, id, balance) => em.nativeUpdate(Account, id, { balance }),
+      execute: (em, sql) => em.execute(sql),
+      nested: (em, work) => em.transactional(work),
+      close: () => orm.close(),
+    };
+  };
+
+/** Every library with an adapter, besides the plain drivers. A new entry runs in all shared specs. */
+export const LIBRARIES: Readonly<Record<string, Library>> = {
+  Kysely: kysely,
+  Drizzle: drizzle,
+  Prisma: prisma,
+  Knex: knex,
+  Sequelize: sequelize,
+  'MikroORM 6': mikroOrm(6),
+  'MikroORM 7': mikroOrm(7),
+  'Kysely over postgres.js': kyselyOnPostgresJs,
+  'Drizzle over postgres.js': drizzleOnPostgresJs,
+};
+
+export function runsOn(name: string, kind: DatabaseKind): boolean {
+  return kind === 'postgres' || !name.endsWith('postgres.js');
+}
+
+/** The name of each library, the library, and those of `kinds` that it runs on. */
+export function librariesOn(...kinds: DatabaseKind[]): [string, Library, DatabaseKind[]][] {
+  return Object.entries(LIBRARIES).map(([name, library]) => [
+    name,
+    library,
+    kinds.filter((kind) => runsOn(name, kind)),
+  ]);
+}

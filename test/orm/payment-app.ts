@@ -28,7 +28,7 @@ import { Column, DataSource, Entity, type EntityManager, PrimaryColumn } from 't
 
 import type { DatabaseKind } from '../support/databases.js';
 import { databaseAt } from '../support/store-places.js';
-import { driver, drizzle, kysely, type Library, prisma } from './libraries.js';
+import { driver, LIBRARIES, type Library } from './libraries.js';
 
 export const POOL_SIZE = 2;
 /** Ends the waits of a frozen owner and of an exhausted pool. The TTL is so long that no expiry can hide a lock that stays held. */
@@ -141,12 +141,10 @@ const adapted =
     };
   };
 
-export const ORMS = {
+export const ORMS: Readonly<Record<string, Wire>> = {
   TypeORM: typeorm,
   'the driver': adapted(driver),
-  Kysely: adapted(kysely),
-  Drizzle: adapted(drizzle),
-  Prisma: adapted(prisma),
+  ...Object.fromEntries(Object.entries(LIBRARIES).map(([name, library]) => [name, adapted(library)])),
 };
 
 export const NESTINGS = {
@@ -176,7 +174,7 @@ export async function startPaymentApp(
 ): Promise<PaymentApp> {
   // nestjs-cls keeps its hosts in a static map, so applications of one process need different names.
   const connectionName = `payments-${(lastConnection += 1)}`;
-  const wiring = await ORMS[orm](servers, connectionName);
+  const wiring = await ORMS[orm]!(servers, connectionName);
   const Lock = Locked('account:<0>');
   const Once = Idempotent('payment:<0>', { fingerprint: false, onCrash: 'reject', waitMs: 0 });
   const paid = (work: Promise<void>) => work.then(() => 'paid');

@@ -1,10 +1,10 @@
 import type { Bank } from './bank.js';
 import { adapterContract } from './contract.js';
-import { drizzle, kysely, prisma } from './libraries.js';
+import { librariesOn, prisma } from './libraries.js';
 import { endedSessions, innerCalls } from './transaction-rules.js';
 
-for (const [name, library] of Object.entries({ Kysely: kysely, Drizzle: drizzle, Prisma: prisma }))
-  adapterContract(name, library, ['postgres', 'mariadb'], [innerCalls, endedSessions]);
+for (const [name, library, kinds] of librariesOn('postgres', 'mariadb'))
+  adapterContract(name, library, kinds, [innerCalls, endedSessions]);
 
 adapterContract('the main client of Prisma', prisma, ['postgres'], [mainClient]);
 

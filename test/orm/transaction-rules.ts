@@ -170,7 +170,8 @@ export function innerCalls(bank: Bank): void {
     const misplaced = (tx: unknown) =>
       idempotency.runOnce(key, { transactional: true }, () => deposit(client, tx, id, 1));
     await expect(db.transaction(misplaced, OUTER)).rejects.toThrow();
-    expect([mails, await balance()]).toEqual([1, 0]);
+    // With a unit of work, nothing proves that the call has only read. So `onCrash` decides, which runs it again.
+    expect([mails, await balance()]).toEqual([client.defersWrites ? 2 : 1, 0]);
   });
 }
 

@@ -6,6 +6,12 @@ import { itRunsBeside } from '../support/beside.js';
 const LIMIT_MS = 300_000;
 /** Cases keep leases of twice to four times that, which a busy machine would lose if they were as short as stores permit. */
 const LEAST_TTL_MS = 750;
+/** By the kind of store. All others lack only permits. */
+const LACKS: Record<string, LockStoreHarness['lacks']> = {
+  memory: [],
+  redis: [],
+  redlock: ['offersPermits', 'tokenOrder'],
+};
 
 /**
  * One test per case, under the case's own name. `leastTtlMs` is for stores that keep
@@ -32,8 +38,10 @@ function isLong({ name }: { readonly name: string }): boolean {
 }
 
 function withLongLeases(harness: LockStoreHarness, leastTtlMs: number): LockStoreHarness {
+  const lacks = [...(harness.lacks ?? [])];
   const connect = async (): Promise<LockStore> => {
     const store = await harness.connect();
+    lacks.push(...(LACKS[store.kind] ?? (['offersPermits'] as const)));
     const minTtlMs = Math.max(store.minTtlMs, leastTtlMs);
     const get = (_: LockStore, name: keyof LockStore): unknown => {
       if (name === 'minTtlMs') return minTtlMs;
@@ -42,5 +50,5 @@ function withLongLeases(harness: LockStoreHarness, leastTtlMs: number): LockStor
     };
     return new Proxy(store, { get });
   };
-  return { ...harness, connect };
+  return { ...harness, connect, lacks };
 }

@@ -8,7 +8,7 @@ const LIMIT_MS = 120_000;
 export function itConforms(harness: () => IdempotencyStoreHarness): void {
   const cases = idempotencyStoreConformance.map(({ name, run }) => ({
     name,
-    run: () => run(harness()),
+    run: () => run({ lacks: [], ...harness() }),
   }));
   itRunsBeside(cases, { limitMs: LIMIT_MS, isAlone: (name) => name.includes('purges') });
 }

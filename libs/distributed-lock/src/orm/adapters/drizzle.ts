@@ -80,9 +80,10 @@ function postgresJsAdapter<Tx>(db: object, pool: PostgresJs): TransactionAdapter
   return {
     transaction: (options, work) =>
       postgresJsTransaction(pool, options, (unsafe) => {
-        const query = withColumnNames(pool, async (sql, parameters) => ({
-          rows: [...(await unsafe(sql, parameters))],
-        }));
+        // then() queues our statement at once. After `await` alone, a later one of the application would overtake it.
+        const query = withColumnNames(pool, async (sql, parameters) =>
+          unsafe(sql, parameters).then((rows) => ({ rows: [...rows] })),
+        );
         return withClient<Tx>(db, guardedPostgresJs(unsafe, options.guard)).transaction((tx) =>
           work(tx, query),
         );
