@@ -23,6 +23,15 @@ it.each([knexAdapter, sequelizeAdapter, mikroOrmAdapter])('%p rejects another cl
     expect(() => adapter(client as never)).toThrow(`${adapter.name}() needs`);
 });
 
+it('loads /orm without any of the libraries', async () => {
+  const names = ['knex', 'sequelize', '@mikro-orm/core', 'kysely', 'drizzle-orm', 'postgres', 'mariadb'];
+  const loaded: string[] = [];
+  for (const name of names) jest.doMock(name, () => loaded.push(name));
+  await jest.isolateModulesAsync(async () => void (await import('nestjs-distributed-lock/orm')));
+  for (const name of names) jest.dontMock(name);
+  expect(loaded).toEqual([]);
+});
+
 async function setUp<Tx>(bank: Bank, options?: Parameters<Bank['replica']>[0]) {
   const [replica, account] = [await bank.replica(options), await bank.account()];
   const fenced = (work: (tx: Tx) => unknown) =>

@@ -10,7 +10,7 @@ import { FencedDatabase, FencedTransactionalAdapter } from 'nestjs-distributed-l
 
 import { describeOnDatabases } from '../support/databases.js';
 import { Bank } from './bank.js';
-import { driver, drizzle, kysely, type Library, prisma } from './libraries.js';
+import { driver, LIBRARIES, type Library, prisma, runsOn } from './libraries.js';
 import { type Application, programs, Run } from './transactional-programs.js';
 
 const PROGRAMS = Number(process.env['PROGRAMS'] ?? 60);
@@ -81,7 +81,12 @@ describeOnDatabases(
       return rows.map(({ label }) => label).sort();
     }
 
-    it.each(Object.entries({ Prisma: prisma, 'the driver': driver, Kysely: kysely, Drizzle: drizzle }))(
+    // The programs use Propagation.Nested, which the adapter of MikroORM rejects.
+    const libraries = Object.entries({ 'the driver': driver, ...LIBRARIES }).filter(
+      ([name]) => runsOn(name, kind) && !name.startsWith('MikroORM'),
+    );
+
+    it.each(libraries)(
       'end and write as on the adapter of nestjs-cls: %s',
       async (_, library) => {
         await bank.replica(); // creates the tables

@@ -34,6 +34,8 @@ it.each([
   'recipes/prisma',
   'recipes/drizzle',
   'recipes/kysely',
+  'recipes/mikro-orm',
+  'recipes/sequelize',
   'recipes/transactional',
 ])('docs/%s.md has no default import', (page) => {
   const lines = stepsOf(`docs/${page}.md`).flatMap((step) => step.flatMap(({ code }) => code.split('\n')));
