@@ -5,7 +5,7 @@ import { ModuleRef } from '@nestjs/core';
 import { Test } from '@nestjs/testing';
 import { DistributedLockModule, LockService, memoryStore, type LockStore } from 'nestjs-distributed-lock';
 import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
-import { DataSource, EntityManager } from 'typeorm';
+import { DataSource, EntityManager, MoreThan, Not, type ObjectLiteral, type Repository } from 'typeorm';
 
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
@@ -78,6 +78,46 @@ describeOnDatabases(['postgres'], 'the programs with early reads', (start) => {
     const row = async () => (await plain.query('SELECT * FROM product'))[0];
     const post = async (app: INestApplication, path: string) =>
       (await fetch(`${await app.getUrl()}/${path}`, { method: 'POST' })).text();
+
+    type Write = (rows: Repository<ObjectLiteral>, early: ObjectLiteral) => Promise<unknown>;
+    const saveCopy: Write = (rows, early) => rows.findOneBy({ id: 1 }).then(() => rows.save({ ...early }));
+
+    it.each<[string, string, number, Write]>([
+      ['the changed column', 'UNFENCED_WRITE', 7, (rows) => rows.update(1, { stock: 9 })],
+      ['another column', 'ok', 7, (rows) => rows.update(1, { status: 'NEW' })],
+      ['an increment', 'ok', 8, (rows) => rows.increment({ id: 1 }, 'stock', 1)],
+      ['a compare-and-set', 'ok', 7, (rows) => rows.update({ id: 1, stock: 10 }, { stock: 9 })],
+      [
+        'a lower bound',
+        'UNFENCED_WRITE',
+        7,
+        (rows) => rows.update({ id: 1, stock: MoreThan(1) }, { stock: 9 }),
+      ],
+      ['Not(0)', 'ok', 9, (rows) => rows.update({ id: 1, stock: Not(0) }, { stock: 9 })],
+      ['SQL text', 'ok', 9, (rows) => rows.update(1, { stock: () => '10 - 1' })],
+      ['the early object', 'UNFENCED_WRITE', 7, (rows, early) => rows.save(early)],
+      ['a copy with a Date', 'UNFENCED_WRITE', 7, saveCopy],
+      [
+        'a copy without a Date',
+        'ok',
+        10,
+        (rows, early) => saveCopy(rows, { ...early, lastSoldAt: undefined }),
+      ],
+    ])(
+      'after a change from 10 to 7, a write with %s gives %s and leaves %i',
+      async (_, result, stock, write) => {
+        const rows = a.get(DataSource).getRepository<ObjectLiteral>(page.Product);
+        await plain.query('UPDATE product SET "lastSoldAt" = now()');
+        const job = a.get(LockService).withLock('job', async () => {
+          const early = await rows.findOneByOrFail({ id: 1 });
+          await plain.query('UPDATE product SET stock = 7');
+          await a.get(LockService).withLock('product:1', () => write(rows, early));
+          return 'ok';
+        });
+        expect(await job.catch((error: { code: string }) => error.code)).toBe(result);
+        expect(await row()).toMatchObject({ stock });
+      },
+    );
 
     /** Both requests reach the lock before either gets it. */
     async function together(path: string) {
