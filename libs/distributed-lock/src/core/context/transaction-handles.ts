@@ -151,7 +151,9 @@ function ofSequelize(transaction: Handle): FoundTransaction | undefined {
 /** Only the result of `startTransaction()` says whether it has ended. */
 function ofKysely(tx: Handle): FoundTransaction | undefined {
   if (tx['isTransaction'] !== true || tx['isCommitted'] || tx['isRolledBack']) return undefined;
-  return { library: 'Kysely', isProven: tx['isCommitted'] === false, root: tx, hidesRoot: true };
+  // A savepoint of MikroORM 7 may belong to one of our transactions, and does not learn of the COMMIT.
+  const isProven = tx['isCommitted'] === false && !Object.hasOwn(tx, 'savepointName');
+  return { library: 'Kysely', isProven, root: tx, hidesRoot: true };
 }
 
 /** Nothing shows that a transaction of Drizzle has ended. */

@@ -333,6 +333,8 @@ export class OutsideTransactionError extends LockError {
  * A write used a transaction that began before the lock was acquired, or before the idempotent call. Such a transaction
  * may have read stale data, and its rollback would undo the write. The write was not sent.
  *
+ * Under `strict`, it also rejects a call inside a transaction that this library does not track. That call did not start.
+ *
  * @example
  * // Take the lock first, then begin the transaction. The other way round throws it
  * await locks.withLock('invoice:42', () => dataSource.transaction((manager) => manager.save(invoice)));
