@@ -28,7 +28,7 @@ const ADVICE: Readonly<Record<Code, string>> = {
   FENCING_TOKEN_INVALID: "The token is malformed, repeated, or ahead of the database's clock.",
   UNFENCED_WRITE: 'A fenced row was written without its lock, after a stale read, or with raw SQL.',
   LOCK_INSIDE_TRANSACTION:
-    'The transaction began before the lock, and may have read old data. Lock first, or use READ COMMITTED.',
+    'A transaction began before the lock, and is [untracked](transactions.md#untracked-transactions) or may have read old data. Lock first. In the second case, READ COMMITTED also helps.',
   OUTSIDE_TRANSACTION:
     'A statement bypassed its transaction, or would have ended it. Use its manager or `tx`.',
   LOCK_NOT_HELD: 'A lock was used after its release. Await all work inside the method.',

@@ -233,6 +233,14 @@ describeWithServers(['redis'], 'the patterns, on two replicas', () => {
       expect(work).toMatchObject({ runs: 2, overlaps: 1 });
     });
 
+    it('runs concurrent calls of one process', async () => {
+      const service = await locks();
+      proxy.cut();
+      work.finish();
+      await twice(() => page.failOpen(service, 'thumbnail', work.run));
+      expect(work.runs).toBe(2);
+    });
+
     it('does not repeat work whose nested lock meets the outage', async () => {
       const service = await locks();
       work.finish();
