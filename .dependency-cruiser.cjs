@@ -166,9 +166,9 @@ module.exports = {
       severity: 'error',
       from: {
         path: `${SRC}/`,
-        pathNot: [SPEC, `${SRC}/stores/redis/`, `${SRC}/sql/drivers/load-driver\\.ts$`],
+        pathNot: [SPEC, `${SRC}/stores/redis/`, `${SRC}/(sql/drivers|stores/mongodb)/load-driver\\.ts$`],
       },
-      to: { path: '(^|/)node_modules/(ioredis|pg|mysql2)/|^better-sqlite3$' },
+      to: { path: '(^|/)node_modules/(ioredis|pg|mysql2|mongodb|mongoose)/|^better-sqlite3$' },
     },
     {
       name: 'sql-imports-no-package',
@@ -187,7 +187,7 @@ module.exports = {
       name: 'typeorm-wraps-the-sql-stores',
       severity: 'error',
       from: { path: `${SRC}/(typeorm|orm)/`, pathNot: SPEC },
-      to: { path: ADAPTER, pathNot: `${SRC}/($1|stores/sql)/` },
+      to: { path: ADAPTER, pathNot: `${SRC}/($1|stores/sql|stores/mongodb)/` },
     },
     {
       name: 'nest-stays-in-its-folder',

@@ -30,7 +30,11 @@ const ONCE = {
   consul: /\/js\/stores\/consul\//,
   sql: /\/js\/stores\/sql\/index/,
   database: /\/js\/(sql|stores\/sql)\//,
-  orm: /\/js\/orm\//,
+  mongodb: /\/js\/orm\/mongodb\/index/,
+  'mongodb-fence': /\/js\/orm\/mongodb\//,
+  'mongodb-stores': /\/js\/stores\/mongodb\//,
+  orm: /\/js\/orm\/index/,
+  transactions: /\/js\/orm\//,
   guard: /\/js\/typeorm\/(?!index|typeorm-module)/,
   conformance: /\/js\/testing\/(conformance|idempotency-conformance)\//,
 };

@@ -7,6 +7,7 @@ import {
   describeWithServers,
   startConsul,
   startEtcd,
+  startMongoReplicaSet,
   startRedis,
   startRedisCluster,
   startRedisSentinel,
@@ -29,6 +30,7 @@ const STORES = [
   ['etcd', 'etcd', etcd],
   ['zookeeper', 'zookeeper', zookeeper],
   ['consul', 'consul', consul],
+  ['mongodb', 'mongodb', mongodb],
 ] as const;
 
 async function sentinel(): Promise<Started> {
@@ -60,6 +62,11 @@ async function zookeeper(): Promise<Started> {
 async function consul(): Promise<Started> {
   const server = await startConsul();
   return { store: `consul:${server.url}`, stop: () => server.stop() };
+}
+
+async function mongodb(): Promise<Started> {
+  const { url, stop } = await startMongoReplicaSet();
+  return { store: url, stop };
 }
 
 async function runOn(start: () => Promise<Started>, own: string): Promise<void> {

@@ -3,6 +3,7 @@ import { createRequire } from 'node:module';
 import type { IdempotencyStore, LockStore } from 'nestjs-distributed-lock';
 import { consulStore } from 'nestjs-distributed-lock/consul';
 import { etcdStore } from 'nestjs-distributed-lock/etcd';
+import { mongodbIdempotencyStore, mongodbStore } from 'nestjs-distributed-lock/mongodb';
 import { redisIdempotencyStore, redisStore, redlockStore } from 'nestjs-distributed-lock/redis';
 import {
   mysqlNamedLockStore,
@@ -27,6 +28,7 @@ export function lockStoreAt({ place, enableWAL = true }: LockPlace): LockStore {
   if (place.startsWith('redlock:')) return redlockStore({ urls: place.slice('redlock:'.length).split(',') });
   if (place.startsWith('redis:')) return redisStore({ url: place });
   if (place.startsWith('redis-cluster:')) return redisStore({ cluster: nodesIn(place) });
+  if (place.startsWith('mongodb:')) return mongodbStore({ database: place });
   if (place.startsWith('http:')) return etcdStore({ hosts: place });
   if (place.startsWith('consul:')) return consulAt(new URL(place.slice('consul:'.length)));
   if (place.startsWith('zookeeper:')) return zookeeperStore({ hosts: new URL(place).host });
@@ -40,6 +42,7 @@ export function lockStoreAt({ place, enableWAL = true }: LockPlace): LockStore {
 /** `redis://…`, `postgres://…`, `mysql://…`, or a path to a SQLite file. */
 export function idempotencyStoreAt(place: string): IdempotencyStore {
   if (place.startsWith('redis:')) return redisIdempotencyStore({ url: place });
+  if (place.startsWith('mongodb:')) return mongodbIdempotencyStore({ database: place });
   return typeormIdempotencyStore({ dataSource: databaseAt(place) });
 }
 

@@ -16,6 +16,7 @@ import {
   mySqlKin,
   startConsul,
   startEtcd,
+  startMongoDb,
   startPostgres,
   startRedis,
   startZooKeeper,
@@ -25,7 +26,7 @@ import { databaseAt, idempotencyStoreAt } from './store-places.js';
 
 /** A kind of server that lock stores keep their leases on. It keeps its data when it is killed. */
 export interface LockServer {
-  readonly kind: 'redis' | 'postgres' | 'mariadb' | 'mysql' | 'etcd' | 'zookeeper' | 'consul';
+  readonly kind: 'redis' | 'postgres' | 'mariadb' | 'mysql' | 'mongodb' | 'etcd' | 'zookeeper' | 'consul';
   /** With the lock tables, where the store needs some. */
   start(): Promise<TestServer>;
   /** What `lockStoreAt()` reads, also in child processes. The port may be that of a proxy. */
@@ -37,6 +38,7 @@ export const lockServers: readonly LockServer[] = [
   { kind: 'redis', start: () => startRedis({ appendOnly: true }), place: at('redis://') },
   withTables('postgres', startPostgres, at('postgres://postgres@', '/postgres')),
   ...mySqlKin.map(({ kind, start }) => withTables(kind, start, at(`${kind}://root@`, '/app'))),
+  { kind: 'mongodb', start: () => startMongoDb(), place: at('mongodb://', '/app') },
   { kind: 'etcd', start: () => startEtcd(), place: at('http://') },
   { kind: 'zookeeper', start: () => startZooKeeper(), place: at('zookeeper://') },
   { kind: 'consul', start: () => startConsul(), place: at('consul:http://') },
@@ -92,14 +94,17 @@ export interface RecordPlace {
   stop(): Promise<void>;
 }
 
-export type RecordStore = 'memory' | 'redis' | DatabaseKind;
+export type RecordStore = 'memory' | 'redis' | 'mongodb' | DatabaseKind;
 type Body = (start: () => Promise<RecordPlace>) => void;
 
 /** Runs the same tests on idempotency stores of these kinds, on real servers. */
 export function describeOn(kinds: readonly RecordStore[], title: string, body: Body): void {
   for (const kind of kinds) {
     if (kind === 'memory') describe(`${title}, in memory`, () => body(inMemory));
-    else if (kind === 'redis') describeWithServers(['redis'], `${title}, on Redis`, () => body(onRedis));
+    else if (kind === 'redis')
+      describeWithServers(['redis'], `${title}, on Redis`, () => body(() => onServer(startRedis)));
+    else if (kind === 'mongodb')
+      describeWithServers([kind], `${title}, on MongoDB`, () => body(() => onServer(startMongoDb)));
     else {
       const { name, servers } = databases[kind];
       describeWithServers(servers, `${title}, on ${name}`, () => body(() => inDatabase(kind)));
@@ -109,12 +114,12 @@ export function describeOn(kinds: readonly RecordStore[], title: string, body: B
 
 /** Runs the same tests on every idempotency store. */
 export function describeOnEachStore(title: string, body: Body): void {
-  describeOn(['memory', 'redis', 'postgres', 'mariadb', 'mysql', 'sqlite'], title, body);
+  describeOn(['memory', 'redis', 'postgres', 'mariadb', 'mysql', 'sqlite', 'mongodb'], title, body);
 }
 
 /** Runs the same tests on every idempotency store that several processes can share. */
 export function describeOnEachSharedStore(title: string, body: Body): void {
-  describeOn(['redis', 'postgres', 'mariadb', 'mysql', 'sqlite'], title, body);
+  describeOn(['redis', 'postgres', 'mariadb', 'mysql', 'sqlite', 'mongodb'], title, body);
 }
 
 function inMemory(): Promise<RecordPlace> {
@@ -122,8 +127,8 @@ function inMemory(): Promise<RecordPlace> {
   return Promise.resolve({ connect: () => store, place: null, stop: () => Promise.resolve() });
 }
 
-async function onRedis(): Promise<RecordPlace> {
-  const server = await startRedis();
+async function onServer(start: () => Promise<TestServer>): Promise<RecordPlace> {
+  const server = await start();
   const { url } = server;
   return { connect: () => idempotencyStoreAt(url), place: url, stop: () => server.stop() };
 }

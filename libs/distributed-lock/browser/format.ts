@@ -44,6 +44,7 @@ const STORE_NAMES: Readonly<Record<string, string>> = {
   redlock: 'Redis',
   postgres: 'PostgreSQL',
   mysql: 'The database',
+  mongodb: 'MongoDB',
   sqlite: 'SQLite',
   memory: 'Memory',
   zookeeper: 'ZooKeeper',

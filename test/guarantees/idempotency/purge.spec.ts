@@ -35,9 +35,11 @@ describeOnEachStore('a purge', (start) => {
     const purged = await Promise.all(
       two.map((service) => service.purge(locks(), { batchSize: 10, pauseMs: 1 })),
     );
-    const expected = store.kind === 'redis' ? [0, 0] : [0, 25];
+    const expected = ['redis', 'mongodb'].includes(store.kind) ? [0, 0] : [0, 25];
     expect(purged.sort((a, b) => a - b)).toEqual(expected);
-    expect(batches.mock.calls.map(([limit]) => limit)).toEqual(store.kind === 'redis' ? [10] : [10, 10, 10]);
+    expect(batches.mock.calls.map(([limit]) => limit)).toEqual(
+      ['redis', 'mongodb'].includes(store.kind) ? [10] : [10, 10, 10],
+    );
     expect(await stateOf(store, alive.id)).toBe('running');
     batches.mockRestore();
   });

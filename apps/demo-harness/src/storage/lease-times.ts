@@ -18,6 +18,7 @@ const LATE_MS: Readonly<Record<LockSettings['kind'], (leaseMs: number) => number
   session: () => 0,
   redis: () => 0,
   redlock: () => 0,
+  mongodb: () => 0,
   etcd: () => 1_500, // counts in whole seconds, and looks every half a second
   consul: (leaseMs) => leaseMs, // keeps sessions for twice their ttl
   zookeeper: (leaseMs) => leaseMs / 2, // looks once a tick, which is half of the shortest lease

@@ -1,6 +1,7 @@
 import type { LockStore, StoreLogin } from 'nestjs-distributed-lock';
 import { consulStore } from 'nestjs-distributed-lock/consul';
 import { etcdStore } from 'nestjs-distributed-lock/etcd';
+import { mongodbStore } from 'nestjs-distributed-lock/mongodb';
 import { redisStore, redlockStore } from 'nestjs-distributed-lock/redis';
 import { mysqlNamedLockStore, postgresAdvisoryStore, typeormStore } from 'nestjs-distributed-lock/typeorm';
 import { zookeeperStore } from 'nestjs-distributed-lock/zookeeper';
@@ -16,6 +17,8 @@ export function lockStore(settings: LockSettings): LockStore {
       return redisStore(settings.place);
     case 'redlock':
       return redlockStore({ urls: settings.urls });
+    case 'mongodb':
+      return mongodbStore({ database: settings.url });
     case 'etcd':
       return etcdStore({ hosts: settings.hosts, auth: settings.login, tls: settings.tls });
     case 'zookeeper':

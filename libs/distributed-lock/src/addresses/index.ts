@@ -10,6 +10,7 @@ export {
   type StoreUrl,
   type StoreUrlOptions,
 } from './store-types.js';
+export { mongoUrlOf, secretsOfMongoUrl } from './mongodb-url.js';
 export { normalizeRedisUrl } from './redis-url.js';
 export { mergeTls, takeTlsParameters } from './tls-parameters.js';
 export { withoutPassword } from './url-text.js';

@@ -5,6 +5,7 @@ import type { ConnectionOptions } from 'node:tls';
 
 import { unquoted } from '../core/index.js';
 import { normalizeDatabaseUrl } from './database-url.js';
+import { MONGODB_EXAMPLE, mongoUrlOf } from './mongodb-url.js';
 import { isRedisUrl, normalizeRedisUrl } from './redis-url.js';
 import {
   readServerList,
@@ -16,12 +17,13 @@ import {
 import { mergeTls, takeTlsParameters } from './tls-parameters.js';
 import { invalidUrl } from './url-text.js';
 
-/** A parsed store URL. `postgres`, `mysql`, `sqlite`, `redis` and `memory` also store idempotency records. */
+/** A parsed store URL. `postgres`, `mysql`, `sqlite`, `mongodb`, `redis` and `memory` also store idempotency records. */
 export type StoreAddress =
   /** Local to this process. */
   | { readonly kind: 'memory' }
   | { readonly kind: 'sqlite'; readonly file: string }
   | { readonly kind: 'redis'; readonly place: RedisPlace }
+  | { readonly kind: 'mongodb'; readonly url: string }
   | { readonly kind: 'redlock'; readonly urls: readonly string[] }
   /** `sessionLocks`: uses the server's session-level locks, which are advisory locks or GET_LOCK. */
   | {
@@ -72,6 +74,7 @@ const EXAMPLES = {
   'postgres+advisory': 'postgres+advisory://user@host:port/database',
   mysql: 'mysql://user:password@host:port/database',
   'mysql+getlock': 'mysql+getlock://user:password@host:port/database',
+  mongodb: MONGODB_EXAMPLE,
   etcd: 'etcd:http://host:port,http://host:port',
   zookeeper: 'zookeeper:host:port,host:port',
   consul: 'consul:http://host:port',
@@ -92,6 +95,7 @@ export const STORE_ADDRESSES: readonly string[] = Object.values(EXAMPLES);
 const ALIASES: Readonly<Record<string, Scheme>> = {
   'rediss+sentinel': 'redis+sentinel',
   'rediss+cluster': 'redis+cluster',
+  'mongodb+srv': 'mongodb',
   postgresql: 'postgres',
   mariadb: 'mysql',
   'mariadb+getlock': 'mysql+getlock',
@@ -131,6 +135,8 @@ export function parseStoreAddress(address: string): StoreAddress {
     case 'mysql':
     case 'mysql+getlock':
       return { kind: 'mysql', ...database(rest, scheme) };
+    case 'mongodb':
+      return { kind: scheme, url: mongoUrlOf(text) };
     case 'etcd':
       return {
         kind: scheme,
@@ -154,6 +160,7 @@ const BY_PORT: Readonly<Record<string, (server: string) => string>> = {
   26379: (server) => `redis+sentinel://${server}/NAME`,
   5432: (server) => `postgres://user@${server}/database`,
   3306: (server) => `mysql://user:password@${server}/database`,
+  27017: (server) => `mongodb://${server}/database`,
   2379: (server) => `etcd:http://${server}`,
   2181: (server) => `zookeeper:${server}`,
   8500: (server) => `consul:http://${server}`,
@@ -164,6 +171,7 @@ function likelyAddress(text: string): string | undefined {
   const [, server, port = ''] = /^(?:(?:https?|tcp):\/\/)?([\w.-]+:(\d+))\/?$/.exec(text) ?? [];
   if (server) return BY_PORT[port]?.(server) ?? `its scheme too, such as ${EXAMPLES.redis}`;
   if (/^file:|\.(?:db|sqlite3?)$/i.test(text)) return EXAMPLES.sqlite;
+  if (/^mongo/i.test(text)) return EXAMPLES.mongodb;
   const similar = /^(?:jdbc:)?(redis|postgres|mysql|sqlite|etcd|zookeeper|consul|memory)/i.exec(text)?.[1];
   return similar && EXAMPLES[similar.toLowerCase() as Scheme];
 }

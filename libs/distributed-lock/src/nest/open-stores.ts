@@ -125,7 +125,7 @@ async function recordsFrom(source: RecordSource): Promise<RecordSource> {
   await locks.close();
   if (records) return records;
   throw invalidOption(
-    `idempotency.store is ${locks.kind}, which cannot store responses. Use Redis or a SQL database`,
+    `idempotency.store is ${locks.kind}, which cannot store responses. Use Redis or a SQL database, or MongoDB`,
   );
 }
 

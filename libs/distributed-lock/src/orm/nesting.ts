@@ -50,7 +50,11 @@ export class Nesting<Tx> implements ResumeRules {
   readonly #inheritedLocks = new WeakMap<TransactionScope, RetainedLocks>();
   readonly #calls = new WeakSet<object>();
 
-  constructor(readonly strict: Strictness) {}
+  /** @param joinAdvice what else a nested call can do if it may not join */
+  constructor(
+    readonly strict: Strictness,
+    private readonly joinAdvice = OR_JOIN,
+  ) {}
 
   run<T>(transaction: Enclosing<Tx>, work: () => T): T {
     const { scope } = transaction;
@@ -170,14 +174,14 @@ export class Nesting<Tx> implements ResumeRules {
     if (unpinned)
       throw new LockInsideTransactionError(
         `"${unpinned.key}" was locked inside a fenced transaction, which may belong to another caller. The work did not run. Lock all ` +
-          `keys first: @Locked([first, second]). ${OR_JOIN}`,
+          `keys first: @Locked([first, second]). ${this.joinAdvice}`,
         { key: unpinned.key, store: unpinned.store },
       );
     const [call] = isOuter ? [] : this.callsInside(scope);
     if (call)
       throw new OutsideTransactionError(
         `The idempotent call "${call.key}" began inside a fenced transaction, which may belong to another caller. The ` +
-          `work did not run. Make the outer call idempotent instead. ${OR_JOIN}`,
+          `work did not run. Make the outer call idempotent instead. ${this.joinAdvice}`,
         { key: call.key },
       );
     requireLevel('transaction()', isolation, outer.isolation);

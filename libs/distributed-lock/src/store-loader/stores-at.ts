@@ -76,6 +76,10 @@ async function createStores(target: StoreAddress, options: StoresAtOptions): Pro
         records: undefined,
       };
     }
+    case 'mongodb': {
+      const { storesInMongo } = await import('../stores/mongodb/index.js');
+      return storesInMongo(target.url, tls);
+    }
     case 'etcd': {
       const { etcdStore } = await import('../stores/etcd/index.js');
       return {

@@ -386,6 +386,11 @@ function transactionalOf<T>(
       `transactional.isolation is ${String(isolation)}. Write one of ${ISOLATION_LEVELS.join(', ')}.`,
     );
   if (store.transactions) return { ...options, claim };
+  if (store.kind === 'mongodb')
+    throw new LockConfigInvalidError(
+      'transactional is not supported on MongoDB. Omit it, and write in a transaction of FencedMongoDatabase. A crash after its ' +
+        "commit runs the method again, so store the call's key in that transaction, and check it first.",
+    );
   throw new LockConfigInvalidError(
     `transactional needs records in the database that the method writes to, and the store is "${store.kind}". Set ` +
       'idempotency: { store: typeormIdempotencyStore({ dataSource }) }, or omit transactional. Without TypeORM, use a SQL ' +

@@ -71,7 +71,8 @@ export class MarkerDatabases {
       only
         ? 'attempt.transaction() did not run, because it could mean several databases. Pass one: { database: dataSource }.'
         : 'attempt.transaction() did not run, because it needs a guarded DataSource or a FencedDatabase. Import ' +
-            'DistributedLockTypeOrmModule.forRoot(), or provide a FencedDatabase. In a unit test, call LockTesting.mockTransactions(manager).',
+            'DistributedLockTypeOrmModule.forRoot(), or provide a FencedDatabase. In a unit test, call LockTesting.mockTransactions(manager). ' +
+            'It is not supported on MongoDB.',
     );
   }
 

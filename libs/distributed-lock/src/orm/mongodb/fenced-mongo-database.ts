@@ -1,0 +1,141 @@
+// `FencedMongoDatabase`, through which applications run fenced transactions with Mongoose or the MongoDB driver.
+
+import {
+  type Lease,
+  LockConfigInvalidError,
+  type LockKey,
+  type LockService,
+  readOptions,
+  WarnOnce,
+} from '../../core/index.js';
+import { type MongoConnection, MongoServer } from '../../stores/mongodb/index.js';
+import { hasMethod } from '../adapter.js';
+import { Nesting } from '../nesting.js';
+import { assertHeld, neededLeases, ownersOf, templatesOf } from '../owners.js';
+import { MongoFence } from './mongo-fence.js';
+import { MongoTransaction, type Surroundings } from './mongo-transaction.js';
+
+/** Options of {@link FencedMongoDatabase}. */
+export interface FencedMongoDatabaseOptions<Session> {
+  /** The Mongoose connection, `MongoClient` or `Db` that the work uses. The fence is stored in its database. */
+  readonly database: MongoConnection<Session>;
+  /** The key templates of the locks that protect this database. Acquiring such a lock raises its fence. */
+  readonly keys: readonly (string | LockKey)[];
+  /** The service that grants these locks. */
+  readonly locks: LockService;
+  /** The tenant that owns this database. Default: all tenants share it. */
+  readonly tenant?: string;
+}
+
+const RULES = { database: 'any', keys: 'any', locks: 'any', tenant: 'any' } as const;
+const MOST_WARNINGS = 100;
+const JOIN_ADVICE = 'Or start the call after the transaction has ended.';
+
+/**
+ * Fenced transactions for Mongoose and the MongoDB driver, on a replica set. `Session` is their `ClientSession`.
+ * **Only commands with the session of {@link transaction} are guarded.**
+ *
+ * In Nest, extend it in a provider, which opens and closes with the application. Elsewhere, call {@link open} and {@link close}.
+ *
+ * @example
+ * import { MongoClient } from 'mongodb';
+ *
+ * const client = new MongoClient('mongodb://localhost/bank');
+ * const db = new FencedMongoDatabase({ database: client, keys: ['account:<id>'], locks });
+ * const accounts = client.db().collection('accounts');
+ * await locks.withLock('account:7', () => db.transaction((session) => accounts.deleteOne({ id: 7 }, { session })));
+ */
+export class FencedMongoDatabase<Session> {
+  readonly #surroundings: Surroundings;
+  readonly #removeFence: () => void;
+  #isClosed = false;
+
+  /** @throws {LockConfigInvalidError} an option is missing or not supported */
+  constructor(given: FencedMongoDatabaseOptions<Session>) {
+    if ('idempotency' in given)
+      throw invalid(
+        'cannot run transactional calls. Omit idempotency, and call transaction() in the idempotent method',
+      );
+    const options = readOptions('FencedMongoDatabase', given, RULES);
+    const { database: connection, keys, tenant } = options;
+    if (typeof connection === 'string')
+      throw invalid('needs the connection that your work uses, and not a URL');
+    if (!hasMethod(options.locks, 'withLock'))
+      throw invalid('needs locks, the LockService of the application');
+    const locks = options.locks.self;
+    locks.strict.checkOptions('FencedMongoDatabase');
+    const nesting = new Nesting(locks.strict, JOIN_ADVICE);
+    const fence = new MongoFence(new MongoServer(connection), locks, templatesOf(keys, invalid), tenant, {
+      runIdempotent: (key, work) => nesting.runIdempotent(key, work),
+      outerTransactions: () => nesting.outerOfCall(),
+      isInTransaction: () => nesting.enclosing().some((scope) => !scope.isClosed),
+    });
+    this.#surroundings = { connection, fence, nesting, warned: new WarnOnce(MOST_WARNINGS) };
+    this.#removeFence = locks.fences.add(fence);
+  }
+
+  /**
+   * Runs `work` once, in a transaction that cannot commit after a newer owner of its locks has begun. Call it under a lock,
+   * and pass `session` to each command. A nested call joins the transaction, and its failure rolls all of it back.
+   *
+   * A write conflict rejects with the driver's error, and nothing was written. If the commit cannot be confirmed, the error
+   * has `outcome: 'unknown'`.
+   *
+   * @param options `leases` are the locks to check. Default: all locks and accepted tokens of the current call that match `keys`
+   * @throws {FencedOutError | LeaseLostError | LeaseUncertainError} a lock was lost or is in doubt; nothing was written
+   * @throws {LockNotHeldError | LockConfigInvalidError} no lock that matches `keys` is held; `work` did not run
+   * @throws {LockInsideTransactionError} the session was used under a lock that is newer than the transaction
+   * @throws {OutsideTransactionError} `work` tried to end the transaction; nothing was written
+   * @throws {RolledBackAtCommitError} the server had ended the transaction; nothing was written
+   */
+  async transaction<T>(
+    work: (session: Session) => PromiseLike<T> | T,
+    options: { readonly leases?: readonly Lease[] } = {},
+  ): Promise<T> {
+    const { fence, nesting } = this.#surroundings;
+    const { leases, ...others } = options;
+    const [unsupported] = Object.keys(others);
+    if (unsupported)
+      throw invalid(`has no option ${unsupported} for transaction(). Its only option is leases`);
+    if (typeof work !== 'function') throw invalid('needs a function: transaction((session) => …)');
+    const owners = ownersOf(fence, { leases, requireLock: true }, invalid);
+    const held = leases ? { owners: [...owners.owners, ...fence.receivedTokens()] } : owners;
+    const outer = nesting.toJoin(held.owners, undefined);
+    if (outer) return outer.scope.run(() => work(outer.tx as Session));
+    await this.open();
+    assertHeld(held);
+    await fence.upFor(neededLeases(held));
+    const session = (await fence.server.db()).client.startSession();
+    return new MongoTransaction(this.#surroundings, session, held).run((guarded) => work(guarded as Session));
+  }
+
+  /**
+   * Checks the server. If you do not call it, the check runs at the first lock that matches `keys`.
+   *
+   * @throws {LockConfigInvalidError} the server is no replica set, or the user lacks a permission
+   */
+  open(): Promise<void> {
+    return this.#isClosed ? Promise.reject(invalid('is closed')) : this.#surroundings.fence.opening.get();
+  }
+
+  /** Removes the fence. The connection stays open. */
+  close(): Promise<void> {
+    this.#isClosed = true;
+    this.#removeFence();
+    return Promise.resolve();
+  }
+
+  /** Called by Nest. */
+  onModuleInit(): Promise<void> {
+    return this.open();
+  }
+
+  /** Called by Nest, after running locked calls have ended. */
+  onApplicationShutdown(): Promise<void> {
+    return this.close();
+  }
+}
+
+function invalid(problem: string): LockConfigInvalidError {
+  return new LockConfigInvalidError(`FencedMongoDatabase ${problem}.`);
+}

@@ -1,0 +1,63 @@
+// The session that the work of a fenced transaction gets. With the driver's own session, two things would write without the
+// fence after a rollback: the driver sends a late command outside the transaction, and a Mongoose document drops an ended session.
+
+import { OutsideTransactionError } from '../../core/index.js';
+import { type DriverSession, isMongoose, type MongoConnection } from '../../stores/mongodb/index.js';
+import type { TransactionScope } from '../transaction-scope.js';
+
+/** @param beforeCommand called for each command of the work, in the async context of its caller. It may throw */
+export function guardedSession(
+  session: DriverSession,
+  scope: TransactionScope,
+  beforeCommand: () => void,
+): DriverSession {
+  const fail = (error: unknown): never => {
+    if (scope.isActive) scope.fail(error);
+    throw error;
+  };
+  const rejectControl = (): never =>
+    fail(
+      new OutsideTransactionError(
+        'The session of a fenced transaction cannot begin, commit or abort. Return to commit, and throw to roll back.',
+      ),
+    );
+  const overrides = {
+    /** The driver reads it whenever it builds a command, with no `await` before it decides whether that is in the transaction. */
+    get serverSession() {
+      try {
+        scope.guard(beforeCommand);
+      } catch (error) {
+        fail(error);
+      }
+      return session.serverSession;
+    },
+    get hasEnded() {
+      return scope.state === 'committed';
+    },
+    startTransaction: rejectControl,
+    commitTransaction: rejectControl,
+    abortTransaction: rejectControl,
+    withTransaction: <T>(work: (same: DriverSession) => Promise<T>) => work(guarded).catch(fail),
+    endSession: () => Promise.resolve(),
+    // A late write would change the number with which an unconfirmed commit is repeated.
+    incrementTransactionNumber: () => undefined,
+  };
+  const guarded: DriverSession = new Proxy(session, {
+    get: (target, name): unknown => Reflect.get(Object.hasOwn(overrides, name) ? overrides : target, name),
+  });
+  return guarded;
+}
+
+/**
+ * Runs `transaction` as Mongoose's own `transaction()` would: it passes the session on if `transactionAsyncLocalStorage` is
+ * set, and marks saved documents as modified again after a rollback. The connection itself is not changed.
+ */
+export function throughMongoose<T>(
+  connection: MongoConnection,
+  session: DriverSession,
+  transaction: () => Promise<T>,
+): Promise<T> {
+  if (!isMongoose(connection)) return transaction();
+  const startSession = { value: () => Promise.resolve(session) };
+  return (Object.create(connection, { startSession }) as typeof connection).transaction(transaction);
+}

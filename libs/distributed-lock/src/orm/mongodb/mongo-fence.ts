@@ -1,0 +1,150 @@
+// The fence that a `FencedMongoDatabase` registers. A lock protects the database if its key matches one of the templates.
+
+import {
+  type Fence,
+  type FencedOutError,
+  type KeyTemplate,
+  Lease,
+  type LockService,
+  matchKey,
+  NamespaceWatch,
+  Opening,
+  receivedTokens,
+  runOutside,
+  type TokenCheck,
+  type TransactionTracker,
+} from '../../core/index.js';
+import {
+  type FenceRow,
+  isNewestToken,
+  ownerRejection,
+  type PinOwner,
+  requireFromThePast,
+  staleWriteEvent,
+  TenantKeys,
+  voidTransaction,
+} from '../../sql/fence/index.js';
+import { COMMANDS_AT_ONCE, FenceDocuments, type MongoServer } from '../../stores/mongodb/index.js';
+
+/** Events and the dashboard show it in place of an entity's name. */
+const NAME = 'fenced transactions';
+const LOOKUP_TIMEOUT_MS = 1_000;
+
+type Key = Pick<Lease, 'key' | 'qualifiedKey'>;
+
+export class MongoFence implements Fence {
+  readonly raisesAtOnce = COMMANDS_AT_ONCE;
+  readonly documents: FenceDocuments;
+  readonly opening = new Opening(() =>
+    runOutside(() => this.documents.open().then(() => this.#namespaces.sign())),
+  );
+  readonly #namespaces: NamespaceWatch;
+  readonly #tenantKeys: TenantKeys;
+  readonly #raised = new WeakSet<Lease['hold']>();
+
+  constructor(
+    readonly server: MongoServer,
+    readonly locks: LockService,
+    private readonly templates: readonly KeyTemplate[],
+    tenant: string | undefined,
+    readonly tracker: TransactionTracker,
+  ) {
+    this.documents = new FenceDocuments(server);
+    const fenced = templates.map((template) => ({ template }));
+    this.#namespaces = new NamespaceWatch(locks, fenced, this.documents.signatures);
+    this.#tenantKeys = new TenantKeys(locks, tenant);
+  }
+
+  concerns(lock: Key): boolean {
+    return this.#templateOf(lock.key) !== '' && this.#tenantKeys.concern(lock);
+  }
+
+  guards(lock: Key): readonly string[] {
+    return this.concerns(lock) ? [NAME] : [];
+  }
+
+  receivedTokens(): readonly PinOwner[] {
+    return receivedTokens()
+      .filter(({ key }) => this.#templateOf(key))
+      .map(({ key, token }) => ({ key, token, qualifiedKey: this.#tenantKeys.qualify(key) }));
+  }
+
+  prepare(): Promise<void> {
+    return this.opening.get();
+  }
+
+  async raise(lease: Lease, timeoutMs: number): Promise<void> {
+    const newest = await this.#raise(lease, lease.ownerId, timeoutMs);
+    if (newest.token !== lease.token || newest.ownerId !== lease.ownerId) throw ownerRejection(lease, newest);
+    this.#raised.add(lease.hold);
+  }
+
+  /** Raises the fences of locks that were acquired before this fence was registered. */
+  async upFor(leases: readonly Lease[]): Promise<void> {
+    for (const lease of leases.filter(({ hold }) => !this.#raised.has(hold)))
+      await this.locks.fences.raiseAtUse(this, lease, (timeoutMs) => this.raise(lease, timeoutMs));
+  }
+
+  async accept(token: TokenCheck, timeoutMs: number): Promise<void> {
+    if (!this.concerns(token)) return;
+    await this.opening.get();
+    const isNewest = (newest: FenceRow | null): boolean => {
+      if (newest && newest.token > token.token) this.#reportStale(token, newest);
+      return isNewestToken(newest, token);
+    };
+    if (isNewest(await this.documents.read(token.qualifiedKey, timeoutMs))) return;
+    requireFromThePast(token, (await this.server.hello(timeoutMs)).localTime.getTime() * 1_000);
+    isNewest(await this.#raise(token, '', timeoutMs)); // it throws if a newer owner came first
+  }
+
+  /** The outage of a tenant's database is no outage of the application. */
+  async probe(timeoutMs: number): Promise<void> {
+    if (this.#tenantKeys.tenant === undefined) await this.documents.probe(timeoutMs);
+  }
+
+  resetForTest(): Promise<void> {
+    return this.documents.clear();
+  }
+
+  /** Reports that a transaction of `owner` was rejected, and returns its error. */
+  async rejectionOf(owner: PinOwner): Promise<FencedOutError> {
+    this.#reportStale(owner, await this.#newestOwner(owner));
+    return voidTransaction(owner);
+  }
+
+  /** One of `owners` that is known to have a successor. */
+  async findStale(owners: readonly PinOwner[]): Promise<PinOwner | undefined> {
+    const newest = await Promise.all(owners.map((owner) => this.#newestOwner(owner)));
+    return owners.find(({ token }, i) => token < (newest[i]?.token ?? 0));
+  }
+
+  /** Null if it cannot be read: it only explains a transaction that has failed already. */
+  #newestOwner({ qualifiedKey }: Key): Promise<FenceRow | null> {
+    return this.documents.read(qualifiedKey, LOOKUP_TIMEOUT_MS).catch(() => null);
+  }
+
+  async #raise(owner: TokenCheck, ownerId: string, timeoutMs: number): Promise<FenceRow> {
+    const { key, qualifiedKey, store, storeId, token } = owner;
+    const { events } = this.locks;
+    const subject = { key, store, template: owner instanceof Lease ? owner.template : this.#templateOf(key) };
+    const newest = await this.documents.raise({ qualifiedKey, storeId, token, ownerId }, timeoutMs, (stale) =>
+      events.emit({ ...subject, type: 'session-terminated', token: stale, pid: 0 }),
+    );
+    if (newest.token === token && newest.ownerId === ownerId)
+      events.emit({ ...subject, type: 'fence-raised', token });
+    this.#namespaces.onRaise();
+    return newest;
+  }
+
+  #reportStale(owner: PinOwner, newest: FenceRow | null): void {
+    const { key, token, ownerId = null, store = 'none' } = owner;
+    const { template = this.#templateOf(key), heldMs = null } = owner as Partial<Lease>;
+    const write = { key, template, store, token, ownerId, entity: NAME, heldMs };
+    this.locks.events.emit(staleWriteEvent('stale-write-refused', write, newest));
+  }
+
+  /** Empty if no template matches. */
+  #templateOf(key: string): string {
+    return this.templates.find((template) => matchKey(template, key))?.text ?? '';
+  }
+}

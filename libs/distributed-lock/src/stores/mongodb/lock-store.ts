@@ -1,0 +1,118 @@
+// The lock store on MongoDB, with one document for each key. Acquiring and releasing take one command each.
+
+import {
+  type Busy,
+  type Grant,
+  type Holder,
+  type LockClaim,
+  type LockStore,
+  probeLock,
+  type ProcessRegistry,
+  type ReleaseAnswer,
+  type ReleaseRequest,
+  type RenewalAnswer,
+} from '../../core/index.js';
+import type { Fields } from './driver.js';
+import { firstOf, inMs, is, isAhead, literal, msSince, msUntil, nextToken, not, NOW } from './expressions.js';
+import { BOOT_TIMEOUT_MS, COMMANDS_AT_ONCE, type MongoServer } from './server.js';
+
+const LEASES = 'lock_lease';
+const PROCESSES = 'lock_process';
+const IS_TAKEN = isAhead('$expiresAt');
+const OWNER = { _id: 0, ownerId: 1, token: 1, remainingMs: msUntil('$expiresAt') };
+
+export class MongoLockStore implements LockStore {
+  readonly kind = 'mongodb';
+  readonly tokenOrder = 'time';
+  readonly minTtlMs = 100;
+  readonly keepsReleasedKeys = true;
+  readonly triesAtOnce = COMMANDS_AT_ONCE;
+  readonly board: ProcessRegistry;
+
+  constructor(private readonly server: MongoServer) {
+    this.board = processRegistry(server);
+  }
+
+  open(): Promise<void> {
+    return this.server.checking(async () => {
+      await this.server.create(LEASES);
+      await this.server.create(PROCESSES);
+      await probeLock(this, BOOT_TIMEOUT_MS);
+    });
+  }
+
+  async tryAcquire({ key, ownerId, ttlMs }: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
+    const expiresAt = inMs(ttlMs);
+    const update = firstOf(
+      [not(IS_TAKEN), { ownerId: literal(ownerId), token: nextToken('$token'), takenAt: NOW, expiresAt }],
+      // A repeated claim may be older than an `extend()`.
+      [is('$ownerId', ownerId), { expiresAt: { $max: ['$expiresAt', expiresAt] } }],
+    );
+    const change = { query: { _id: key }, update, upsert: true, new: true, fields: OWNER };
+    const lease = await this.server.modify<Holder & Pick<Grant, 'token'>>(LEASES, change, timeoutMs);
+    if (lease.ownerId === ownerId) return { kind: 'granted', token: lease.token };
+    return { kind: 'busy', retryAfterMs: lease.remainingMs };
+  }
+
+  async renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+    if (claims.length === 0) return [];
+    const updates = claims.map((claim) => ({
+      q: heldBy(claim),
+      u: [{ $set: { expiresAt: inMs(claim.ttlMs) } }],
+    }));
+    const renewed = await this.server.write({ update: LEASES, updates }, timeoutMs);
+    if (renewed === 0 || renewed === claims.length)
+      return claims.map(() => (renewed > 0 ? 'renewed' : 'lost'));
+    // The response has only a count, so each lease has to be asked.
+    return (await Promise.all(claims.map((claim) => this.renew([claim], timeoutMs)))).flat();
+  }
+
+  async release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {
+    const update = [{ $set: { ownerId: '', expiresAt: inMs(request.keepForMs) } }];
+    return (await this.server.update(LEASES, heldBy(request), update, timeoutMs)) ? 'released' : 'not-owner';
+  }
+
+  async look(key: string, timeoutMs: number): Promise<Holder | null> {
+    const view = { ...OWNER, heldMs: msSince('$takenAt') };
+    const holder = await this.server.findOne<Holder>(LEASES, { _id: key, $expr: IS_TAKEN }, view, timeoutMs);
+    return holder?.ownerId === '' ? { ...holder, token: null } : holder;
+  }
+
+  close(): Promise<void> {
+    return this.server.close();
+  }
+}
+
+function heldBy({ key, ownerId }: Pick<LockClaim, 'key' | 'ownerId'>): Fields {
+  return { _id: key, ownerId, $expr: IS_TAKEN };
+}
+
+function processRegistry(server: MongoServer): ProcessRegistry {
+  return {
+    async post({ id, text, keepForMs }, timeoutMs) {
+      const u = [{ $set: { text: literal(text), postedAt: NOW, expiresAt: inMs(keepForMs) } }];
+      await server.write({ update: PROCESSES, updates: [{ q: { _id: id }, u, upsert: true }] }, timeoutMs);
+    },
+    read(timeoutMs) {
+      const projection = { _id: 0, text: 1, ageMs: msSince('$postedAt') };
+      const filter = { postedAt: { $exists: true }, $expr: isAhead('$expiresAt') };
+      return server.find(PROCESSES, { filter, projection }, timeoutMs);
+    },
+    async readNote(id, timeoutMs) {
+      return (
+        (await server.findOne<{ text: string }>(PROCESSES, { _id: `note:${id}` }, { text: 1 }, timeoutMs))
+          ?.text ?? null
+      );
+    },
+    async swapNote({ id, text, keepForMs }, before, timeoutMs) {
+      const u = firstOf([
+        is({ $ifNull: ['$text', null] }, before),
+        { text: literal(text), expiresAt: inMs(keepForMs) },
+      ]);
+      await server.write(
+        { update: PROCESSES, updates: [{ q: { _id: `note:${id}` }, u, upsert: before === null }] },
+        timeoutMs,
+      );
+    },
+  };
+}

@@ -1,0 +1,85 @@
+import { type ClientSession, MongoClient } from 'mongodb';
+import mongoose from 'mongoose';
+import { type Clock, type LockEvent, LockService } from 'nestjs-distributed-lock';
+import { FencedMongoDatabase, mongodbStore } from 'nestjs-distributed-lock/mongodb';
+
+import { NEWEST_STRICT } from '../../support/strict.js';
+
+export const LAYERS = ['the driver', 'Mongoose', 'Mongoose with transactionAsyncLocalStorage'] as const;
+export type Layer = (typeof LAYERS)[number];
+export type Bank = Awaited<ReturnType<typeof openBank>>;
+
+interface Account {
+  readonly balance: number;
+  add(amount: number): Promise<unknown>;
+}
+
+/** One replica of an application, with connections of its own. */
+export async function openBank(url: string, layer: Layer = 'the driver', clock?: Clock) {
+  const { database, client, load } = await (layer === 'the driver'
+    ? withDriver(url)
+    : withMongoose(url, layer !== 'Mongoose'));
+  const locks = new LockService({
+    stores: { default: mongodbStore({ database }) },
+    defaults: { ttlMs: 120_000, waitMs: 120_000 },
+    strict: NEWEST_STRICT,
+    clock,
+  });
+  const events: LockEvent[] = [];
+  locks.events.subscribe((event) => events.push(event));
+  const db = new FencedMongoDatabase<ClientSession>({
+    database: database as MongoClient,
+    keys: ['account:<id>'],
+    locks,
+  });
+  await locks.open();
+  await db.open();
+  const transact = <T>(id: string, work: (session: ClientSession) => Promise<T>) =>
+    locks.withLock(`account:${id}`, () => db.transaction(work));
+  const add = async (id: string, amount: number, session: ClientSession) =>
+    void (await (await load(id, session)).add(amount));
+  const accounts = accountsOf(client);
+  return {
+    ...{ client, locks, db, events, accounts, load, add, transact },
+    deposit: (id: string, amount: number) => transact(id, (session) => add(id, amount, session)),
+    balanceOf: async (_id: string) => (await accounts.findOne({ _id }))?.balance,
+    async close() {
+      await locks.close(0);
+      await db.close();
+      await client.close();
+    },
+  };
+}
+
+function accountsOf(client: MongoClient) {
+  return client.db().collection<{ _id: string; balance: number }>('accounts');
+}
+
+async function withDriver(url: string) {
+  const client = await MongoClient.connect(url, { monitorCommands: true });
+  const accounts = accountsOf(client);
+  const load = async (_id: string, session: ClientSession): Promise<Account> => {
+    const { balance } = (await accounts.findOne({ _id }, { session }))!;
+    return {
+      balance,
+      add: (amount) => accounts.updateOne({ _id }, { $set: { balance: balance + amount } }, { session }),
+    };
+  };
+  return { database: client, client, load };
+}
+
+async function withMongoose(url: string, transactionAsyncLocalStorage: boolean) {
+  const instance = new mongoose.Mongoose({ transactionAsyncLocalStorage });
+  const database = await instance.createConnection(url, { monitorCommands: true }).asPromise();
+  const accounts = database.model('Account', new instance.Schema({ _id: String, balance: Number }));
+  const load = async (id: string, session: unknown): Promise<Account> => {
+    const options = transactionAsyncLocalStorage ? {} : { session: session as mongoose.ClientSession };
+    const account = await accounts.findById(id, null, options).orFail();
+    // The document remembers its session.
+    return {
+      balance: account.balance!,
+      add: (amount) => account.set({ balance: account.balance! + amount }).save(),
+    };
+  };
+  return { database, client: database.getClient() as unknown as MongoClient, load };
+}
