@@ -57,6 +57,33 @@ describeWithServers(['redis'], 'the idempotency store on its Redis server', () =
     expect(await commandsDuring(together)).toHaveLength(5);
   });
 
+  it('reads no field to claim a new record', async () => {
+    await raw.config('RESETSTAT');
+    await store.claim(claimOn(newId()), TIMEOUT_MS);
+    const commands = (await raw.info('commandstats')).match(
+      /(?<=cmdstat_)(?:h|exists|pexpire)\w*:calls=\d+/g,
+    );
+    expect(commands?.sort()).toEqual(['exists:calls=1', 'hset:calls=1', 'pexpire:calls=1']);
+  });
+
+  it('gives each claim of a batch its own terms', async () => {
+    const hours = [1, 1, 2, 2, 1, 3];
+    const claims = hours.map((count, i) => ({
+      ...claimOn(newId()),
+      fingerprint: i % 2 ? '' : `1:${i} %`,
+      leaseMs: count * 3_600_000,
+      keepMs: count * 3_600_000,
+      label: `POST /${count}`,
+    }));
+    await Promise.all(claims.map((claim) => store.claim(claim, TIMEOUT_MS)));
+    for (const [i, { id, fingerprint, label }] of claims.entries()) {
+      const record = (await store.read(id, TIMEOUT_MS))!;
+      expect(record).toMatchObject({ fingerprint, label, attempt: 1 });
+      expect(record.leaseRemainingMs! / 3_600_000).toBeCloseTo(hours[i]!, 1);
+      expect(record.expiresInMs / 3_600_000).toBeCloseTo(2 * hours[i]!, 1);
+    }
+  });
+
   it('undoes concurrent claims together, and only those of their owners', async () => {
     const claims = Array.from({ length: 20 }, () => claimOn(newId()));
     const [own, other] = [claims[5]!, claimOn(claims[6]!.id)];

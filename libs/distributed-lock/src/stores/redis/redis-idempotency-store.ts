@@ -122,40 +122,61 @@ const PRELUDE = `
  * time. The string has these fields, separated by spaces: fingerprint (without spaces), owner, lease in ms, retention
  * in ms, whether to take over (1 or 0), maximum attempts and label.
  *
- * Returns one entry for each claim. For a done record with the default encoding it is the stored body, so a replay
- * costs the server a single read. Otherwise it is a list. A key that holds foreign data does not fail the other claims.
+ * Returns one entry for each claim. For a done record with the default encoding it is the stored body. Otherwise it is a
+ * list. A key that holds foreign data does not fail the other claims.
+ *
+ * Replicas share the server's one thread, so the script avoids what is slow in Lua: commands, tables, patterns and the
+ * conversion of numbers.
  */
 const CLAIM = script(`
-  local nowUs
+  local find, sub = string.find, string.sub
+  local nowUs, nowMs, firstClaim
+  local rules, leaseEndsMs, keepMs, takeOver, most, label
+
+  local function text(number) return string.format('%.0f', number) end
 
   local function differs(fingerprint, terms)
-    if string.sub(terms, 1, #fingerprint + 1) == fingerprint .. ' ' then return false end
-    return string.sub(fingerprint, 1, 2) == string.sub(string.match(terms, '^%S*'), 1, 2)
+    if sub(terms, 1, #fingerprint + 1) == fingerprint .. ' ' then return false end
+    return sub(fingerprint, 1, 2) == sub(string.match(terms, '^%S*'), 1, 2)
   end
 
-  local function claim(key, terms)
-    local function text(number) return string.format('%.0f', number) end
-    local fields = { 'state', 'owner', 'fence', 'attempt', 'fingerprint', 'leaseEndsMs', 'takenOver' }
+  -- Returns fingerprint and owner. The other terms are parsed only if they differ from those of the previous claim.
+  local function read(terms)
     if not nowUs then
       local time = redis.call('TIME')
       nowUs = time[1] * 1000000 + time[2]
+      nowMs = math.floor(nowUs / 1000)
+      firstClaim = { 'claimed', text(nowUs), '1', '0' }
     end
-    local nowMs = math.floor(nowUs / 1000)
-    local fingerprint, owner, lease, keep, takeOver, most, label =
-      string.match(terms, '^(%S*) (%S+) (%S+) (%S+) (%S+) (%S+) (.*)$')
-    local found = redis.call('HMGET', key, unpack(fields))
-    local state, attempt = found[1], tonumber(found[4] or '0')
-    local fence = math.max(tonumber(found[3] or '0') + 1, nowUs)
-    local leaseEndsMs, keepMs = text(nowMs + lease), text(lease + keep)
-    local takenOver = '0'
+    local first = find(terms, ' ', 1, true)
+    local second = find(terms, ' ', first + 1, true)
+    local rest = sub(terms, second + 1)
+    if rest ~= rules then
+      local lease, keep
+      lease, keep, takeOver, most, label = string.match(rest, '^(%S+) (%S+) (%S+) (%S+) (.*)$')
+      rules, leaseEndsMs, keepMs = rest, text(nowMs + lease), text(lease + keep)
+    end
+    return sub(terms, 1, first - 1), sub(terms, first + 1, second - 1)
+  end
 
-    if not state and redis.call('EXISTS', key) == 1 then return { 'foreign' } end
+  local function grant(key, fingerprint, owner, reply)
+    redis.call('HSET', key, 'state', 'running', 'owner', owner, 'fence', reply[2], 'attempt', reply[3],
+      'fingerprint', fingerprint, 'leaseEndsMs', leaseEndsMs, 'takenOver', reply[4], 'label', label)
+    redis.call('PEXPIRE', key, keepMs)
+    return reply
+  end
+
+  local function claimAgain(key, terms)
+    local found = redis.call('HMGET', key, 'state', 'owner', 'fence', 'attempt', 'fingerprint', 'leaseEndsMs', 'takenOver')
+    if not found[1] then return { 'foreign' } end
+    local fingerprint, owner = read(terms)
+    local state, attempt, takenOver = found[1], tonumber(found[4] or '0'), '0'
     if state == 'running' and found[2] == owner then
       redis.call('HSET', key, 'leaseEndsMs', leaseEndsMs)
       redis.call('PEXPIRE', key, keepMs)
       return { 'claimed', found[3], found[4], found[7] }
     end
-    if state and state ~= 'absent' then
+    if state ~= 'absent' then
       if state == 'abandoned' then return { 'abandoned' } end
       local remainingMs = found[6] - nowMs
       local changed = differs(found[5], terms)
@@ -168,27 +189,24 @@ const CLAIM = script(`
       end
       takenOver = changed and '2' or '1'
     end
-    redis.call('HSET', key, 'state', 'running', 'owner', owner, 'fence', text(fence), 'attempt', attempt + 1,
-      'fingerprint', fingerprint, 'leaseEndsMs', leaseEndsMs, 'takenOver', takenOver, 'label', label)
-    redis.call('PEXPIRE', key, keepMs)
-    return { 'claimed', text(fence), text(attempt + 1), takenOver }
+    local fence = math.max(tonumber(found[3] or '0') + 1, nowUs)
+    return grant(key, fingerprint, owner, { 'claimed', text(fence), text(attempt + 1), takenOver })
+  end
+
+  local function claim(key, terms)
+    if redis.call('EXISTS', key) == 0 then
+      local fingerprint, owner = read(terms)
+      return grant(key, fingerprint, owner, firstClaim)
+    end
+    local found = redis.pcall('HMGET', key, 'answer', 'fingerprint', 'how')
+    if found.err then return { 'foreign', found.err } end
+    if not found[1] then return claimAgain(key, terms) end
+    if differs(found[2], terms) then return { 'mismatch' } end
+    return found[3] and { 'done', found[1], found[3] } or found[1]
   end
 
   local replies = {}
-  for i, key in ipairs(KEYS) do
-    local found = redis.pcall('HMGET', key, 'answer', 'fingerprint', 'how')
-    if found.err then
-      replies[i] = { 'foreign', found.err }
-    elseif not found[1] then
-      replies[i] = claim(key, ARGV[i])
-    elseif differs(found[2], ARGV[i]) then
-      replies[i] = { 'mismatch' }
-    elseif found[3] then
-      replies[i] = { 'done', found[1], found[3] }
-    else
-      replies[i] = found[1]
-    end
-  end
+  for i = 1, #KEYS do replies[i] = claim(KEYS[i], ARGV[i]) end
   return replies
 `);
 
