@@ -34,7 +34,7 @@ function documentAdvice(instance: object): string | undefined {
     return 'It is a Mongoose document. Return document.toObject(), or query with lean().';
   if ('dataValues' in instance && '_previousDataValues' in instance)
     return 'It is a Sequelize model. Return model.get({ plain: true }), or query with raw: true.';
-  if ('__helper' in instance && '__gettersDefined' in instance)
+  if ('__helper' in instance && '__meta' in instance)
     return 'It is a MikroORM entity. Return wrap(entity).toObject().';
   return undefined;
 }
