@@ -142,7 +142,7 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    */
   readonly finalErrors?: FinalErrors;
   /**
-   * The classes allowed in the result, besides TypeORM entities, `ObjectId` and the `Decimal` of Prisma or decimal.js. A
+   * The classes allowed in the result, besides TypeORM entities, BSON values and the `Decimal` of Prisma or decimal.js. A
    * result with instances of other classes is not stored. Not needed over HTTP.
    */
   readonly classes?: ResultClasses;

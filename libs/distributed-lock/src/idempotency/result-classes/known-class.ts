@@ -1,4 +1,4 @@
-// The form in which entities.ts, decimals.ts and object-ids.ts describe a class to typed-json.ts.
+// The form in which entities.ts, decimals.ts and bson-values.ts describe a class to typed-json.ts.
 
 /** A class whose instances are stored as their enumerable properties. They may be part of a cycle. */
 interface PropertiesClass {

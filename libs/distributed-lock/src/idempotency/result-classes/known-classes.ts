@@ -2,10 +2,10 @@
 // and results.ts passes the classes to the serializer.
 
 import { globalSlot } from '../../core/index.js';
+import { bsonClassNamed, bsonClassOf } from './bson-values.js';
 import { decimalClassNamed, decimalClassOf } from './decimals.js';
 import { EntityClasses, type NamedSource } from './entities.js';
 import type { KnownClass } from './known-class.js';
-import { objectIdClassNamed, objectIdClassOf } from './object-ids.js';
 
 type ErrorClass = (abstract new (...args: never[]) => unknown) & { readonly prototype: unknown };
 
@@ -47,7 +47,7 @@ export class KnownClasses {
   classOf(value: object): KnownClass | undefined {
     return (
       decimalClassOf(value) ??
-      objectIdClassOf(value) ??
+      bsonClassOf(value) ??
       this.#entities?.classOf(value) ??
       this.#readEntities().classOf(value)
     );
@@ -56,7 +56,7 @@ export class KnownClasses {
   named(name: string): KnownClass | undefined {
     return (
       decimalClassNamed(name) ??
-      objectIdClassNamed(name) ??
+      bsonClassNamed(name) ??
       this.#entities?.named(name) ??
       this.#readEntities().named(name)
     );
