@@ -21,7 +21,7 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'An earlier attempt may not be repeated. [An operator](operations.md) must decide.',
   IDEMPOTENCY_RESULT_OMITTED: 'The work is done, but its result was not stored. Read it from your own data.',
   IDEMPOTENCY_KEY_INVALID:
-    'The key is missing, repeated or malformed. With status 500, the data cannot be compared: set `fingerprint`.',
+    'The key is missing, repeated or malformed, or the data is beyond a [limit](idempotency.md#limits-of-a-fingerprint). With status 500, the data cannot be compared: set `fingerprint`.',
   IDEMPOTENCY_KEY_REUSED: 'The key was first used with other data, or by another caller.',
   LOCK_KEY_INVALID: 'A value of the key is missing or unusable, or there is no tenant.',
   FENCING_TOKEN_REQUIRED: 'A route with `@AcceptFencingToken` got no token.',

@@ -37,6 +37,10 @@ export function sha256(text: string): string {
   return (seedOf(...[...text].map((letter) => letter.charCodeAt(0))) >>> 0).toString(36) + text;
 }
 
+export function sha256OfChunks(chunks: Iterable<string>): string {
+  return sha256([...chunks].join(''));
+}
+
 export function processName(): string {
   return 'simulated';
 }

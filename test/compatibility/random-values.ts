@@ -160,6 +160,27 @@ export function randomValue(random: () => number): unknown {
   return random() < 0.02 ? ['x'.repeat(100_001), value, valueAt(1), value] : value;
 }
 
+/** Long lists, wide objects, long strings and deep nesting, of random parts that occur many times. */
+export function largeValue(random: () => number, isAccepted: (part: unknown) => boolean): unknown {
+  const below = (count: number) => Math.floor(random() * count);
+  const isShort = (part: unknown) => !(Array.isArray(part) && part[0]?.length > 100_000);
+  const parts = Array.from({ length: 1 + below(100) }, () => randomValue(random))
+    .filter(isShort)
+    .filter(isAccepted);
+  const part = () => parts[below(parts.length)];
+  const shapes = [
+    () => Array.from({ length: below(1_000) }, part),
+    () =>
+      Object.fromEntries(
+        Array.from({ length: below(2_000) }, (_, i) => [KEYS[i] ?? `${KEYS[below(9)]}${i}`, part()]),
+      ),
+    () => STRINGS[below(STRINGS.length)]!.repeat(below(10_000)),
+    () => nested(part(), below(900)),
+  ];
+  const large = Array.from({ length: 5 }, () => shapes[below(shapes.length)]!());
+  return [large, nested(large[0], below(900)), new Set(large)];
+}
+
 export function nested(innermost: unknown, depth: number): unknown {
   let value = innermost;
   for (let level = 0; level < depth; level += 1) value = level % 2 === 0 ? [value] : { z: 1, a: value };

@@ -1,8 +1,8 @@
-// Compares the serializer with that of release 0.6. Replicas of both share records, so each byte has to be the same.
+// Compares the serializer with that of release 0.7. Replicas of both share records, so each byte has to be the same.
 import { join } from 'node:path';
 
 import { seededRandom } from '../support/seed.js';
-import { calls, CLASSES, Entity, nested, randomValue } from './random-values.js';
+import { calls, CLASSES, Entity, largeValue, nested, randomValue } from './random-values.js';
 import { REPOSITORY, sourcesOf } from './releases.js';
 
 type Serializer = Record<
@@ -46,11 +46,11 @@ function outcomeOf(use: () => unknown) {
   }
 }
 
-describe('the serializer, beside that of release 0.6', () => {
+describe('the serializer, beside that of release 0.7', () => {
   let present: Serializer, released: Serializer;
   beforeAll(async () => {
     present = await serializerIn(REPOSITORY);
-    released = await serializerIn(sourcesOf('0.6'));
+    released = await serializerIn(sourcesOf('0.7'));
   });
 
   function compare(name: string, value: unknown, label: string) {
@@ -67,6 +67,19 @@ describe('the serializer, beside that of release 0.6', () => {
     expect(rejected / VALUES).toBeGreaterThan(0.02);
     expect(rejected / VALUES).toBeLessThan(0.8);
   });
+
+  // The releases cache other parts of a large value, so they call its getters more or less often.
+  it.each(['fingerprint with classes', 'result', 'error'])(
+    'has the same text for large values: %s',
+    (name) => {
+      const random = seededRandom(`large ${name}`);
+      const use = USES[name]!;
+      for (let i = 0; i < VALUES / 200; i += 1) {
+        const value = largeValue(random, (part) => 'returned' in outcomeOf(() => use(released, part)));
+        expect({ i, isSame: use(present, value) === use(released, value) }).toEqual({ i, isSame: true });
+      }
+    },
+  );
 
   it.each([
     [1_001, true],

@@ -124,7 +124,15 @@ export {
   type StoreName,
 } from './options/options.js';
 export { NumberRule, numberRules, TextRule, valueRule } from './validation/option-rules.js';
-export { newOwnerId, nextTurn, nodeEnv, requireFromApplication, sha256, types } from './runtime/platform.js';
+export {
+  newOwnerId,
+  nextTurn,
+  nodeEnv,
+  requireFromApplication,
+  sha256,
+  sha256OfChunks,
+  types,
+} from './runtime/platform.js';
 export {
   applyRules,
   convertOptions,

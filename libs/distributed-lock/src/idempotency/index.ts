@@ -53,8 +53,15 @@ export {
   type StoredResult,
 } from './store/idempotency-store.js';
 export { PURGE_PERIOD_RULE, type PurgeOptions } from './purging.js';
-export { fingerprintOf, fingerprintOfRequest, type IdempotentCall } from './records/record-identity.js';
-export { SentResponseStore, UnstoredResult } from './attempts/results.js';
+export { blameOversizedData, dataProblemOf } from './outcomes/rejected-data.js';
+export {
+  fingerprintFor,
+  fingerprintOf,
+  fingerprintOfRequest,
+  type FingerprintRules,
+  type IdempotentCall,
+} from './records/record-identity.js';
+export { maxTextLength, SentResponseStore, UnstoredResult } from './attempts/results.js';
 export type { EntitySource, NamedSource } from './result-classes/entities.js';
 export { hasPrivateFields, mayHideState } from './result-classes/hidden-state.js';
 export { withFallback, type ClassFinder, type KnownClass } from './result-classes/known-class.js';
@@ -62,6 +69,7 @@ export { knownClassesOf, type KnownClasses } from './result-classes/known-classe
 export {
   fromTypedJson,
   isLong,
+  Oversized,
   Serialized,
   serializeIfReturnable,
   toTypedJson,

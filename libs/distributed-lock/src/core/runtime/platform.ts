@@ -42,6 +42,13 @@ export function sha256(text: string): string {
   );
 }
 
+/** As {@link sha256}, for a text that is too long to copy into one string. */
+export function sha256OfChunks(chunks: Iterable<string>): string {
+  const hash = crypto.createHash('sha256');
+  for (const chunk of chunks) hash.update(chunk);
+  return hash.digest('base64url');
+}
+
 /** Host name and process id, which distinguish replicas. */
 export function processName(): string {
   return `${hostname()}/${process.pid}`;

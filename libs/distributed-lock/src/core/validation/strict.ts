@@ -53,7 +53,7 @@ export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>
   '0.5': RULES_OF_0_5,
   '0.6': RULES_OF_0_6,
   '0.7': RULES_OF_0_7,
-  '0.8': [...RULES_OF_0_7, 'TRANSACTION_UNTRACKED'],
+  '0.8': [...RULES_OF_0_7, 'FINGERPRINT_INCOMPLETE', 'TRANSACTION_UNTRACKED'],
 };
 export const NEWEST_STRICT: StrictVersion = '0.8';
 

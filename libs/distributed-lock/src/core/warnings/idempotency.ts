@@ -53,6 +53,12 @@ export const IDEMPOTENCY_WARNINGS = {
       'error until retentionMs has passed, even if its cause is gone.',
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
+  FINGERPRINT_INCOMPLETE: {
+    message: ({ subject }: Values<'subject'>) =>
+      `The data of ${subject} has an object with the property $: 'undefined'. A fingerprint ignores the other properties of ` +
+      'such an object, so calls that differ only in them count as one call, and get the same result.',
+    fix: 'Have the sender rename or omit the property $.',
+  },
   OUTCOME_FROM_SOURCE: {
     message: ({ call }: Values<'call'>) =>
       `The idempotent call ${call} reported not-started, because its source text begins with a nested call that did not ` +

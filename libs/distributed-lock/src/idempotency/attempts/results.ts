@@ -47,9 +47,7 @@ export async function encodeResult(
     const onPlain = (className: string): void => emit?.({ type: 'class-not-registered', className });
     const toReturn = outcome === 'value';
     const known = toReturn && lifecycle ? knownClassesOf({ lifecycle, fences }) : undefined;
-    // With encryption, do not apply `maxResultBytes` to the plaintext, because the application's `encrypt()` may also
-    // compress it.
-    const maxLength = encryption ? undefined : maxResultBytes;
+    const maxLength = maxTextLength(maxResultBytes, encryption !== undefined);
     const text = toTypedJson(value, {
       classes,
       known,
@@ -64,6 +62,17 @@ export async function encodeResult(
   } catch (cause) {
     return { result: { outcome: 'omitted', codec: PLAIN, body: '' }, omittedBecause: cause };
   }
+}
+
+const MAX_COMPRESSION_RATIO = 32;
+const MIN_PLAINTEXT_LIMIT = 2 ** 24;
+
+/**
+ * The length at which the serialization of a result stops. With encryption it is far above `maxResultBytes`, because the
+ * application's `encrypt()` may also compress.
+ */
+export function maxTextLength(maxResultBytes: number, isEncrypted: boolean): number {
+  return isEncrypted ? Math.max(MIN_PLAINTEXT_LIMIT, maxResultBytes * MAX_COMPRESSION_RATIO) : maxResultBytes;
 }
 
 function requireStorable(body: string, maxBytes: number): void {

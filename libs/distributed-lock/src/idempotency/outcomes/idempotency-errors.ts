@@ -77,8 +77,9 @@ export class IdempotencyKeyReusedError extends IdempotencyError<'IDEMPOTENCY_KEY
 }
 
 /**
- * The client sent no valid key. Or, if there is a `cause`, the arguments cannot be compared, and the method
- * needs a `fingerprint`. In both cases nothing was done.
+ * With status 400, the client sent no valid key, or data that cannot be compared, such as a body that is nested too
+ * deeply. With status 500, the type of an argument cannot be compared, and the method needs a `fingerprint`. In both
+ * cases nothing was done.
  *
  * @example
  * fingerprintOf({ amount: () => 100 }); // throws it, because a function is no data

@@ -5,6 +5,8 @@
 import { exactKey, keyPartText, spellingsOf, type KeyInput } from '../../core/index.js';
 
 type Path = readonly string[];
+/** A path as a linked list. An array for each object would take more memory than the data. */
+type Place = { readonly parent: Place; readonly name: string | number } | undefined;
 interface IdOccurrence {
   readonly path: Path;
   readonly spellings: readonly unknown[];
@@ -15,12 +17,16 @@ const MAX_OCCURRENCES = 3;
 const MAX_DEPTH = 5;
 
 /** Copies of `data` with the ids of `key` in the other spellings that give the same key: `42` and `42n` for `'42'`. */
-export function withRespelledIds<T extends object>(data: T, key: KeyInput): T[] {
-  const copies = idsIn(data, key).reduce(
-    (all, { path, spellings }) => all.flatMap((one) => spellings.map((id) => replaced(one, path, id) as T)),
-    [data],
-  );
-  return copies.slice(1);
+export function* withRespelledIds<T extends object>(data: T, key: KeyInput): Iterable<T> {
+  const copies = combinations(data, idsIn(data, key));
+  copies.next(); // The first has the original spellings.
+  yield* copies;
+}
+
+/** Makes one copy at a time, because each may be large. */
+function* combinations<T>(data: T, [id, ...rest]: readonly IdOccurrence[]): Generator<T> {
+  if (!id) yield data;
+  else for (const spelling of id.spellings) yield* combinations(replaced(data, id.path, spelling) as T, rest);
 }
 
 /** Properties that the template names come first, then the shallowest. Others may equal an id by chance. */
@@ -28,18 +34,31 @@ function idsIn(data: object, input: KeyInput): IdOccurrence[] {
   const { key, template } = exactKey(input);
   const named: IdOccurrence[] = [];
   const others: IdOccurrence[] = [];
-  const objects = new Map<object, Path>([[data, []]]);
-  for (const [object, parent] of objects) {
-    if (parent.length >= MAX_DEPTH || ArrayBuffer.isView(object)) continue;
-    for (const [name, value] of Object.entries(object) as [string, unknown][]) {
-      const path = [...parent, name];
-      if (typeof value === 'object' && value !== null && !objects.has(value)) objects.set(value, path);
-      const text = keyPartText(value, key);
+  const places = new Map<object, Place>([[data, undefined]]);
+  for (const [object, parent] of places) {
+    if (ArrayBuffer.isView(object)) continue;
+    const path = pathTo(parent);
+    const descends = path.length + 1 < MAX_DEPTH;
+    for (const [name, value] of entriesOf(object)) {
+      if (descends && typeof value === 'object' && value !== null && !places.has(value))
+        places.set(value, { parent, name });
+      const found = template.includes(`${name}>`) ? named : others;
+      const text = found.length < MAX_OCCURRENCES ? keyPartText(value, key) : null;
       const spellings = text === null ? [] : [...new Set([value, ...valuesWithText(text)])];
-      if (spellings.length > 1) (template.includes(`${name}>`) ? named : others).push({ path, spellings });
+      if (spellings.length > 1) found.push({ path: [...path, String(name)], spellings });
     }
   }
   return [...named, ...others].slice(0, MAX_OCCURRENCES);
+}
+
+function pathTo(place: Place): Path {
+  return place ? [...pathTo(place.parent), String(place.name)] : [];
+}
+
+/** As `Object.entries()`, without a list of them all. */
+function* entriesOf(object: object): Iterable<[string | number, unknown]> {
+  for (const name of Array.isArray(object) ? object.keys() : Object.keys(object))
+    yield [name, Reflect.get(object, name)];
 }
 
 function valuesWithText(text: string): unknown[] {

@@ -199,7 +199,7 @@ describe('a fingerprint', () => {
       ],
     ],
     ['something too deep', [Array.from({ length: 50_001 }).reduce<unknown>((inner) => [inner], null)]],
-  ])('is rejected for %s, with advice', (_, data) => {
+  ])('is rejected for %s, with advice', (what, data) => {
     let error: unknown;
     try {
       fingerprintOf(data);
@@ -208,6 +208,9 @@ describe('a fingerprint', () => {
     }
     expect(hasCode(error, 'IDEMPOTENCY_KEY_INVALID')).toBe(true);
     expect(String(error)).toMatch(/The work did not start. Specify what identifies the call/);
-    expect(error).toMatchObject({ statusCode: 500, outcome: 'not-started' });
+    expect(error).toMatchObject({
+      statusCode: what === 'something too deep' ? 400 : 500,
+      outcome: 'not-started',
+    });
   });
 });

@@ -5,12 +5,19 @@ import {
   exactKey,
   namedTenant,
   sha256,
+  sha256OfChunks,
+  warningOf,
+  warningText,
   type KeyInput,
   type KeySpace,
   type LabelledKey,
+  type Strictness,
 } from '../../core/index.js';
-import { toTypedJson, UnstorableError, type ResultClasses } from '../serialization/typed-json.js';
+import { chunksOf } from '../serialization/rope.js';
+import { UnstorableError } from '../serialization/serialization-errors.js';
+import { typedJsonText, type ResultClasses } from '../serialization/typed-json.js';
 import { IdempotencyKeyInvalidError } from '../outcomes/idempotency-errors.js';
+import { blameData, blameOversizedData } from '../outcomes/rejected-data.js';
 
 /** The identity of an idempotent call. A second call with the same identity gets the result of the first. */
 export interface IdempotentCall {
@@ -145,6 +152,8 @@ const OURS = /^[12]:[\w-]{43}$/;
  * neither of the first two: `Money` with a private `#cents` would look the same for 10 € and 99 €. Functions, streams and circular data are
  * rejected as well.
  *
+ * If an object has the property `$: 'undefined'`, its other properties do not count. That logs `FINGERPRINT_INCOMPLETE`.
+ *
  * @example
  * const fingerprint = fingerprintOf({ amount: 100, currency: 'EUR' });
  * await idempotency.runOnce('payout:42', { fingerprint }, ({ idempotencyKey }) => bank.pay({ id: '42', idempotencyKey }));
@@ -155,19 +164,50 @@ export function fingerprintOf(
   data: unknown,
   { classes }: { readonly classes?: ResultClasses | undefined } = {},
 ): string {
+  return fingerprintFor(data, { classes });
+}
+
+export interface FingerprintRules {
+  readonly classes?: ResultClasses | undefined;
+  /** Whose data it is, for a warning. */
+  readonly subject?: string;
+  readonly strict?: Strictness;
+}
+
+/** As {@link fingerprintOf}, with the rules of one method. */
+export function fingerprintFor(data: unknown, rules: FingerprintRules): string {
+  let isReported = false;
+  const onUncompared = (): void => {
+    if (!isReported) reportIncomplete(rules);
+    isReported = true;
+  };
   try {
-    const json = toTypedJson(data, { classes, toCompare: true });
+    const json = typedJsonText(data, { classes: rules.classes, toCompare: true, onUncompared });
     if (json.length > MAX_ARGUMENTS_LENGTH) warnOnce('ARGUMENTS_TOO_LARGE', { limit: MAX_ARGUMENTS_LENGTH });
-    return OF_DATA + sha256(json);
+    return OF_DATA + (typeof json === 'string' ? sha256(json) : sha256OfChunks(chunksOf(json)));
   } catch (error) {
     if (!(error instanceof UnstorableError) && !(error instanceof RangeError)) throw error;
-    throw new IdempotencyKeyInvalidError(
-      `These arguments cannot be compared: ${error.message} The work did not start. ` +
-        'Specify what identifies the call, e.g. fingerprint: (job) => job.data, or compare nothing with fingerprint: false. Or give ' +
-        'your class a toJSON(), or list it in classes: { Money: { type: Money, store: (money) => money.cents } }.',
-      { cause: error },
+    throw blameOversizedData(
+      new IdempotencyKeyInvalidError(
+        `These arguments cannot be compared: ${error.message} The work did not start. ` +
+          'Specify what identifies the call, e.g. fingerprint: (job) => job.data, or compare nothing with fingerprint: false. Or give ' +
+          'your class a toJSON(), or list it in classes: { Money: { type: Money, store: (money) => money.cents } }.',
+        { cause: error },
+      ),
     );
   }
+}
+
+/** The fingerprint cannot be corrected. It may be the key of a record, so a call would run again after the upgrade. */
+function reportIncomplete({ subject = 'fingerprintOf() or of a step', strict }: FingerprintRules): void {
+  const code = 'FINGERPRINT_INCOMPLETE';
+  if (!strict?.has(code)) return warnOnce(code, { subject });
+  throw blameData(
+    new IdempotencyKeyInvalidError(
+      `strict: '${strict.version}' rejects ${code}. ${warningText(warningOf(code, { subject }))} The work did not start.`,
+    ),
+    'An object has "$": "undefined" beside other properties. Rename or omit the property "$".',
+  );
 }
 
 /**
@@ -175,8 +215,8 @@ export function fingerprintOf(
  *
  * @throws {IdempotencyKeyInvalidError} as {@link fingerprintOf}
  */
-export function fingerprintOfRequest(data: unknown): string {
-  return OF_REQUEST + fingerprintOf(data).slice(OF_DATA.length);
+export function fingerprintOfRequest(data: unknown, rules: FingerprintRules = {}): string {
+  return OF_REQUEST + fingerprintFor(data, rules).slice(OF_DATA.length);
 }
 
 /**

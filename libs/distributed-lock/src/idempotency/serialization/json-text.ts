@@ -3,15 +3,15 @@
 // All code here uses string concatenation instead of `Array.join()`, which would copy the text of the inner levels
 // again at each level of nesting.
 
+import { compact, concat, enclose, shareable, type Text } from './rope.js';
+
 /** Any character that `JSON.stringify()` may escape: a control character, a quote, a backslash or a surrogate. */
 const NEEDS_ESCAPE = /[^ !#-[\]-\ud7ff\ue000-\uffff]/;
 const STARTS_WITH_DIGIT = /^\d/;
-/**
- * The longest string that `flattened()` copies into one contiguous piece. Longer strings are left alone, so that nested
- * arrays are not copied again at each level.
- */
-const MAX_FLATTENED_LENGTH = 100_000;
-const ITEMS_PER_CHUNK = 64;
+/** A longer string is not copied into the text around it. */
+const MAX_COPIED_LENGTH = 2_000;
+/** An object with more keys is a table, such as rows by their ids. No other object is likely to have its layout. */
+const MAX_CACHED_KEYS = 1_000;
 /**
  * Bounds the cache of `ObjectLayout`s. It is cleared when the quoted keys of all cached layouts exceed this many
  * characters.
@@ -24,34 +24,32 @@ export function stringText(value: string): string {
   return NEEDS_ESCAPE.test(value) ? JSON.stringify(value) : '"' + value + '"';
 }
 
-/**
- * Returns `text`, stored in one piece. V8 keeps a concatenated string as a tree of its pieces until something reads it.
- * That tree is many times as large as the text, and each garbage collection copies it.
- */
-export function flattened(text: string): string {
-  if (text.length <= MAX_FLATTENED_LENGTH) Buffer.byteLength(text);
-  return text;
+/** As {@link stringText}, for a value, which may be long and occur many times. */
+export function stringValueText(value: string): Text {
+  const isCopied = value.length <= MAX_COPIED_LENGTH || NEEDS_ESCAPE.test(value);
+  return isCopied ? stringText(value) : enclose('"', shareable(value), '"');
 }
 
-/**
- * Builds the JSON text of an array from the texts of its items. Each chunk of items is copied into one contiguous
- * string (see {@link flattened}), so that a long array costs no more per item than a short one.
- */
-export class ArrayText {
-  #chunks = '[';
-  #latest = '';
-  #count = 0;
+/** A faster `concat()` for a text that is passed to `concat()` next, which then checks its length. */
+function prefixed(prefix: string, text: Text): Text {
+  return typeof text === 'string' ? prefix + text : concat(prefix, text);
+}
 
-  add(item: string): void {
-    this.#latest += this.#count === 0 ? item : ',' + item;
-    this.#count += 1;
-    if (this.#count % ITEMS_PER_CHUNK !== 0) return;
-    this.#chunks += flattened(this.#latest);
-    this.#latest = '';
+/** Builds the JSON text of an array from the texts of its items. */
+export class ArrayText {
+  #text: Text | undefined;
+
+  add(item: Text): void {
+    this.#text = this.#text === undefined ? prefixed('[', item) : concat(this.#text, prefixed(',', item));
   }
 
-  get text(): string {
-    return this.#chunks + this.#latest + ']';
+  /** In a deeply nested value, thousands of arrays may be unfinished at once. Each must then take little memory. */
+  compact(): void {
+    if (this.#text !== undefined) compact(this.#text);
+  }
+
+  get text(): Text {
+    return this.#text === undefined ? '[]' : concat(this.#text, ']');
   }
 }
 
@@ -65,6 +63,7 @@ export class ObjectLayout {
   static #cachedLength = 0;
 
   static of(keys: readonly string[]): ObjectLayout {
+    if (keys.length > MAX_CACHED_KEYS) return new ObjectLayout(keys);
     const similar = ObjectLayout.#cache.get(keys[0]) ?? [];
     for (const layout of similar) if (layout.#hasKeys(keys)) return layout;
     const layout = new ObjectLayout(keys);
@@ -79,7 +78,7 @@ export class ObjectLayout {
 
   /** The total length of the keys. */
   readonly keysLength: number = 0;
-  /** Each key in quotes, with its colon. */
+  /** Each key in quotes, with its colon. Empty if the layout is not cached. */
   readonly #labels: string[] = [];
   /** Each key in quotes, with a leading comma and its colon. Used for every property but the first. */
   readonly #laterLabels: string[] = [];
@@ -89,8 +88,9 @@ export class ObjectLayout {
 
   private constructor(readonly keys: readonly string[]) {
     for (const key of keys) {
-      const label = `${stringText(key)}:`;
       this.keysLength += key.length;
+      if (keys.length > MAX_CACHED_KEYS) continue;
+      const label = `${stringText(key)}:`;
       this.#labels.push(label);
       this.#laterLabels.push(`,${label}`);
     }
@@ -105,18 +105,21 @@ export class ObjectLayout {
    * @param isSorted orders the keys by UTF-16 code units, as RFC 8785 does. Otherwise as `JSON.stringify()` does
    * @param omitted properties whose value has this text are left out
    */
-  textOf(values: readonly string[], isSorted: boolean, omitted: string | undefined): string {
+  textOf(values: readonly Text[], isSorted: boolean, omitted: string | undefined): Text {
     const order = isSorted
       ? (this.#sortedOrder ??= sortedOrder(this.keys))
       : (this.#order ??= propertyOrder(this.keys));
-    let text = '{';
+    let text: Text = '{';
     let labels = this.#labels;
     for (const i of order) {
-      if (values[i] === omitted) continue;
-      text += (labels[i] as string) + (values[i] as string);
+      const value = values[i] as Text;
+      if (typeof value === 'string' && value === omitted) continue;
+      const label =
+        labels[i] ?? `${labels === this.#labels ? '' : ','}${stringText(this.keys[i] as string)}:`;
+      text = concat(text, prefixed(label, value));
       labels = this.#laterLabels;
     }
-    return text + '}';
+    return concat(text, '}');
   }
 }
 

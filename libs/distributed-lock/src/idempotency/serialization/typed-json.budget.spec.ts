@@ -46,6 +46,18 @@ describe('the budget of typed JSON', () => {
     expect(isReturnable(sharing(30), {})).toBe(false);
   });
 
+  it.each([1, 300])('stops reading %d short objects that occur again and again', (count) => {
+    let reads = 0;
+    const shared = Array.from({ length: count }, () => ({
+      get currency() {
+        reads += 1;
+        return 'EUR';
+      },
+    }));
+    fingerprintOf(Array.from({ length: 100_000 }, (_, i) => shared[i % count]));
+    expect(reads).toBeLessThan(10_000);
+  });
+
   it('leaves the text and the fingerprint of a large value with shared parts as they are', () => {
     const row = { currency: { code: 'EUR' }, at: new Date(5) };
     const value = ['x'.repeat(200_000), row, [row, row.currency]];

@@ -5,49 +5,16 @@ import { warnOnce, types } from '../../core/index.js';
 import { adviceFor, classNameOf, consistsOfProperties } from '../result-classes/advice.js';
 import { hasPrivateFields, mayHideState } from '../result-classes/hidden-state.js';
 import type { ClassFinder } from '../result-classes/known-class.js';
-import { decodeBinary, encodeBinary } from './binary-values.js';
-import { Branch, foldTree } from './fold-tree.js';
-import { ArrayText, flattened, ObjectLayout, stringText } from './json-text.js';
+import type { ResultClass, ResultClasses } from '../result-classes/registered-classes.js';
+import { encodeBinary } from './binary-values.js';
+import { ArrayText, ObjectLayout, stringText, stringValueText } from './json-text.js';
+import { Reader, type Json } from './reader.js';
+import { compact, enclose, stringOf, type Text } from './rope.js';
+import { TooDeepError, TooLongError, UnstorableError } from './serialization-errors.js';
+import { TextCache } from './text-cache.js';
+import { MARK, marked, MARKED, numberText, tagOf, UNDEFINED } from './type-tags.js';
 
-/**
- * The classes whose instances can be stored. Each entry's name is written into the records.
- *
- * You may rename a class. If you rename its entry here, older records cannot be read any more.
- *
- * @example
- * class Receipt {
- *   constructor(readonly number: number) {}
- * }
- * const classes: ResultClasses = { Receipt: { type: Receipt } };
- * await idempotency.runOnce('payout:42', { classes }, () => new Receipt(7)); // later callers get a Receipt, too
- */
-export type ResultClasses = Readonly<Record<string, ResultClass>>;
-
-/** How instances of one class are stored and revived. */
-export interface ResultClass<T = unknown> {
-  readonly type: abstract new (...args: never[]) => T;
-  /**
-   * What to store of an instance. It may contain everything that a result may contain. Default: its own enumerable
-   * properties.
-   */
-  readonly store?: (instance: T) => unknown;
-  /**
-   * Creates an instance from the stored value. Default: an object of the class with these properties, created without
-   * its constructor.
-   */
-  readonly revive?: (stored: never) => T;
-}
-
-export type Json = null | boolean | number | string | readonly Json[] | { readonly [key: string]: Json };
-
-/**
- * The property that tags a type which JSON lacks: a date is written as `{ "$": "date", "v": 1700000000123 }`. The code
- * below calls such a value "marked". A plain object that has the key `$` itself is marked, too.
- */
-const MARK = '$';
-/** The quoted key `"$"`. JSON text without this substring contains no value with a type tag. */
-const MARKED = JSON.stringify(MARK);
-const UNDEFINED = `{${MARKED}:"undefined"}`;
+export type { ResultClass, ResultClasses };
 
 export interface MarkingOptions {
   readonly classes?: ResultClasses | undefined;
@@ -72,6 +39,8 @@ export interface MarkingOptions {
    * then look the same.
    */
   readonly toCompare?: boolean;
+  /** Called if the canonical text leaves out the other properties of an object with `$: 'undefined'`. */
+  readonly onUncompared?: () => void;
   /**
    * The most characters that the text may have. Serialization throws as soon as it passes this limit, without reading
    * the rest of the value. Default: the maximum length of a string.
@@ -89,6 +58,11 @@ export interface MarkingOptions {
  * @throws {RangeError} the text would be longer than `maxLength`
  */
 export function toTypedJson(value: unknown, options: MarkingOptions = {}): string {
+  return stringOf(typedJsonText(value, options));
+}
+
+/** As {@link toTypedJson}, but leaves a long text in its chunks. */
+export function typedJsonText(value: unknown, options: MarkingOptions): Text {
   const writer = new Writer(options, options.known !== undefined);
   let text = writer.write(value);
   if (writer.repeated) {
@@ -98,7 +72,7 @@ export function toTypedJson(value: unknown, options: MarkingOptions = {}): strin
     text = new Writer(options, false, writer.needsReferences ? writer.repeated : undefined).write(value);
   }
   requireLength(text.length, options);
-  return flattened(text);
+  return text;
 }
 
 /** @throws {UnstorableError} the text contains a class that is not registered, or something that only a newer version knows */
@@ -109,11 +83,6 @@ export function fromTypedJson(text: string, classes: ResultClasses = {}, known?:
   return text.includes(MARK) && text.includes(MARKED) ? new Reader(classes, known).read(json) : json;
 }
 
-/** The value cannot be stored or revived. The message names the part and the reason. */
-export class UnstorableError extends TypeError {
-  override readonly name = 'UnstorableError';
-}
-
 const WARNING_DEPTH = 1_000;
 /**
  * The nesting limit. It stops the serialization of an endless value, such as an object whose `toJSON()` returns a new
@@ -122,11 +91,10 @@ const WARNING_DEPTH = 1_000;
 const MAX_DEPTH = 50_000;
 /** The maximum length of a string in V8. */
 const MAX_LENGTH = 2 ** 29;
-/**
- * Once the output is this long, the text of a repeated object is cached and reused. Serializing the object again would
- * double the work with each level of shared objects.
- */
-const LENGTH_TO_REUSE = 100_000;
+/** Once the output is this long, the writer spends some time to bound its memory, and its work on shared objects. */
+const LARGE_LENGTH = 100_000;
+/** An object keeps the texts of all its children until it is closed. If it has more than this, they are compacted. */
+const MANY_PROPERTIES = 16;
 /**
  * Down to this nesting depth, cycles are detected by a linear search of an object's ancestors, which is faster than
  * keeping all objects in a map. Deeper objects go into a map.
@@ -137,14 +105,14 @@ function requireLength(length: number, { maxLength = MAX_LENGTH, limitedBy }: Ma
   const limit = Math.min(maxLength, MAX_LENGTH);
   if (length <= limit) return;
   const option = limitedBy && limit === maxLength ? `, which is all that ${limitedBy} leaves` : '';
-  throw new RangeError(`It has more than ${limit} characters as JSON${option}.`);
+  throw new TooLongError(`It has more than ${limit} characters as JSON${option}.`);
 }
 
 /**
  * The JSON text of a value. Undefined for an object or array whose text is not ready, because its children must be
  * written first.
  */
-type Written = string | undefined;
+type Written = Text | undefined;
 
 /**
  * How the texts of an object's children are joined: as named properties, or as array items. `'single'` means that there
@@ -152,8 +120,19 @@ type Written = string | undefined;
  */
 type Form = ObjectLayout | ArrayText | 'single';
 
-/** The writer's state for one object that it is serializing, or has serialized. */
-interface Visit {
+/** What the writer knows of an object that it has met. */
+interface Occurrence {
+  /** The id by which later occurrences refer to the object. Undefined if it is written out at each occurrence. */
+  readonly id: number | undefined;
+  /**
+   * True while the object's children are being serialized. If the object occurs again during that time, the value has a
+   * cycle.
+   */
+  isOpen: boolean;
+}
+
+/** The writer's state for one object that it is serializing. */
+interface Visit extends Occurrence {
   readonly value: object;
   /** The object that contains this one. */
   readonly parent: Visit | undefined;
@@ -168,18 +147,8 @@ interface Visit {
   readonly parts: unknown[];
   /** The index in `parts` of the child value that is being serialized. */
   index: number;
-  /** The id by which later occurrences refer to the object. Undefined if it is written out at each occurrence. */
-  readonly id: number | undefined;
-  /**
-   * True while the object's children are being serialized. If the object occurs again during that time, the value has a
-   * cycle.
-   */
-  isOpen: boolean;
-  /**
-   * The object's finished text, cached for its next occurrence. Set only once the whole output is longer than {@link
-   * LENGTH_TO_REUSE}.
-   */
-  reusableText: string | undefined;
+  /** The characters of the output before this object, without those of cached texts. */
+  readonly workBefore: number;
 }
 
 /** Writes the text of one value, in one walk. It does not recurse, so the call stack does not limit the depth. */
@@ -205,7 +174,9 @@ class Writer {
    * Objects already seen, for detecting cycles and repeated objects. It has those that the linear search of ancestors
    * may miss, because they are nested too deeply or are already serialized.
    */
-  #remembered: Map<object, Visit> | undefined;
+  #remembered: Map<object, Occurrence> | undefined;
+  /** Exists once the output is longer than {@link LARGE_LENGTH}. */
+  #cache: TextCache | undefined;
   /** The instances that are serialized through the `store` function of their class. */
   #stored: Set<object> | undefined;
   /**
@@ -232,7 +203,7 @@ class Writer {
     this.#isCanonical = options.toCompare === true;
   }
 
-  write(value: unknown): string {
+  write(value: unknown): Text {
     let text = this.#visit(value);
     for (let visit = this.#current; visit; visit = this.#current) {
       const { form, parts } = visit;
@@ -245,7 +216,7 @@ class Writer {
     }
     if (this.#missing)
       throw new UnstorableError(`${this.#firstMissing} ${adviceFor([...this.#missing.values()])}`);
-    return text as string;
+    return text as Text;
   }
 
   #count(characters: number): void {
@@ -255,7 +226,7 @@ class Writer {
 
   #visit(value: unknown): Written {
     this.#count(typeof value === 'string' ? value.length + 2 : 1);
-    if (typeof value === 'string') return stringText(value);
+    if (typeof value === 'string') return stringValueText(value);
     if (typeof value === 'object') return value === null ? 'null' : this.#object(value);
     if (typeof value === 'number') return numberText(value);
     if (typeof value === 'boolean') return String(value);
@@ -265,9 +236,10 @@ class Writer {
   }
 
   #object(value: object): Written {
-    const earlier = this.#earlierVisit(value);
-    const repeat = earlier && this.#repeat(earlier);
-    if (repeat) return repeat;
+    const earlier = this.#earlierOccurrence(value);
+    if (earlier) return this.#repeat(value, earlier);
+    const cached = this.#cache?.reuse(value);
+    if (cached) return this.#reuse(cached);
     const prototype: unknown = Object.getPrototypeOf(value);
     const registered = this.#classOf(prototype);
     if (registered && (registered[1].store || !this.options.toCompare))
@@ -275,26 +247,28 @@ class Writer {
     if (Array.isArray(value)) return this.#open(value, value, new ArrayText());
     if (prototype === Object.prototype) return this.#plain(value); // The most common case skips the native checks below.
     if (value instanceof Serialized) return this.#reuse(value.text);
+    if (value instanceof Oversized) requireLength(Infinity, this.options);
     if (types.isDate(value)) return marked('date', JSON.stringify(value.getTime()));
-    if (types.isMap(value)) return this.#open(value, [...value], new ArrayText(), tagOf('map'));
-    if (types.isSet(value)) return this.#open(value, [...value], new ArrayText(), tagOf('set'));
+    if (types.isMap(value)) return this.#collection(value, 'map');
+    if (types.isSet(value)) return this.#collection(value, 'set');
     if (ArrayBuffer.isView(value) || types.isAnyArrayBuffer(value)) this.#count(value.byteLength);
     const binary = encodeBinary(value);
     if (binary) return marked(binary.kind, `"${binary.base64}"`);
     return isPlainObject(value) ? this.#plain(value) : this.#unregistered(value);
   }
 
-  #earlierVisit(value: object): Visit | undefined {
+  #collection(value: Iterable<unknown> & { readonly size: number }, kind: string): Written {
+    requireLength(value.size, this.options); // before its items are copied
+    return this.#open(value, [...value], new ArrayText(), tagOf(kind));
+  }
+
+  #earlierOccurrence(value: object): Occurrence | undefined {
     for (let visit = this.#searchFrom; visit; visit = visit.parent) if (visit.value === value) return visit;
     return this.#remembered?.get(value);
   }
 
-  #remember(visit: Visit): void {
-    (this.#remembered ??= new Map()).set(visit.value, visit);
-  }
-
-  /** The text of an object that has occurred before. Undefined if it has to be written again. */
-  #repeat({ value, id, isOpen, reusableText }: Visit): string | undefined {
+  /** The text of an object that has occurred before, and must not be written again. */
+  #repeat(value: object, { id, isOpen }: Occurrence): string {
     if (this.findsRepeats) {
       (this.repeated ??= new Set()).add(value);
       this.needsReferences ||= isOpen;
@@ -302,11 +276,10 @@ class Writer {
     }
     if (isOpen && (id === undefined || this.#isMadeFromItsParts(value)))
       throw this.#unstorable('a part of itself');
-    if (id !== undefined) return marked('ref', String(id));
-    return reusableText && this.#reuse(reusableText);
+    return marked('ref', String(id));
   }
 
-  #reuse(text: string): string {
+  #reuse(text: Text): Text {
     this.#count(text.length - 1); // `#visit` has already counted one character for this value.
     return text;
   }
@@ -328,7 +301,9 @@ class Writer {
     const parent = this.#current;
     const depth = (parent?.depth ?? 0) + 1;
     if (depth === WARNING_DEPTH + 1) warnOnce('VALUE_TOO_DEEP', { depth: WARNING_DEPTH, limit: MAX_DEPTH });
-    if (depth > MAX_DEPTH) throw new UnstorableError(`it is nested deeper than ${MAX_DEPTH} levels.`);
+    if (depth > MAX_DEPTH) throw new TooDeepError(`it is nested deeper than ${MAX_DEPTH} levels.`);
+    if (depth > SEARCHED_DEPTH && parent?.form instanceof ArrayText) parent.form.compact();
+    const workBefore = this.#work;
     if (form instanceof ObjectLayout) this.#count(form.keysLength);
     const id = this.shared?.has(value) ? this.#nextId++ : undefined;
     const visit = {
@@ -341,40 +316,56 @@ class Writer {
       index: 0,
       id,
       isOpen: true,
-      reusableText: undefined,
+      workBefore,
     };
     this.#current = visit;
     if (depth <= SEARCHED_DEPTH) this.#searchFrom = visit;
-    if (depth > SEARCHED_DEPTH || this.findsRepeats || id !== undefined) this.#remember(visit);
+    if (depth > SEARCHED_DEPTH || this.findsRepeats || id !== undefined)
+      (this.#remembered ??= new Map()).set(value, visit);
     return undefined;
   }
 
   /** Finishes the object being written, makes its parent the current object again, and returns the object's text. */
-  #close(visit: Visit): string {
-    const { form, tag, id } = visit;
+  #close(visit: Visit): Text {
+    const { value, form, tag, id } = visit;
     this.#current = visit.parent;
     if (visit === this.#searchFrom) this.#searchFrom = visit.parent;
     visit.isOpen = false;
-    let text = form instanceof ArrayText ? form.text : this.#joined(form, visit.parts as string[]);
-    if (tag) text = this.#isCanonical && text === UNDEFINED ? `${tag}}` : `${tag},"v":${text}}`;
-    if (id !== undefined) return `${tagOf('shared')},"id":${id},"v":${text}}`;
-    if (this.#length > LENGTH_TO_REUSE) {
-      visit.reusableText = text;
-      this.#remember(visit);
-    }
+    let text = form instanceof ArrayText ? form.text : this.#joined(form, visit.parts as Text[]);
+    if (tag) text = this.#isCanonical && text === UNDEFINED ? `${tag}}` : enclose(`${tag},"v":`, text, '}');
+    if (id !== undefined) text = enclose(`${tagOf('shared')},"id":${id},"v":`, text, '}');
+    else if (!this.findsRepeats && visit.depth > SEARCHED_DEPTH) this.#remembered?.delete(value);
+    return this.#length > LARGE_LENGTH ? this.#retain(visit, text) : text;
+  }
+
+  /** Keeps no more of a finished object than the rest of a large value needs. Returns the text to use. */
+  #retain({ value, parent, depth, id, workBefore }: Visit, text: Text): Text {
+    if (
+      parent?.form instanceof ObjectLayout &&
+      (depth > SEARCHED_DEPTH || parent.parts.length > MANY_PROPERTIES)
+    )
+      compact(text);
+    if (!this.findsRepeats && id === undefined)
+      return (this.#cache ??= new TextCache()).offer(value, text, this.#work - workBefore, this.#length);
+    this.#remembered?.set(value, { id, isOpen: false }); // The visit would keep the texts of its children.
     return text;
   }
 
-  #joined(form: ObjectLayout | 'single', texts: readonly string[]): string {
-    if (form === 'single') return texts[0] as string;
+  get #work(): number {
+    return this.#length - (this.#cache?.covered ?? 0);
+  }
+
+  #joined(form: ObjectLayout | 'single', texts: readonly Text[]): Text {
+    if (form === 'single') return texts[0] as Text;
     const text = form.textOf(texts, this.#isCanonical, this.#isCanonical ? UNDEFINED : undefined);
     const mark = form.keys.indexOf(MARK);
     if (mark < 0) return text;
+    if (!this.#isCanonical || texts[mark] !== '"undefined"')
+      return enclose(`${tagOf('object')},"v":`, text, '}');
     // If an object has the property `$: 'undefined'`, leave its contents out of a fingerprint's text. Fingerprints that
     // are already stored were computed that way, and must still match.
-    return this.#isCanonical && texts[mark] === '"undefined"'
-      ? `${tagOf('object')}}`
-      : marked('object', text);
+    if (texts.some((one, index) => index !== mark && one !== UNDEFINED)) this.options.onUncompared?.();
+    return `${tagOf('object')}}`;
   }
 
   #plain(value: object, tag?: string): Written {
@@ -462,18 +453,25 @@ export class Serialized {
   ) {}
 }
 
+/** Stands in for a value whose serialization was stopped at its limit. It exceeds the limit of any value around it. */
+export class Oversized {}
+
 /** Serializes `value` if an equal value can be revived from the text with only these classes. Otherwise undefined. */
-export function serializeIfReturnable(value: unknown, classes: ResultClasses): Serialized | undefined {
+export function serializeIfReturnable(
+  value: unknown,
+  classes: ResultClasses,
+  maxLength?: number,
+): Serialized | Oversized | undefined {
   try {
-    return new Serialized(value, toTypedJson(value, { classes, toReturn: true, failFast: true }));
-  } catch {
-    return undefined; // The reason does not matter to the caller.
+    return new Serialized(value, toTypedJson(value, { classes, toReturn: true, failFast: true, maxLength }));
+  } catch (error) {
+    return error instanceof TooLongError ? new Oversized() : undefined;
   }
 }
 
-/** Whether an equal value can be revived from its typed JSON, with these classes only. */
-export function isReturnable(value: unknown, classes: ResultClasses): boolean {
-  return serializeIfReturnable(value, classes) !== undefined;
+/** Whether the typed JSON of `value` fits into `maxLength`, and gives an equal value with these classes only. */
+export function isReturnable(value: unknown, classes: ResultClasses, maxLength?: number): boolean {
+  return serializeIfReturnable(value, classes, maxLength) instanceof Serialized;
 }
 
 /**
@@ -496,161 +494,8 @@ function isDeferredValue(value: object): boolean {
   );
 }
 
-/** Returns the opening text of a type-tagged value, such as `{"$":"map"`. The caller appends the other properties. */
-function tagOf(kind: string): string {
-  return `{${MARKED}:${stringText(kind)}`;
-}
-
-function marked(kind: string, text: string): string {
-  return `${tagOf(kind)},"v":${text}}`;
-}
-
-function numberText(value: number): string {
-  if (Object.is(value, -0)) return marked('number', '"-0"');
-  return Number.isFinite(value) ? String(value) : marked('number', `"${value}"`);
-}
-
 /** True for an object literal or an object without a prototype, also from another realm. False for a class instance. */
 export function isPlainObject(value: object): boolean {
   const prototype: unknown = Object.getPrototypeOf(value);
   return prototype === null || prototype === Object.prototype || Object.getPrototypeOf(prototype) === null;
-}
-
-function objectOf<Value>(keys: readonly string[], values: readonly Value[]): Record<string, Value> {
-  return Object.fromEntries(keys.map((key, i) => [key, values[i] as Value]));
-}
-
-type JsonObject = { readonly [key: string]: Json };
-
-/**
- * Called with an object that is referenced more than once, as soon as it is created and before its properties are
- * revived. Those properties can then refer back to the object.
- */
-type OnCreate = ((created: unknown) => void) | undefined;
-
-/** Revives one value from its parsed text. */
-class Reader {
-  readonly #shared = new Map<Json | undefined, unknown>();
-  readonly #instances: object[] = [];
-
-  constructor(
-    private readonly classes: ResultClasses,
-    private readonly known: ClassFinder | undefined,
-  ) {}
-
-  read(root: Json): unknown {
-    const value = foldTree<Json, unknown>(root, (json) => this.#visit(json));
-    for (const instance of this.#instances) this.known?.noteReplayed?.(instance);
-    return value;
-  }
-
-  /**
-   * Deserializes one JSON node. Returns the value of a leaf, or a {@link Branch} that builds the value from the node's
-   * children.
-   */
-  #visit(json: Json, onCreate?: OnCreate): unknown {
-    if (typeof json !== 'object' || json === null) return json;
-    if (Array.isArray(json)) {
-      const branch = new Branch<Json, unknown>(json, (items) => items);
-      onCreate?.(branch.results);
-      return branch;
-    }
-    const object = json as JsonObject;
-    return Object.hasOwn(object, MARK) ? this.#marked(object, onCreate) : plainFrom(object, onCreate);
-  }
-
-  #marked({ [MARK]: kind, name, id, v = null }: JsonObject, onCreate: OnCreate): unknown {
-    switch (kind) {
-      case 'undefined':
-        return undefined;
-      case 'number':
-        return Number(v);
-      case 'bigint':
-        return BigInt(v as string);
-      case 'date':
-        return new Date((v as number | null) ?? NaN);
-      case 'map':
-        return filled(
-          new Map(),
-          v as Json[],
-          (map, entry) => map.set(...(entry as [unknown, unknown])),
-          onCreate,
-        );
-      case 'set':
-        return filled(new Set(), v as Json[], (set, item) => set.add(item), onCreate);
-      case 'object':
-        return plainFrom(v as JsonObject, onCreate);
-      case 'class':
-        return this.#instance(name as string, v, onCreate);
-      case 'shared':
-        return this.#visit(v, (created) => this.#shared.set(id, created));
-      case 'ref':
-        if (this.#shared.has(v)) return this.#shared.get(v);
-        throw new UnstorableError('The record refers to an object that it does not contain.');
-      default:
-        return binaryFrom(kind as string, v as string);
-    }
-  }
-
-  #instance(name: string, stored: Json, onCreate: OnCreate): Branch<Json, unknown> {
-    const rule = this.#ruleOf(name);
-    const created = (instance: unknown): unknown => {
-      if (typeof instance === 'object' && instance !== null) this.#instances.push(instance);
-      onCreate?.(instance);
-      return instance;
-    };
-    if ('revive' in rule)
-      return new Branch<Json, unknown>([stored], ([parts]) => created(rule.revive(parts as never)));
-    const instance = created(rule.create()) as object;
-    // Remove any defaults that an entity's constructor has set, because the original result may not have had those
-    // properties.
-    for (const key of Object.keys(instance)) Reflect.deleteProperty(instance, key);
-    return new Branch<Json, unknown>([stored], ([properties]) =>
-      withProperties(instance, properties as object),
-    );
-  }
-
-  #ruleOf(name: string): { readonly create: () => object } | { readonly revive: (stored: never) => unknown } {
-    const registered = Object.hasOwn(this.classes, name) ? this.classes[name] : undefined;
-    if (registered?.revive) return { revive: (stored) => registered.revive?.(stored) };
-    if (registered) return { create: () => Object.create(registered.type.prototype as object) as object };
-    const known = this.known?.named(name);
-    if (known) return known;
-    throw new UnstorableError(
-      `The class "${name}" is not registered here, so its instance cannot be made again.`,
-    );
-  }
-}
-
-function plainFrom(object: JsonObject, onCreate: OnCreate): Branch<Json, unknown> {
-  const shared = onCreate && {};
-  onCreate?.(shared);
-  return new Branch<Json, unknown>(Object.values(object), (values) => {
-    const properties = objectOf(Object.keys(object), values);
-    return shared ? withProperties(shared, properties) : properties;
-  });
-}
-
-function filled<Collection>(
-  collection: Collection,
-  items: readonly Json[],
-  add: (collection: Collection, item: unknown) => unknown,
-  onCreate: OnCreate,
-): Branch<Json, unknown> {
-  onCreate?.(collection);
-  return new Branch<Json, unknown>(items, (values) => {
-    for (const value of values) add(collection, value);
-    return collection;
-  });
-}
-
-/** Copies `properties` onto `target`. It defines them instead of assigning them, so that no setter runs. */
-function withProperties(target: object, properties: object): object {
-  return Object.defineProperties(target, Object.getOwnPropertyDescriptors(properties));
-}
-
-function binaryFrom(kind: string, base64: string): object {
-  const value = decodeBinary(kind, base64);
-  if (value) return value;
-  throw new UnstorableError(`The record holds a value of kind "${kind}", which this version cannot read.`);
 }

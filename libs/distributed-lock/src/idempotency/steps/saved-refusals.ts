@@ -44,9 +44,9 @@ export class SavedRefusals {
     // Raise the length limit of a stored error property by the length of the message, because a property may repeat the
     // message, as `response` of Nest's exceptions does.
     const maxLength = MAX_PROPERTY_LENGTH + JSON.stringify(text ?? '').length;
-    const properties = Object.entries({ ...(error as object), name, message: text ?? message })
-      .filter(([, value]) => isReturnable(value, classes))
-      .filter(([, value]) => toTypedJson(value, { classes }).length <= maxLength);
+    const properties = Object.entries({ ...(error as object), name, message: text ?? message }).filter(
+      ([, value]) => isReturnable(value, classes, maxLength),
+    );
     const registered = Object.entries(classes).find(([, { type }]) => type === constructor)?.[0];
     const bases = this.listed.filter((type) => error instanceof type);
     const nearest = bases.find((type) => !bases.some((other) => other.prototype instanceof type));

@@ -19,7 +19,7 @@ import type { SavedError, SavedStep } from '../journal/saved-call.js';
 import { done, refused, sent, unsent } from '../journal/transitions.js';
 import { KEY_TTL_MS, type StepOptions, type StepVerdict } from '../options/step-options.js';
 import { unfinished } from '../outcomes/idempotency-errors.js';
-import { UnstorableError } from '../serialization/typed-json.js';
+import { UnstorableError } from '../serialization/serialization-errors.js';
 import type { CallProgress } from './call-progress.js';
 import type { Run } from './run.js';
 import { SavedRefusals } from './saved-refusals.js';

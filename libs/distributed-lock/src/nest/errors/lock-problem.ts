@@ -12,6 +12,7 @@ import {
   type LockErrorCode,
   type Outcome,
 } from '../../core/index.js';
+import { dataProblemOf } from '../../idempotency/index.js';
 
 /** The body of an HTTP error response: RFC 9457 problem details. */
 export interface LockProblem {
@@ -157,6 +158,8 @@ function detailOf(error: LockError): string {
   if (asksForSameKey(error))
     return 'A lock was busy, so this request did not finish. Retry it later, with the same idempotency key.';
   if (status === 500 && outcome === 'not-started') return 'This request was not carried out.';
+  const dataProblem = status === 400 && dataProblemOf(error);
+  if (dataProblem) return `This request did not run, because of its data. ${dataProblem}`;
   if (code === 'IDEMPOTENCY_KEY_INVALID' && outcome === 'not-started') {
     const { keyPlace = 'Idempotency-Key header' } = error as { readonly keyPlace?: string };
     return `This request needs one ${keyPlace}: 1 to 255 printable ASCII characters, such as a UUID. Nothing was done.`;

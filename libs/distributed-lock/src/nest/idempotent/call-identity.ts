@@ -7,15 +7,18 @@ import type { ExecutionContext } from '@nestjs/common';
 
 import { callUserFunction, LockConfigInvalidError } from '../../core/index.js';
 import {
+  fingerprintFor,
   fingerprintOf,
   fingerprintOfRequest,
   isInRecoverableCall,
+  type FingerprintRules,
   type IdempotentCall,
+  type ResultClasses,
 } from '../../idempotency/index.js';
 import { argumentsIdentifyUser, fingerprintIn01, LegacyAddresses, type CallFacts } from './legacy-records.js';
 import { isContextOfNest, isGraphQlMethod, isHttpHandler } from '../framework/nest-internals.js';
 import { TokenHeader } from '../locked/accept-fencing-token.js';
-import { standaloneLocks, type AppIdempotency } from '../methods/app-services.js';
+import { locksFor, standaloneLocks, type AppIdempotency } from '../methods/app-services.js';
 import { GETS_ARGUMENTS, type KeyOf } from '../methods/method-key.js';
 import { storedNameOf } from '../methods/provider-identity.js';
 import {
@@ -340,11 +343,17 @@ export class CallIdentity {
       `The fingerprint function of ${this.method.label}`,
       GETS_ARGUMENTS,
     ];
-    if (fingerprint) return fingerprintOf(callUserFunction(fingerprint, args, describe), { classes });
-    if (request) return fingerprintOfHttpRequest(this.method, request, hashes);
-    return fingerprintOf(this.#clientKey === undefined ? this.#ownArguments(args) : this.handled?.payload, {
-      classes,
-    });
+    if (fingerprint)
+      return fingerprintFor(callUserFunction(fingerprint, args, describe), this.#rules(classes));
+    if (request) return fingerprintOfHttpRequest(this.method, request, this.#rules(), hashes);
+    return fingerprintFor(
+      this.#clientKey === undefined ? this.#ownArguments(args) : this.handled?.payload,
+      this.#rules(classes),
+    );
+  }
+
+  #rules(classes?: ResultClasses): FingerprintRules {
+    return { classes, subject: this.method.label, strict: locksFor(this.method, this.self).strict };
   }
 
   /**
@@ -357,7 +366,7 @@ export class CallIdentity {
     if (options.fingerprint !== undefined) return this.#fingerprint({ args, request: undefined }) ?? label;
     const own = this.#ownArguments(args);
     if (own.length > 0 || !args.some((one, index) => this.#isOfTransport(one, index)))
-      return fingerprintOf(own, { classes: options.classes });
+      return fingerprintFor(own, this.#rules(options.classes));
     throw new LockConfigInvalidError(
       `${label} gets nothing but a context of Nest, so all calls would be the same one. It did not run. Specify ` +
         'what distinguishes them: @Idempotent({ fingerprint: (context: RmqContext) => ' +

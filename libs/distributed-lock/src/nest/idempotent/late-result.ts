@@ -47,9 +47,15 @@ export class LateResultCodec {
     private readonly known: KnownClasses,
   ) {}
 
-  /** @throws {TypeError} the value cannot be stored; the message says what to write */
-  encode(value: unknown, reader: string, attempt: Attempt): LateResult {
-    const text = toTypedJson(value, { classes: this.classes ?? {}, known: this.known, toReturn: true });
+  /** @throws {TypeError | RangeError} the value cannot be stored; the message says what to write */
+  encode(value: unknown, reader: string, attempt: Attempt, maxLength: number): LateResult {
+    const text = toTypedJson(value, {
+      classes: this.classes ?? {},
+      known: this.known,
+      toReturn: true,
+      maxLength,
+      limitedBy: 'maxResultBytes',
+    });
     const { id, ownerId } = attempt as Attempt & RecordOwner; // The public type does not show them.
     const nonce = randomBytes(NONCE_BYTES);
     const cipher = createCipheriv(CIPHER, this.#secret(nonce), nonce);

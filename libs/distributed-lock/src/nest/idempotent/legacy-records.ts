@@ -4,7 +4,7 @@
 
 import type { KeyInput } from '../../core/index.js';
 import {
-  fingerprintOf,
+  fingerprintFor,
   fingerprintOfRequest,
   type IdempotentCall,
   type ResultClasses,
@@ -170,8 +170,9 @@ export function fingerprintIn01(method: IdempotentMethod, data: CallData): strin
     Object.entries(classes).map(([name, { type }]) => [name, { type }]),
   );
   return ifComparable(() =>
-    fingerprintOf(fingerprint ? fingerprint(...(data.args as never[])) : comparedIn01(method, data), {
+    fingerprintFor(fingerprint ? fingerprint(...(data.args as never[])) : comparedIn01(method, data), {
       classes: withoutStore,
+      subject: method.label,
     }),
   );
 }

@@ -215,13 +215,12 @@ class WrittenBody {
   add([chunk, encoding]: WriteArgs): void {
     if (typeof chunk === 'function' || (chunk ?? undefined) === undefined) return;
     if (this.#bytes > this.maxBytes) return;
-    const piece =
-      typeof chunk === 'string'
-        ? Buffer.from(chunk, (encoding ?? 'utf8') as BufferEncoding)
-        : Buffer.from(chunk as Uint8Array);
-    this.#bytes += piece.length;
-    this.#chunks.push(piece);
+    const content = chunk as string | Uint8Array;
+    const charset = (typeof encoding === 'string' ? encoding : 'utf8') as BufferEncoding;
+    this.#bytes += Buffer.byteLength(content, charset);
     if (this.#bytes > this.maxBytes) this.#chunks = [];
+    else
+      this.#chunks.push(typeof content === 'string' ? Buffer.from(content, charset) : Buffer.from(content));
   }
 
   get whole(): Buffer | undefined {

@@ -8,6 +8,7 @@ import {
   type Warning,
 } from '../../core/index.js';
 import {
+  blameOversizedData,
   fromTypedJson,
   hasPrivateFields,
   knownClassesOf,
@@ -38,9 +39,11 @@ export function savedArguments(
       maxLength: MAX_ARGUMENTS_LENGTH,
     });
   } catch (cause) {
-    throw new LockConfigInvalidError(
-      `${method.label} did not run, because recover cannot store its arguments. Pass ids and plain data. ${(cause as Error).message}`,
-      { cause },
+    throw blameOversizedData(
+      new LockConfigInvalidError(
+        `${method.label} did not run, because recover cannot store its arguments. Pass ids and plain data. ${(cause as Error).message}`,
+        { cause },
+      ),
     );
   }
 }

@@ -8,6 +8,8 @@ import { StreamableFile } from '@nestjs/common';
 import { currentExecution, warn } from '../../core/index.js';
 import {
   IdempotencyResultOmittedError,
+  maxTextLength,
+  Oversized,
   Serialized,
   serializeIfReturnable,
   toTypedJson,
@@ -220,7 +222,7 @@ export class ResponseRecorder {
     if (this.reader === undefined) return new UnstoredResult(UNKNOWN_READER);
     if (this.method.keyOf && !this.results.isEncrypted) return new UnstoredResult(GUESSABLE_KEY);
     try {
-      const value = this.traits.late.encode(returned, this.reader, this.#attempt as Attempt);
+      const value = this.traits.late.encode(returned, this.reader, this.#attempt as Attempt, this.#maxBytes);
       const result = { ...head, value };
       const bytes = Buffer.byteLength(toTypedJson(result, { classes: OWN_CLASSES }));
       return bytes <= this.#maxBytes ? result : new UnstoredResult(this.#tooLarge);
@@ -300,11 +302,12 @@ export class ResponseRecorder {
   }
 
   #storedValueOf(returned: unknown): unknown {
-    const serialized = serializeIfReturnable(returned, this.classes);
+    const maxLength = maxTextLength(this.#maxBytes, this.results.isEncrypted);
+    const serialized = serializeIfReturnable(returned, this.classes, maxLength);
     // A class instance is not stored, because only the response serializer knows which of its fields to hide. A
     // placeholder is stored until the response is sent.
     if (!serialized) return new PendingBody();
-    return this.traits.isStoredAtOnce ? serialized : returned;
+    return this.traits.isStoredAtOnce || serialized instanceof Oversized ? serialized : returned;
   }
 
   /**
@@ -343,7 +346,8 @@ export class ResponseRecorder {
     // All users share the record of this business key, but interceptors may change the response for each user. So keep
     // the handler's result in the record instead of the sent response. A replay then runs through the interceptors
     // again.
-    if (isSharedByAllCallers(this.method) && !(result.value instanceof PendingBody)) return undefined;
+    const isResultStored = !(result.value instanceof PendingBody || result.value instanceof Oversized);
+    if (isSharedByAllCallers(this.method) && isResultStored) return undefined;
     if (sent && this.reader !== undefined)
       return this.results.put(this.#attempt, 'value', asSent(sent, this.reader), OWN_CLASSES);
     if (!(result.value instanceof PendingBody)) return undefined;
@@ -406,7 +410,7 @@ function addsNothing(sent: CapturedResponse, { status, headers, value }: StoredR
   if (value instanceof PendingBody) return false;
   // Never store a 304: this client has cached the body, but the client that retries may not have.
   if (sent.status === 304) return true;
-  if (sent.status !== status) return false;
+  if (sent.status !== status || value instanceof Oversized) return false;
   const names = Object.keys(sent.headers).filter((name) => !AUTOMATIC_HEADERS.includes(name));
   if (names.some((name) => String(sent.headers[name]) !== String(headers[name]))) return false;
   if (value instanceof FileContent) return value.bytes.equals(Buffer.from(sent.body as string));

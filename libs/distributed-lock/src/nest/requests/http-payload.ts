@@ -5,7 +5,7 @@ import { createHash } from 'node:crypto';
 import { createReadStream } from 'node:fs';
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import { fingerprintOf, fingerprintOfRequest } from '../../idempotency/index.js';
+import { fingerprintFor, fingerprintOfRequest, type FingerprintRules } from '../../idempotency/index.js';
 import { hasInterceptors, hasScopedProviders } from '../framework/nest-internals.js';
 import { userIdOf } from './callers.js';
 import type { HttpRequest } from './http-request.js';
@@ -89,6 +89,7 @@ async function hashStoredFiles(files: readonly UploadedFile[], label: string): P
 export function fingerprintOfHttpRequest(
   { keyOf, nestParameters, label }: IdempotentMethod,
   request: HttpRequest,
+  rules: FingerprintRules,
   hashes?: FileHashes,
 ): string {
   const data = [plain(request.params), plain(request.query), bodyOf(request, label)];
@@ -99,12 +100,11 @@ export function fingerprintOfHttpRequest(
     file.buffer ? hashOf(file.buffer) : hashes?.get(file),
   ]);
   if (keyOf)
-    return fingerprintOfRequest([
-      data,
-      files,
-      nestParameters.hasCustomDecorator ? userIdOf(request) : undefined,
-    ]);
-  return files.length === 0 ? fingerprintOf(data) : fingerprintOfRequest([data, files]);
+    return fingerprintOfRequest(
+      [data, files, nestParameters.hasCustomDecorator ? userIdOf(request) : undefined],
+      rules,
+    );
+  return files.length === 0 ? fingerprintFor(data, rules) : fingerprintOfRequest([data, files], rules);
 }
 
 /**
