@@ -151,7 +151,7 @@ function ofSequelize(transaction: Handle): FoundTransaction | undefined {
 /** Only the result of `startTransaction()` says whether it has ended. */
 function ofKysely(tx: Handle): FoundTransaction | undefined {
   if (tx['isTransaction'] !== true || tx['isCommitted'] || tx['isRolledBack']) return undefined;
-  // A savepoint of MikroORM 7 may belong to one of our transactions, and does not learn of the COMMIT.
+  // A savepoint of MikroORM 7 may belong to one of our transactions, and does not show which.
   const isProven = tx['isCommitted'] === false && !Object.hasOwn(tx, 'savepointName');
   return { library: 'Kysely', isProven, root: tx, hidesRoot: true };
 }
