@@ -35,8 +35,10 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
   let reads: jest.SpyInstance;
   const clock = new ManualClock();
   const cleanups: (() => unknown)[] = [];
+  let store = memoryStore();
   const stopAll = async () => {
     for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
+    store = memoryStore();
   };
 
   beforeAll(async () => {
@@ -55,7 +57,7 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
   afterAll(() => database.stop());
 
   function locksOf(options: Partial<LockServiceOptions>) {
-    const locks = new LockService({ stores: { default: memoryStore() }, strict: '0.8', clock, ...options });
+    const locks = new LockService({ stores: { default: store }, strict: '0.8', clock, ...options });
     cleanups.push(() => locks.close());
     return locks;
   }
@@ -106,7 +108,6 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
   });
 
   it('add up, without a warning, after their namespaces were merged', async () => {
-    const stores = { default: memoryStore() };
     const deposit = (program: Awaited<ReturnType<typeof boot>>) =>
       program.withLock('account:1', async () => {
         const account = await program.manager.findOneByOrFail(Account, { id: 1 });
@@ -115,7 +116,7 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
     await admin.manager.insert(Account, { id: 1, balance: 0 });
     for (const namespace of ['shop-api', 'shop-worker']) await deposit(await boot({ namespace }));
     await stopAll();
-    const merged = { namespace: 'shop-api', stores, clock: undefined, defaults: { waitMs: 60_000 } };
+    const merged = { namespace: 'shop-api', clock: undefined, defaults: { waitMs: 60_000 } };
     const programs = [await boot(merged), await boot(merged)];
     await Promise.all([...programs, ...programs, ...programs].map(deposit));
     expect([(await admin.manager.findOneByOrFail(Account, { id: 1 })).balance, warnings]).toEqual([8, []]);

@@ -399,7 +399,9 @@ export class CallIdentity {
  */
 function requestAmong(args: readonly unknown[]): IncomingCall | undefined {
   const given = args.find(isContextOfNest) as ExecutionContext | CallerRequest | undefined;
-  if (given && 'getType' in given) return transportOf(given)?.read(given);
+  // A mock may claim to have every member.
+  if (given && 'getType' in given)
+    return typeof given.getType === 'function' ? transportOf(given)?.read(given) : undefined;
   return given?.headers && incomingHttpCall(given);
 }
 
