@@ -5,7 +5,7 @@ import { describeWithServers, type TestServer } from '../../support/servers/inde
 import { lockServers } from '../../support/stores.js';
 import { lockStoreAt } from '../../support/store-places.js';
 
-const LISTS = /^(?:memory|redis|postgres|mariadb|mysql)$/;
+const LISTS = /^(?:memory|redis|postgres|mariadb|mysql|mongodb)$/;
 const TTL = { ttlMs: 60_000, waitMs: 0 };
 
 function reportsWhoHoldsIt(kind: string, connect: () => Promise<LockStore>): void {
