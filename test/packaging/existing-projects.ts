@@ -106,7 +106,7 @@ export function describeExistingProjects(packed: () => PackedLibrary): void {
     const folder = join(project.folder, 'node_modules', name);
     mkdirSync(folder);
     writeFileSync(join(folder, 'package.json'), JSON.stringify({ name, version }));
-    writeFileSync(join(folder, 'index.js'), 'exports.TypeORMError = Error;'); // We extend it at load.
+    writeFileSync(join(folder, 'index.js'), 'exports.Column = () => () => {};'); // `/typeorm` calls it at load.
     const { output } = project.run(`
       import { storesAt } from '${NAME}';
       process.on('warning', ({ code, message }) => code === 'PACKAGE_TOO_OLD' && console.log(message));

@@ -73,7 +73,7 @@ describe('the published package', () => {
   });
 
   it.each([
-    ['redis', 'ioredis'],
+    ['health', '@nestjs/terminus'],
     ['typeorm', 'typeorm'],
   ])('says MODULE_NOT_FOUND when ./%s is loaded without %s', (entryPoint, driver) => {
     const project = library.project([driver]);
