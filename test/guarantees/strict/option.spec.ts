@@ -34,7 +34,7 @@ afterEach(async () => {
 });
 
 describe('the option strict', () => {
-  it.each([true, 'true', 0.5, '0.8', 'toString', null])(
+  it.each([true, 'true', 0.5, '9.9', 'toString', null])(
     'fails the boot with the value %p, and names the newest set',
     async (strict) => {
       await expect(apps.boot({ imports: [apps.root({ strict: strict as never })] })).rejects.toThrow(
