@@ -29,8 +29,8 @@ export interface DistributedLockOptions {
    */
   readonly store?: StoreSource | undefined;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. The value names a set of rules that never
-   * changes. An explicit option wins over a rule. Default: none, so that existing programs keep working.
+   * Rejects the common mistakes that can lose data, instead of warning of them. The value names a fixed list of
+   * checks. An explicit option wins over a rule. Default: none, so that existing programs keep working.
    */
   readonly strict?: '0.5' | '0.6' | '0.7' | '0.8' | false | undefined; // not `StrictVersion`, so that a compiler error lists the sets
   /** More stores by name, for `@Locked(key, { store: 'name' })`. */

@@ -19,8 +19,8 @@ export interface LockServiceOptions extends KeySpaceOptions {
   /** The stores by name. `default` is used when a call names none. */
   readonly stores: Readonly<Record<string, LockStore>>;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. The value names a set of rules that never
-   * changes. An explicit option wins over a rule. Default: none, so that existing programs keep working.
+   * Rejects the common mistakes that can lose data, instead of warning of them. The value names a fixed list of
+   * checks. An explicit option wins over a rule. Default: none, so that existing programs keep working.
    */
   readonly strict?: StrictVersion | false | undefined;
   /**

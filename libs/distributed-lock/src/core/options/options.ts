@@ -30,8 +30,9 @@ export interface LockOptions extends LockDefaults {
    */
   readonly permits?: number;
   /**
-   * The minimum hold time, even if the work ends sooner. At most `ttlMs`. `@Cron` does not need it. Some
-   * stores reject it, such as etcd, ZooKeeper and Consul. Default 0.
+   * The minimum hold time, even if the work ends sooner. At most `ttlMs`. For a cooldown, set both to its period,
+   * with `onBusy: 'skip'`. `@Cron` does not need it. Some stores reject it, such as etcd, ZooKeeper and Consul.
+   * Default 0.
    */
   readonly minHoldMs?: number;
   /** The name of the store. Default `default`. */

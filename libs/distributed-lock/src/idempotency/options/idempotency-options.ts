@@ -147,8 +147,8 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    */
   readonly classes?: ResultClasses;
   /**
-   * Wraps the work: `(work) => locks.withLock(key, work)`. If it never calls `work`, the attempt does not
-   * count.
+   * Wraps the work: `(work) => locks.withLock(key, work)`. If it never calls `work`, the attempt does not count
+   * towards `maxAttempts`.
    */
   readonly around?: (work: () => Promise<T>) => Promise<T>;
   /**

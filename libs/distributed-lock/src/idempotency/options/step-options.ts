@@ -27,9 +27,9 @@ export interface StepOptions<T> {
    */
   readonly onUnknown: 'rerun' | 'reject' | ((key: string) => StepVerdict<T> | Promise<StepVerdict<T>>);
   /**
-   * The classes of the errors that prove that this request had no effect, such as a decline or a rate limit. A rerun gets
-   * such a refusal with its class. The next request gets a new key. They prove nothing if an earlier request with the key
-   * has an unknown outcome.
+   * The classes of the errors that prove that this request had no effect, such as a decline or a rate limit. A rerun
+   * gets such a refusal with its class. The next request gets a new key. If an earlier request with the key has an
+   * unknown outcome, as after a timeout, such an error says nothing about that request, and the step stays unknown.
    */
   readonly refusals?: readonly ErrorClass[];
   /** As `refusals`, for errors that their class does not tell apart. A rerun gets a plain `Error`. */

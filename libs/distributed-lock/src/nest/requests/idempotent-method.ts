@@ -36,9 +36,10 @@ export interface IdempotentOptions extends Omit<
    */
   readonly recover?: boolean;
   /**
-   * The operation name, which is part of the stored key. When you rename a method or route that has no business
-   * key, set the old name here, or retries run again. Do not add it to a method with a business key: that would
-   * change its records. Default: `POST /route/:id` for a header key, none for a business key, otherwise `Class.method`.
+   * The operation name, which is part of the stored key. When you rename a method or route that has no business key,
+   * set the old name here, or retries run again. Do not add it to a method with a business key: that would change
+   * its records. By default, a route with a header key is named like `POST /route/:id`, a method with a business key
+   * has no name, and any other is named `Class.method`.
    */
   readonly name?: string;
   /**

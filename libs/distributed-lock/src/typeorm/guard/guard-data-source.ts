@@ -107,8 +107,8 @@ export interface GuardOptions {
   readonly staleWrites?: 'refuse' | 'count';
   /**
    * When the previous owner is fenced off. `true` (default): before your method runs, in every database with
-   * entities for the key. `false`: before its first statement to this database, which spares unused
-   * databases. For a database per tenant, use `tenant` instead.
+   * entities for the key. `false`: only before your method's first statement to this database, so a call that does
+   * not use it sends nothing there. For a database per tenant, use `tenant` instead.
    */
   readonly fenceOnAcquire?: boolean;
   /**
@@ -117,9 +117,10 @@ export interface GuardOptions {
    */
   readonly replicaReads?: 'refuse' | 'allow';
   /**
-   * Handles the write of a row, or a copy, that was read before its lock was acquired. `warn` (default) logs
-   * once per call site. `refuse` rejects it. Under `strict` the default is to reject it if it sets a column that has
-   * changed since, and otherwise to warn. An object loaded under an earlier lock is always rejected.
+   * Handles the write of a row, or a copy, that was read before its lock was acquired. `warn` (default) logs once
+   * per call site. `refuse` rejects it. Under `strict`, the default rejects a write that sets a column that has
+   * changed since the read. No setting finds every lost update, so read inside the lock. An object loaded under an
+   * earlier lock is always rejected.
    */
   readonly readBeforeLock?: ReadBeforeLock;
   /**
@@ -142,9 +143,9 @@ export interface GuardOptions {
    */
   readonly tenant?: string;
   /**
-   * Prepares guarded statements once per connection on PostgreSQL, which saves most of the guard's cost.
-   * After a column changes its type, one write in a transaction may fail without effect. Ignored behind a
-   * pooler, or if a fenced entity has a `real` column. Default false.
+   * Prepares guarded statements once per connection on PostgreSQL, which saves most of the guard's cost. After a
+   * migration changes the type of a column, one write in a transaction may fail. It has had no effect, so retry that
+   * transaction. Ignored behind a pooler, or if a fenced entity has a `real` column. Default false.
    */
   readonly preparedStatements?: boolean;
   /**
@@ -159,9 +160,10 @@ export interface GuardOptions {
    */
   readonly resume?: 'explicit' | 'guess';
   /**
-   * Returns the manager of the current transaction, for nestjs-cls (`() => host.tx`) and typeorm-transactional (`() => dataSource.manager`).
-   * It is called before each lock, also outside transactions. A call that resumes a lock this way is provisional until its first
-   * statement in that transaction.
+   * Returns the manager of the current transaction, for nestjs-cls (`() => host.tx`) and typeorm-transactional (`()
+   * => dataSource.manager`). It is called before each lock, also outside transactions. The async context can be
+   * wrong, so a call that resumes a lock this way counts as part of that transaction only from its first statement
+   * in it.
    */
   readonly currentManager?: () => EntityManager | QueryRunner | undefined;
 }
