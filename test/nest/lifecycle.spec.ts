@@ -220,6 +220,7 @@ describe('an application that nothing closes at a deploy', () => {
     const warned = jest.spyOn(Logger.prototype, 'warn').mockImplementation(() => undefined);
     const clock = new ManualClock();
     const app = await boot([DistributedLockModule.forRoot({ store: memoryStore(), clock })]);
+    warned.mockClear(); // The boot has warned of the memory store.
     const lock = (): Promise<void> => app.get(LockService).withLock('invoice:1', () => Promise.resolve());
     await lock();
     expect(warned).not.toHaveBeenCalled();
