@@ -102,6 +102,8 @@ describeWithServers(
             'typeorm',
             '@nestjs/typeorm',
             'ioredis',
+            'mongodb',
+            'mongoose',
             'better-sqlite3',
             missing,
           ]);
@@ -115,17 +117,30 @@ describeWithServers(
             'all is well',
           );
 
+          const loaded = project.run(`
+            import { createRequire } from 'node:module';
+            import '${NAME}';
+            import '${NAME}/orm';
+            console.log(Object.keys(createRequire(import.meta.url).cache).filter((file) => file.includes('mongodb')));
+          `);
+          expect(loaded.output).toBe('[]\n');
+
           writeFileSync(join(project.folder, 'application.mjs'), APPLICATION);
           const output = mkdtempSync(join(library.folder, 'bundle-')); // no node_modules in reach
           BUNDLERS[bundler](project, output);
           const { host } = new URL(database.place);
-          const unusable = [`redis://${host}`, `${scheme}://${host}/none`, 'sqlite:locks.db'];
+          const unusable = [
+            `redis://${host}`,
+            `${scheme}://${host}/none`,
+            'sqlite:locks.db',
+            `mongodb://${host}`,
+          ];
           expect(
             JSON.parse(run(process.execPath, ['bundle.cjs', database.place, ...unusable], output)),
           ).toEqual({
             responses: ['invoice:1', 'invoice:1'],
             charges: 1,
-            advice: ['ioredis', missing, 'better-sqlite3'].map((name) => `npm install ${name}`),
+            advice: ['ioredis', missing, 'better-sqlite3', 'mongodb'].map((name) => `npm install ${name}`),
           });
         },
       );

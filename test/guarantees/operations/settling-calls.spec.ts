@@ -38,7 +38,7 @@ describeOn(
     beforeAll(async () => {
       records = await start();
       place = records.place!;
-      if (place.startsWith('redis:')) return;
+      if (/^(?:redis|mongodb):/.test(place)) return;
       await createLockTables(databaseAt(place));
       await createLockTables(databaseAt(place), { only: 'journal' });
     });

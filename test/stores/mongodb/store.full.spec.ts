@@ -21,7 +21,12 @@ import { eventually } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import { runCommand } from '../../support/processes/command-line.js';
 import { certificates } from '../../support/servers/certificates.js';
-import { describeWithServers, startMongoDb, type TestServer } from '../../support/servers/index.js';
+import {
+  describeWithServers,
+  startMongoDb,
+  startProxy,
+  type TestServer,
+} from '../../support/servers/index.js';
 import { NEWEST_STRICT } from '../../support/strict.js';
 
 const TIMEOUT_MS = 30_000;
@@ -73,6 +78,17 @@ describeWithServers(['mongodb'], 'a standalone MongoDB', () => {
     ]);
     await locks.close();
     expect(await own.db().command({ ping: 1 })).toMatchObject({ ok: 1 });
+  });
+
+  it('opens on a client whose first attempt to connect has failed', async () => {
+    const proxy = opened.server(await startProxy(server.port));
+    const late = new MongoClient(`mongodb://127.0.0.1:${proxy.port}/app?serverSelectionTimeoutMS=2000`);
+    opened.atEnd(() => late.close());
+    const store = opened.store(mongodbStore({ database: late }));
+    proxy.cut();
+    await expect(store.open!()).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
+    await proxy.heal();
+    await expect(store.open!()).resolves.toBeUndefined();
   });
 
   it.each(['$token', '$$NOW', '$5 off'])('takes %s as text', async (text) => {
@@ -172,7 +188,7 @@ describeWithServers(['mongodb'], 'a standalone MongoDB', () => {
     ['app:hunter2/x@HOST/app', 'percent-encode'],
     ['app:x@hunter2@HOST/app', 'percent-encode'],
     ['app:hunter2%@HOST/app', 'is invalid'],
-    ['app:hunter2@HOST/app?sslmode=require', 'sslmode'],
+    ['app:hunter2@HOST/app?sslmode=require', 'supported'],
   ])('explains mongodb://%s without the password', async (rest, advice) => {
     const opening = storesAt(`mongodb://${rest.replace('HOST', `127.0.0.1:${server.port}`)}`).then(
       ({ locks }) => opened.store(locks).open?.(),

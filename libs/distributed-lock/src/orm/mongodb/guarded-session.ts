@@ -1,9 +1,18 @@
 // The session that the work of a fenced transaction gets. With the driver's own session, two things would write without the
 // fence after a rollback: the driver sends a late command outside the transaction, and a Mongoose document drops an ended session.
 
-import { OutsideTransactionError } from '../../core/index.js';
-import { type DriverSession, isMongoose, type MongoConnection } from '../../stores/mongodb/index.js';
-import type { TransactionScope } from '../transaction-scope.js';
+import { LockConfigInvalidError, OutsideTransactionError } from '../../core/index.js';
+import {
+  BOOT_TIMEOUT_MS,
+  type DriverSession,
+  isMongoose,
+  type MongoConnection,
+  type MongoServer,
+} from '../../stores/mongodb/index.js';
+import { TransactionScope } from '../transaction-scope.js';
+
+/** No SQL passes through the scope, so its dialect has no effect. */
+export const newScope = (): TransactionScope => new TransactionScope('postgres');
 
 /** @param beforeCommand called for each command of the work, in the async context of its caller. It may throw */
 export function guardedSession(
@@ -46,6 +55,18 @@ export function guardedSession(
     get: (target, name): unknown => Reflect.get(Object.hasOwn(overrides, name) ? overrides : target, name),
   });
   return guarded;
+}
+
+/** @throws {LockConfigInvalidError} this version of the driver sends a command that the guard does not see */
+export async function requireGuardable(server: MongoServer): Promise<void> {
+  const own = (await server.db()).client.startSession();
+  let isSeen = false;
+  const session = guardedSession(own, newScope(), () => (isSeen = true));
+  await server.send({ ping: 1 }, BOOT_TIMEOUT_MS, { session }).finally(() => own.endSession());
+  if (!isSeen)
+    throw new LockConfigInvalidError(
+      'FencedMongoDatabase cannot guard the sessions of this driver. Use mongodb 6 or 7.',
+    );
 }
 
 /**

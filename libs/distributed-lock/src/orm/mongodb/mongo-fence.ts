@@ -25,6 +25,7 @@ import {
   voidTransaction,
 } from '../../sql/fence/index.js';
 import { COMMANDS_AT_ONCE, FenceDocuments, type MongoServer } from '../../stores/mongodb/index.js';
+import { requireGuardable } from './guarded-session.js';
 
 /** Events and the dashboard show it in place of an entity's name. */
 const NAME = 'fenced transactions';
@@ -35,9 +36,7 @@ type Key = Pick<Lease, 'key' | 'qualifiedKey'>;
 export class MongoFence implements Fence {
   readonly raisesAtOnce = COMMANDS_AT_ONCE;
   readonly documents: FenceDocuments;
-  readonly opening = new Opening(() =>
-    runOutside(() => this.documents.open().then(() => this.#namespaces.sign())),
-  );
+  readonly opening = new Opening(() => runOutside(() => this.#open()));
   readonly #namespaces: NamespaceWatch;
   readonly #tenantKeys: TenantKeys;
   readonly #raised = new WeakSet<Lease['hold']>();
@@ -116,6 +115,12 @@ export class MongoFence implements Fence {
   async findStale(owners: readonly PinOwner[]): Promise<PinOwner | undefined> {
     const newest = await Promise.all(owners.map((owner) => this.#newestOwner(owner)));
     return owners.find(({ token }, i) => token < (newest[i]?.token ?? 0));
+  }
+
+  async #open(): Promise<void> {
+    await this.documents.open();
+    await requireGuardable(this.server);
+    await this.#namespaces.sign();
   }
 
   /** Null if it cannot be read: it only explains a transaction that has failed already. */

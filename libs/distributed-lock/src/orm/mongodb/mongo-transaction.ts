@@ -28,8 +28,7 @@ import {
 } from '../../stores/mongodb/index.js';
 import { includesOwner, type Nesting } from '../nesting.js';
 import { assertHeld, isNeeded, neededLeases, type Owners } from '../owners.js';
-import { TransactionScope } from '../transaction-scope.js';
-import { guardedSession, throughMongoose } from './guarded-session.js';
+import { guardedSession, newScope, throughMongoose } from './guarded-session.js';
 import type { MongoFence } from './mongo-fence.js';
 
 const TIMEOUT_MS = 5_000;
@@ -50,8 +49,7 @@ export interface Surroundings {
 }
 
 export class MongoTransaction {
-  /** No SQL passes through the scope, so its dialect has no effect. */
-  readonly #scope = new TransactionScope('postgres');
+  readonly #scope = newScope();
 
   constructor(
     private readonly surroundings: Surroundings,

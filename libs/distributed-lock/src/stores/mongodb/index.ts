@@ -1,5 +1,5 @@
 export { type DriverSession, isMongoose, MONGO_CODES, mongoCodeOf, type MongoConnection } from './driver.js';
 export { FenceDocuments } from './fence-documents.js';
-export { COMMANDS_AT_ONCE, MAJORITY, MongoServer } from './server.js';
+export { BOOT_TIMEOUT_MS, COMMANDS_AT_ONCE, MAJORITY, MongoServer } from './server.js';
 export { mongodbIdempotencyStore, mongodbStore, type MongodbStoreOptions } from './stores.js';
 export { storesInMongo } from './stores-at-url.js';

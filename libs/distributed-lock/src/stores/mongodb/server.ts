@@ -150,11 +150,13 @@ export class MongoServer {
   /** Runs a boot check, and turns its failure into an error with advice and without secrets. */
   async checking<T>(check: () => Promise<T>): Promise<T> {
     try {
+      const db = await this.db();
       // An older driver ignores timeouts, and may send a command in the async context of another call.
-      if (!('timeoutMS' in (await this.db())))
+      if (!('timeoutMS' in db))
         throw new LockConfigInvalidError(
           'The MongoDB driver is too old. Install mongodb 6.11 or Mongoose 8.9, or later.',
         );
+      await db.client.connect(); // After a failed first attempt, the driver does not connect by itself again.
       return await check();
     } catch (error) {
       if (isLockError(error)) throw error;
