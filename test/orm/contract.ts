@@ -249,6 +249,21 @@ export function transactions(bank: Bank): void {
     expect([await balance(), errors]).toEqual([101, client.nested ? [DECLINED] : []]);
   });
 
+  it('commits after a savepoint has undone a failed statement', async () => {
+    const { locks, db, client } = await bank.replica();
+    const { id, key, balance } = await bank.account();
+    const work = async (tx: unknown) => {
+      await client.execute(tx, 'SAVEPOINT mine');
+      const [{ status }] = await Promise.allSettled([
+        client.execute(tx, `INSERT INTO account VALUES (${id}, 0)`),
+      ]);
+      await client.execute(tx, 'ROLLBACK TO SAVEPOINT mine');
+      await deposit(client, tx, id, 1);
+      return status;
+    };
+    expect([await locks.withLock(key, () => db.transaction(work)), await balance()]).toEqual(['rejected', 1]);
+  });
+
   it('rejects a statement that would end the transaction, even if the work swallows that', async () => {
     const { locks, db, client } = await bank.replica();
     const { id, key, balance } = await bank.account();

@@ -1,6 +1,6 @@
 // One transaction on postgres.js, for the adapters of Kysely and Drizzle.
 //
-// When a session ends, postgres.js reuses its connection object for the next one, and does not stop its old user. A
+// When a session ends, version 3 reuses its connection object for the next one, and does not stop its old user. A
 // later statement then crashes the process, or runs in another caller's session, without the fence. Only `begin()`
 // reports that end, so each transaction begins there, and sends nothing afterwards.
 
@@ -21,7 +21,7 @@ export interface PostgresJs {
   readonly options: {
     readonly transform: { readonly column: { readonly from?: (name: string) => string } };
   };
-  begin(mode: string, work: (sql: { readonly unsafe: Unsafe }) => Promise<never>): Promise<unknown>;
+  begin(mode: string, work: (sql: { readonly unsafe: Unsafe }) => Promise<unknown>): Promise<unknown>;
   reserve: (...args: unknown[]) => Promise<unknown>;
 }
 
@@ -36,15 +36,15 @@ export async function postgresJsTransaction(
   work: (unsafe: Unsafe) => Promise<unknown>,
 ): Promise<void> {
   const session = new Session();
-  await session.begin(pool, isolation ? `ISOLATION LEVEL ${isolation}` : '');
   try {
-    watch?.(session);
-    await work(session.unsafe);
+    await pool.begin(isolation ? `ISOLATION LEVEL ${isolation}` : '', ({ unsafe }) => {
+      watch?.(session);
+      return session.run(unsafe, work);
+    });
   } catch (error) {
-    await session.end('ROLLBACK').catch(() => undefined); // it fails only if the session has ended
+    session.lose(error as Error);
     throw error;
   }
-  await session.end('COMMIT');
 }
 
 /** Undoes the option `transform`, such as `postgres.camel`, for our own statements. */
@@ -61,51 +61,44 @@ export function withColumnNames({ options }: PostgresJs, query: AdapterQuery): A
 /** Emits `error` when the session ends, as the connections of other drivers do. */
 class Session extends EventEmitter {
   readonly #pending = new Set<PostgresJsQuery>();
-  #send!: Unsafe;
-  #endedBy: Error | undefined;
+  #lostBy: Error | undefined;
+  #hasEnded = false;
 
-  begin(pool: PostgresJs, mode: string): Promise<void> {
-    return new Promise((resolve, reject) => {
-      const begun = pool.begin(mode, ({ unsafe }) => {
-        this.#send = unsafe;
-        resolve();
-        // If this settled, postgres.js would send COMMIT or ROLLBACK even after the session. It takes the connection
-        // back as soon as the server reports the end of the transaction.
-        return new Promise(() => undefined);
+  async run(send: Unsafe, work: (unsafe: Unsafe) => Promise<unknown>): Promise<void> {
+    try {
+      await work((...args) => {
+        if (this.#lostBy || this.#hasEnded) throw this.#lostBy ?? new Error('The transaction has ended.');
+        return this.#track(send(...args));
       });
-      begun.catch((error: Error) => {
-        reject(error);
-        this.#lose(error);
-      });
-    });
+    } finally {
+      this.#hasEnded = true;
+      // If this settled, postgres.js would send COMMIT or ROLLBACK after the session. begin() rejects by itself.
+      if (this.#lostBy) await new Promise(ignore);
+    }
   }
 
-  readonly unsafe: Unsafe = (...args) => {
-    if (this.#endedBy) throw this.#endedBy;
-    const query = this.#send(...args);
+  lose(error: Error): void {
+    this.#lostBy ??= error;
+    // Version 3 never settles the statements that it has queued.
+    for (const query of this.#pending) query.reject(error);
+    if (!this.#hasEnded && this.listenerCount('error') > 0) this.emit('error', error);
+  }
+
+  #track(query: PostgresJsQuery): PostgresJsQuery {
     this.#pending.add(query);
     const forget = (): unknown => this.#pending.delete(query);
     // The query's own then() would send it before the caller has chosen its form, such as a cursor.
     void Promise.prototype.then.call(query, forget, (error: Error) => {
       forget();
-      if (endsSession(error)) this.#lose(error);
+      if (endsSession(error)) this.lose(error);
     });
-    return query;
-  };
-
-  async end(statement: 'COMMIT' | 'ROLLBACK'): Promise<void> {
-    const query = this.unsafe(statement);
-    this.#endedBy = new Error('The transaction has ended.');
-    await query;
-  }
-
-  #lose(error: Error): void {
-    this.#endedBy ??= error;
-    // postgres.js never settles the statements that it has queued.
-    for (const query of this.#pending) query.reject(error);
-    if (this.listenerCount('error') > 0) this.emit('error', error);
+    // Through these methods, of versions 3 and 4, begin() learns of a failed statement. It would then roll back, even
+    // if the work has recovered through a savepoint.
+    return Object.assign(query, { catch: ignore, watch: ignore });
   }
 }
+
+function ignore(): void {}
 
 /** A statement gets such an error shortly before `begin()` does. */
 function endsSession(error: Error & { readonly severity?: string }): boolean {
