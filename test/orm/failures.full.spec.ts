@@ -148,6 +148,8 @@ async function brokenConnection(cell: Cell, fault: Fault, step: Step): Promise<v
   // The pool notices its broken connections during this round trip, or in the turn of the event loop that ends it.
   expect(await payment.balance()).toBe(0);
   await nextTurn();
+  // postgres.js 3 notices only at `close`, a turn after `error`. It never settles a BEGIN that it sends in between.
+  await nextTurn();
   await payment.call({
     beforeWrite: () => armAt('a statement'),
     afterWrite: () => {

@@ -13,6 +13,8 @@ import { type AdapterOptions, type AdapterQuery, hasMethod } from '../adapter.js
 export interface PostgresJsQuery extends Promise<unknown[]> {
   values(): unknown;
   reject(error: unknown): void;
+  /** Version 4 only. */
+  readonly watch?: (...handlers: unknown[]) => unknown;
 }
 
 export type Unsafe = (sql: string, ...rest: unknown[]) => PostgresJsQuery;
@@ -92,9 +94,13 @@ class Session extends EventEmitter {
       forget();
       if (endsSession(error)) this.lose(error);
     });
-    // Through these methods, of versions 3 and 4, begin() learns of a failed statement. It would then roll back, even
+    // begin() learns of a failed statement by catch(), or in version 4 by watch(null, …). It would then roll back, even
     // if the work has recovered through a savepoint.
-    return Object.assign(query, { catch: ignore, watch: ignore });
+    const { watch } = query;
+    return Object.assign(query, {
+      catch: ignore,
+      watch: (...handlers: unknown[]) => handlers[0] && watch?.apply(query, handlers),
+    });
   }
 }
 
