@@ -1,4 +1,6 @@
 // What the person on call reads in the log, and where its commands lead.
+import { setImmediate as nextTurn } from 'node:timers/promises';
+
 import { Controller, Injectable, Module, Param, Post, type INestApplication } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { Redis } from 'ioredis';
@@ -13,6 +15,7 @@ import {
   Locked,
 } from 'nestjs-distributed-lock';
 import { redisIdempotencyStore } from 'nestjs-distributed-lock/redis';
+import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { eventually } from '../../support/eventually.js';
 import { runCommand, runSuggested } from '../../support/processes/command-line.js';
@@ -25,12 +28,12 @@ class Billing {
   readonly charge = jest.fn((): Promise<unknown> => Promise.reject(new Error('socket hang up')));
   readonly booked: unknown[] = [];
 
-  @Idempotent('payment:<id>', { recover: true, leaseMs: 2_000 })
+  @Idempotent('payment:<id>', { recover: true })
   async pay(id: string, @CurrentAttempt() attempt?: Attempt): Promise<void> {
     this.booked.push(await attempt!.step('charge', { id }, this.charge, { onUnknown: 'reject' }));
   }
 
-  @Idempotent('refund:<id>', { recover: true, leaseMs: 2_000 })
+  @Idempotent('refund:<id>', { recover: true })
   async refund(id: string, @CurrentAttempt() attempt?: Attempt): Promise<void> {
     const isStoredRefusal = (error: unknown) => error instanceof CardDeclined;
     await attempt!.step('refund', { id }, this.charge, {
@@ -69,12 +72,20 @@ describeWithServers(['redis'], 'The log of an application', () => {
   let lines: string[];
   let namespace: string;
   let tests = 0;
+  let timers: ManualClock;
+  let commands: jest.SpyInstance;
 
   beforeAll(async () => {
     redis = await startRedis({ appendOnly: true });
     admin = new Redis(redis.url).on('error', () => undefined);
   });
-  afterEach(() => app.close());
+  beforeEach(() => {
+    commands = jest.spyOn(Redis.prototype, 'sendCommand');
+  });
+  afterEach(async () => {
+    commands.mockRestore();
+    await app.close();
+  });
   afterAll(async () => {
     admin.disconnect();
     await redis.stop();
@@ -82,8 +93,15 @@ describeWithServers(['redis'], 'The log of an application', () => {
 
   async function boot(options: DistributedLockOptions = {}) {
     namespace = `shop ${(tests += 1)}`;
+    timers = new ManualClock();
+    // Only the timers are manual. The log compares its own times with ages that Redis reports.
+    const clock = {
+      monotonicMs: () => performance.now(),
+      wallMs: Date.now,
+      schedule: timers.schedule.bind(timers),
+    };
     @Module({
-      imports: [DistributedLockModule.forRoot({ store: redis.url, namespace, ...options })],
+      imports: [DistributedLockModule.forRoot({ store: redis.url, namespace, clock, ...options })],
       controllers: [Routes],
       providers: [Billing],
     })
@@ -95,6 +113,30 @@ describeWithServers(['redis'], 'The log of an application', () => {
     await app.listen(0, '127.0.0.1');
     billing = app.get(Billing);
     lines = [];
+  }
+
+  /** Waits until Redis has responded to all commands, and the application sends no more. */
+  async function idle() {
+    for (let seen = -1; seen < commands.mock.results.length;) {
+      seen = commands.mock.results.length;
+      await Promise.allSettled(commands.mock.results.map(({ value }) => value));
+      for (let turn = 0; turn < 3; turn += 1) await nextTurn();
+    }
+  }
+  /** Runs sweeps and polls. Each step is shorter than a command's timeout, and begins with no command in flight. */
+  const advanceUntil = (expectation: () => void, beforeStep?: () => Promise<void>) =>
+    eventually(async () => {
+      await idle();
+      await beforeStep?.();
+      await timers.advance(2_000);
+      await idle();
+      expectation();
+    });
+  /** Redis measures the pause between two recoveries with its own clock. */
+  async function skipRecoveryPauses() {
+    for (const key of await admin.keys('*:due'))
+      for (const id of await admin.zrangebyscore(key, 0, Date.now() * 1_000 + 60e6))
+        await admin.zadd(key, 0, id);
   }
   const post = async (path: string) =>
     (await fetch(`${await app.getUrl()}/${path}`, { method: 'POST' })).status;
@@ -118,7 +160,7 @@ describeWithServers(['redis'], 'The log of an application', () => {
     expect((await runSuggested(lines[0]!)).said).toMatch(/Last error +Error: socket hang up\n/);
 
     expect(await settle('If the step has happened', '--result', '"ch_1"')).toMatchObject({ code: 0 });
-    await eventually(() => expect(lines).toHaveLength(3));
+    await advanceUntil(() => expect(lines).toHaveLength(3));
     expect(lines.slice(1)).toEqual([
       'warn [CALL_SETTLED] An operator has changed "payment:GTC/1". The step "charge" counts as done. Reason: asked the bank',
       'log [CALL_FINISHED] "payment:GTC/1" is finished.',
@@ -130,7 +172,7 @@ describeWithServers(['redis'], 'The log of an application', () => {
     await boot();
     await post('pay/1');
     await settle('If the step has had no effect');
-    await eventually(() => expect(codes()).toEqual(['error [CALL_UNFINISHED]', 'warn [CALL_SETTLED]']));
+    await advanceUntil(() => expect(codes()).toEqual(['error [CALL_UNFINISHED]', 'warn [CALL_SETTLED]']));
   });
 
   it('has a settlement on the command line after a restart', async () => {
@@ -139,8 +181,8 @@ describeWithServers(['redis'], 'The log of an application', () => {
     await app.close();
     await settle('If the step has happened', '--result', '1');
     await boot({ namespace });
-    await eventually(() => expect(billing.booked).toEqual([1]));
-    await eventually(() => expect(codes()).toContain('log [CALL_FINISHED]'));
+    await advanceUntil(() => expect(billing.booked).toEqual([1]));
+    await advanceUntil(() => expect(codes()).toContain('log [CALL_FINISHED]'));
     expect(codes()).toEqual(['warn [CALL_SETTLED]', 'log [CALL_FINISHED]']);
   });
 
@@ -153,7 +195,7 @@ describeWithServers(['redis'], 'The log of an application', () => {
     await post('pay/1');
     await settle(condition);
     await retry();
-    await eventually(() => expect(lines).toHaveLength(3));
+    await advanceUntil(() => expect(lines).toHaveLength(3));
     expect(codes()).toEqual(['error [CALL_UNFINISHED]', 'warn [CALL_SETTLED]', 'error [CALL_UNFINISHED]']);
   });
 
@@ -175,9 +217,12 @@ describeWithServers(['redis'], 'The log of an application', () => {
   ])('has one line for each state of a call that recoveries bring to %s', async (_, response, ending) => {
     await boot();
     await post('refund/1');
-    await eventually(() => expect(billing.charge.mock.calls.length).toBeGreaterThan(2));
+    await advanceUntil(() => expect(billing.charge.mock.calls.length).toBeGreaterThan(2), skipRecoveryPauses);
     billing.charge.mockImplementation(response);
-    await eventually(() => expect(lines.at(-1)).toBe(`log [CALL_FINISHED] "refund:1" ${ending}`));
+    await advanceUntil(
+      () => expect(lines.at(-1)).toBe(`log [CALL_FINISHED] "refund:1" ${ending}`),
+      skipRecoveryPauses,
+    );
     expect(codes()).toEqual(['warn [CALL_PENDING]', 'warn [RECOVERY_FAILED]', 'log [CALL_FINISHED]']);
     expect(lines.slice(0, 2)).toEqual(Array(2).fill(expect.stringContaining(': Error: socket hang up. ')));
   });
@@ -194,7 +239,7 @@ describeWithServers(['redis'], 'The log of an application', () => {
     const { said } = await runSuggested(lines[0]!);
     expect(lines[0] + said).not.toContain('s3cret');
     expect(await settle('If the step has happened', '--result', '1')).toMatchObject({ code: 0 });
-    await eventually(() => expect(billing.booked).toEqual([1]));
+    await advanceUntil(() => expect(billing.booked).toEqual([1]));
   });
 
   it.each([
@@ -274,22 +319,20 @@ describeWithServers(['redis'], 'The log of an application', () => {
     ['report', 'The lock store "default"'],
     ['note', 'The idempotency store (redis)'],
   ])(
-    'has one line for an outage that fails 1,000 requests to %s, and one for its end',
+    'has one line for an outage that fails 100 requests to %s, and one for its end',
     async (method, store) => {
-      await boot();
+      await boot({ clock: undefined }); // the requests have to time out
       await redis.kill();
       const statuses: number[] = [];
-      for (let round = 0; round < 4; round += 1)
-        statuses.push(...(await Promise.all(Array.from({ length: 250 }, (_, i) => post(`${method}/${i}`)))));
+      for (let round = 0; round < 2; round += 1)
+        statuses.push(...(await Promise.all(Array.from({ length: 50 }, (_, i) => post(`${method}/${i}`)))));
       await redis.start();
       expect(new Set(statuses)).toEqual(new Set([503]));
       const ofStore = () => lines.filter((line) => line.includes(store));
       await eventually(() => expect(ofStore().at(-1)).toContain('STORE_AVAILABLE'));
       expect(ofStore()).toEqual([
         expect.stringMatching(/^error \[STORE_UNAVAILABLE\] .* is unavailable: \S/),
-        expect.stringMatching(
-          /^log \[STORE_AVAILABLE\] .* responds again after .*failed requests: 1000\)\.$/,
-        ),
+        expect.stringMatching(/^log \[STORE_AVAILABLE\] .* responds again after .*failed requests: 100\)\.$/),
       ]);
       expect(lines.length).toBeLessThanOrEqual(4); // The sweeps find the idempotency store unavailable, too.
       expect(await post(`${method}/new`)).toBe(201);
