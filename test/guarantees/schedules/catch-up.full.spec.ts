@@ -94,18 +94,20 @@ describe.each(
         };
         const expected: string[] = [];
         const counts = { caughtUp: 0, repeated: 0 };
-        /** The next tick that the store expects to run. Starting a tick records the following one as expected. */
+        /** The next tick that the store expects to run. A boot, or the start of a tick, records the following tick as expected. */
         let expectedMs: number | undefined;
 
         for (const [i, step] of fc.sample(round, { seed: SEED + cron.length, numRuns: ROUNDS }).entries()) {
           const tickMs = tickAt(i);
           let state: string | undefined;
+          let isNextExpected = false;
           const start = () => {
             expected.push(iso(tickMs));
             [state, expectedMs] = [step.fails ? 'failed' : 'done', tickAt(i + 1)];
           };
           const bootAndCatchUp = async (indexes: number[], atMs: number) => {
             await boot(indexes, atMs, step.fails);
+            isNextExpected ||= indexes.length > 0;
             if (indexes.length > 0 && !state && expectedMs !== undefined && atMs - expectedMs < historyMs) {
               start();
               counts.caughtUp += 1;
@@ -114,6 +116,7 @@ describe.each(
           };
 
           for (const index of [...up]) if (!step.up.includes(index)) await stop(index);
+          if (step.up.some((index) => !up.has(index))) expectedMs = tickMs;
           await boot(
             step.up.filter((index) => !up.has(index)),
             tickMs - HOUR,
@@ -126,9 +129,10 @@ describe.each(
           }
           if (step.isEmptied && lockServer.kind === 'redis') {
             await redisCommand(server.port, 'FLUSHALL');
-            [state, expectedMs] = [state && 'unknown', undefined];
+            [state, expectedMs, isNextExpected] = [state && 'unknown', undefined, false];
           }
           await bootAndCatchUp(step.booting, tickMs + 2 * HOUR);
+          if (isNextExpected) expectedMs = tickAt(i + 1);
           for (const index of up)
             await eventually(async () =>
               expect(await replicas[index]!.do('lastTick', tickMs + 3 * HOUR)).toEqual([
