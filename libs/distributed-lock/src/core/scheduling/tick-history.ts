@@ -214,7 +214,7 @@ export class TickReader {
   async #stateOf(tick: Tick): Promise<TickState> {
     const { locks, past } = this;
     const state = await new TickMarkers(locks, tick).currentState();
-    if (state !== 'unknown' || overdueAtMs(tick) > this.#nowMs) return state;
+    if (state !== 'unknown' || !(await this.shouldHaveResult(tick))) return state;
     this.#unstarted ??= (await findUnstartedTicks(locks, past)).map((one) => one.plannedAt.getTime());
     return this.#unstarted.includes(tick.plannedAt.getTime()) ? 'missed' : state;
   }

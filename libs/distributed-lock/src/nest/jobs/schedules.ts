@@ -42,6 +42,8 @@ interface DeclaredJob {
   readonly method: LockedMethod;
   readonly instance: object;
   readonly schedule: string;
+  /** The job's keys, once they have turned out to be the same in every run. */
+  fixedKeys?: string;
 }
 
 const declaredJobs = new WeakMap<LockService, DeclaredJob[]>();
@@ -153,11 +155,16 @@ function identityOf(
   planned: PlannedRun,
   args: readonly unknown[],
 ): JobIdentity {
-  const keysOf = ({ method }: DeclaredJob): string =>
-    [method.keysOf(withDate(method, planned, args))]
+  const keysOf = (one: DeclaredJob): string => {
+    const { method, fixedKeys } = one;
+    if (fixedKeys !== undefined) return fixedKeys;
+    const keys = [method.keysOf(withDate(method, planned, args))]
       .flat()
       .map((key) => labelledKey(key).key)
       .join(' ');
+    if (keys === method.templates.map(({ text }) => text).join(' ')) one.fixedKeys = keys;
+    return keys;
+  };
   const nameOf = ({ method, instance }: DeclaredJob): string => storedNameOf(method, instance);
   const keys = keysOf(job);
   const { label, options } = job.method;
