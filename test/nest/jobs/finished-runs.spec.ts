@@ -19,7 +19,6 @@ import {
   lastState,
   MINUTE,
   report,
-  settled,
   sleep,
   until,
   useJobCluster,

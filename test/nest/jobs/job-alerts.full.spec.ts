@@ -153,7 +153,7 @@ const CASES: [string, string[], () => Promise<unknown>][] = [
     async () => {
       await boot([
         ...Array.from({ length: 100 }, (_, i) => report(DAILY, { name: `job-${i}` })),
-        report(DAILY, { work: fail }),
+        report(DAILY, { work: fail, name: 'its key', cron: { name: 'report' } }),
       ]);
       await advance(MINUTE);
     },

@@ -87,7 +87,7 @@ it.each([
   ['a long error', new Error('x'.repeat(100_000)), `Error: ${'x'.repeat(493)}`],
   ['an object without a prototype', Object.create(null), 'a value that has no text'],
 ])('stores a short text for %s', async (_, thrown, error) => {
-  const { jobs } = await cluster.boot(report(DAILY, { work: () => Promise.reject(thrown) }));
+  const { jobs } = await cluster.boot(report(DAILY, { work: () => Promise.reject(thrown as Error) }));
   await advance(MINUTE);
   expect((await jobs.history('report')).runs).toMatchObject([{ result: 'failed', error }]);
 });
