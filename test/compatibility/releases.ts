@@ -84,7 +84,12 @@ function checkOut(release: Release, application: string) {
     mkdirSync(dirname(join(root, file)), { recursive: true });
     writeFileSync(
       join(root, file),
-      readFileSync(join(REPOSITORY, file), 'utf8').replace(/(?<=')nestjs-distributed-lock[^']*/g, sourceOf),
+      readFileSync(join(REPOSITORY, file), 'utf8')
+        // A release may lack the entry point of a newer store, and is never asked to open it.
+        .replace(/^import .* from '(nestjs-distributed-lock.*)';$/gm, (line, name: string) =>
+          name in paths ? line : '',
+        )
+        .replace(/(?<=')nestjs-distributed-lock[^']*/g, sourceOf),
     );
   }
   return root;
