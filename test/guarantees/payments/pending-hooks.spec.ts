@@ -2,7 +2,7 @@
 import { Injectable } from '@nestjs/common';
 import { lockKey } from 'nestjs-distributed-lock';
 import { FencedBy } from 'nestjs-distributed-lock/typeorm';
-import { Column, Entity, type EntityManager } from 'typeorm';
+import { Column, Entity, type EntityManager, Not, UpdateDateColumn, VersionColumn } from 'typeorm';
 
 import {
   PaymentFlow,
@@ -25,6 +25,9 @@ class Sale extends PendingPayment {
   @Column('int', { default: 0 }) fee?: number;
   @Column('simple-json') tags!: string[];
   @Column(() => Split) split!: Split;
+  @Column('decimal', { precision: 8, scale: 2, default: 0 }) rate?: number | string;
+  @VersionColumn() version?: number;
+  @UpdateDateColumn() updatedAt?: Date;
 }
 
 type Hook = (manager: EntityManager, row: Sale) => Promise<unknown>;
@@ -155,6 +158,91 @@ describeOnEachDialect('a hook', (_, kind) => {
     flow[hook] = works;
     await after(MINUTE);
     expect([await problems(), await cents(), (await flow.read(id)).status]).toEqual([[], left, status]);
+  });
+});
+
+describeOnEachDialect('a write of a hook to its own row', (_, kind) => {
+  async function sales() {
+    const { app } = await boot({ kind, entities: [Sale], seed: async () => undefined, providers: [Sales] });
+    const flow = app.get(Sales);
+    let requests = 0;
+    const sell = () =>
+      flow.start({ subjectId: 'o', requestId: `${requests++}`, tags: [], split: { seller: 0, tax: 0 } });
+    return { flow, sell };
+  }
+
+  it('fails before anything is sent, if reserve() updates a row that is not inserted yet', async () => {
+    const { flow, sell } = await sales();
+    const send = jest.spyOn(flow, 'send');
+    const hooks: Hook[] = [
+      (manager, { id }) => manager.update(Sale, id, { fee: 7 }),
+      (manager, { id }) => manager.update('Sale', [id], { fee: 7 }),
+      (manager, { id }) => manager.getRepository(Sale).update({ id }, { split: { tax: 7 } }),
+      (manager, { subjectId, requestId }) => manager.update(Sale, { subjectId, requestId }, { fee: 7 }),
+      (manager, { id }) => manager.increment(Sale, { id }, 'fee', 7),
+      (manager, { id }) => manager.decrement(Sale, { id }, 'fee', 7),
+    ];
+    for (flow.reserve of hooks) await expect(sell()).rejects.toThrow('Assign to the row instead');
+    expect(send).not.toHaveBeenCalled();
+  });
+
+  it('lets reserve() count and update earlier payments, and repeat an assignment', async () => {
+    const { flow, sell } = await sales();
+    flow.reserve = async (manager, row) => {
+      row.fee = 10 + (await manager.count(Sale));
+      await manager.update(Sale, row.id, { fee: row.fee });
+      await manager.update(Sale, { subjectId: 'o', id: Not(row.id) }, { tags: [row.id] });
+    };
+    const [first, second] = [await sell(), await sell()];
+    expect([await flow.read(first.id), second]).toMatchObject([
+      { fee: 10, tags: [second.id] },
+      { fee: 11, tags: [] },
+    ]);
+  });
+
+  it('lists the row if an assignment and the manager disagree, and books it if they agree', async () => {
+    const { flow, sell } = await sales();
+    flow.report = { status: 'SUCCEEDED' };
+    for (const [assign, ...writes] of WRITES) {
+      for (const write of writes) {
+        const { id } = await sell();
+        const writing =
+          (n: number): Hook =>
+          async (manager, row) => {
+            assign!(manager, row, 1);
+            await write(manager, row, n);
+          };
+        flow.hook = writing(2);
+        await expect(flow.settle(id)).rejects.toThrow('Use only one of the two');
+        expect(await flow.problems()).toMatchObject([{ id, problem: 'booking-failed', fee: 0 }]);
+        flow.hook = writing(1);
+        expect(await flow.settle(id)).toMatchObject({ status: 'SUCCEEDED', problem: null });
+      }
+    }
+  });
+
+  it('may save the row, although the database converts a value and counts versions', async () => {
+    const { flow, sell } = await sales();
+    const { id } = await sell();
+    flow.hook = async (manager, row) => {
+      row.rate = '1.5';
+      await manager.save(row);
+      await manager.increment(Sale, { id }, 'fee', 4);
+      row.split.tax = 2;
+    };
+    await flow.resolve(id, 'SUCCEEDED');
+    const { rate, fee, split } = (await flow.read(id))!;
+    expect([Number(rate), fee, split.tax]).toEqual([1.5, 4, 2]);
+  });
+
+  it('reaches confirm() from reserve(), when late money is booked', async () => {
+    const { flow, sell } = await sales();
+    const { id } = await sell();
+    await flow.resolve(id, 'FAILED');
+    flow.reserve = async (_, row) => (row.fee = 3);
+    flow.confirm = (manager) => manager.increment(Sale, { id, status: 'FAILED' }, 'fee', 4);
+    await flow.resolve(id, 'SUCCEEDED');
+    expect(await flow.read(id)).toMatchObject({ status: 'SUCCEEDED', fee: 7 });
   });
 });
 

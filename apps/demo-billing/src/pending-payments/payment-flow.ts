@@ -13,6 +13,7 @@ import {
   Not,
   type EntityManager,
   type EntityMetadata,
+  type EntityTarget,
   type ObjectLiteral,
 } from 'typeorm';
 
@@ -232,7 +233,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     row.overdueAtMs = now + this.overdueAfterMs;
     row.providerStatus = row.providerId = row.detail = row.problem = row.finishedAtMs = null;
     await this.#transaction(async (manager) => {
-      await this.reserve(manager, row);
+      await this.#reserveNew(manager, row);
       await this.#rows(manager).insert(row);
       await this.#unlistRetried(manager, request);
     });
@@ -241,6 +242,32 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     this.#recentRequests++;
     const report = await this.send(row).catch((error: unknown) => this.#log('warn', row, error));
     return report ? this.#record(row, report, now) : row;
+  }
+
+  /** Runs `reserve()` before the INSERT, so that it can count the earlier payments. Throws if that loses an update. */
+  async #reserveNew(manager: EntityManager, row: Row): Promise<void> {
+    const { tablePath, columns } = this.entityMetadata;
+    const namesRow = (where: unknown): boolean => {
+      const { id = where, subjectId, requestId } = Object(where) as Partial<PendingPayment>;
+      return id === row.id || (subjectId === row.subjectId && requestId === row.requestId);
+    };
+    const isAssigned = (values: ObjectLiteral): boolean =>
+      columns.every((column) => {
+        const value: unknown = column.getEntityValue(values);
+        return value === undefined || isDeepStrictEqual(value, column.getEntityValue(row));
+      });
+    for (const [target, where, values] of await updatesDuring(manager, () => this.reserve(manager, row))) {
+      const isOwnTable = this.db.hasMetadata(target) && this.db.getMetadata(target).tablePath === tablePath;
+      if (
+        isOwnTable &&
+        [where].flat().some(namesRow) &&
+        (typeof values === 'string' || !isAssigned(values))
+      ) {
+        throw new Error(
+          'reserve() has updated its payment, which is not inserted yet. Assign to the row instead.',
+        );
+      }
+    }
   }
 
   /** Removes one earlier `not-received` try with the same data from `problems()`, because this new try replaces it. */
@@ -308,7 +335,12 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     const previous = row.status;
     this.#finish(row, result);
     if (result === 'SUCCEEDED') {
-      if (previous !== 'PENDING') await this.#runHook('reserve', manager, row);
+      if (previous !== 'PENDING') {
+        await this.#runHook('reserve', manager, row);
+        // As for a new payment, confirm() finds in the table what reserve() has assigned, but not yet the result.
+        await this.#rows(manager).save(Object.assign(row, { status: previous }));
+        row.status = result;
+      }
       await this.#runHook('confirm', manager, row);
     } else if (previous === 'PENDING') await this.#runHook('release', manager, row);
     else if (previous === 'SUCCEEDED') {
@@ -326,14 +358,23 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   /** Runs a hook, and copies what it has written to its own row into `row`. Saving `row` would otherwise undo that. */
   async #runHook(hook: 'reserve' | 'confirm' | 'release' | 'reverse', manager: EntityManager, row: Row) {
     const { id, status } = row;
-    const given = snapshotOf(this.entityMetadata, row);
     const before = await this.#rows(manager).findOneByOrFail({ id });
+    const given = snapshotOf(this.entityMetadata, row, before);
     await this[hook]?.(manager, row);
     const after = await this.#rows(manager).findOneByOrFail({ id });
     if (after.status !== before.status && after.status !== status) {
       throw new Error(`${hook}() has written the payment's status. Keep your own state in another column.`);
     }
-    copyWrites(this.entityMetadata, [row, given, before, after]);
+    const writtenTwice = copyWrites(this.entityMetadata, [row, given, before, after]);
+    if (writtenTwice.length === 0) return;
+    // Compare stored values, because the database converts some: 1.5 and '1.50' may be the same.
+    await this.#rows(manager).save(row);
+    const saved = await this.#rows(manager).findOneByOrFail({ id });
+    const lost = writtenTwice.find((path) => !isDeepStrictEqual(valueAt(saved, path), valueAt(after, path)));
+    if (!lost) return;
+    throw new Error(
+      `${hook}() has assigned row.${lost.join('.')}, and written another value through the manager. Use only one of the two.`,
+    );
   }
 
   #problemOf(row: Row): PaymentProblem | null {
@@ -410,24 +451,60 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   }
 }
 
-type Shape = Pick<EntityMetadata, 'embeddeds'>;
+type Shape = Pick<EntityMetadata, 'embeddeds' | 'columns'>;
+type Update = [target: EntityTarget<ObjectLiteral>, where: unknown, valuesOrColumn: ObjectLiteral | string];
 
-/** A shallow copy of a row and of its embedded objects, which shows later what was assigned to them. */
-function snapshotOf({ embeddeds }: Shape, row: ObjectLiteral): ObjectLiteral {
+/** Runs `work`, and returns the updates that it has made through a transaction's manager or its repositories. */
+async function updatesDuring(manager: EntityManager, work: () => Promise<unknown>): Promise<Update[]> {
+  const updates: Update[] = [];
+  const originals: ObjectLiteral = {};
+  for (const name of ['update', 'increment', 'decrement']) {
+    const original = Reflect.get(manager, name) as (...update: Update) => unknown;
+    originals[name] = original;
+    Reflect.set(manager, name, (...update: Update) => {
+      updates.push(update);
+      return original.apply(manager, update);
+    });
+  }
+  try {
+    await work();
+    return updates;
+  } finally {
+    Object.assign(manager, originals);
+  }
+}
+
+function valueAt(row: ObjectLiteral, path: string[]): unknown {
+  return path.reduce((part, name) => part?.[name] as ObjectLiteral, row);
+}
+
+/** A copy of `row` that shows later what was assigned. It takes equal values from `stored`, to show changes in place too. */
+function snapshotOf({ embeddeds }: Shape, row: ObjectLiteral, stored?: ObjectLiteral): ObjectLiteral {
   const copy = { ...row };
-  for (const each of embeddeds)
-    copy[each.propertyName] &&= snapshotOf(each, row[each.propertyName] as ObjectLiteral);
+  for (const [name, value] of Object.entries<unknown>(stored ?? {}))
+    if (isDeepStrictEqual(value, row[name])) copy[name] = value;
+  for (const each of embeddeds) {
+    const name = each.propertyName;
+    copy[name] &&= snapshotOf(each, row[name] as ObjectLiteral, stored?.[name] as ObjectLiteral);
+  }
   return copy;
 }
 
-/** Copies each property that differs between `before` and `after` into `row`, unless it was assigned since `given`. */
-function copyWrites({ embeddeds }: Shape, versions: ObjectLiteral[]): void {
+/**
+ * Copies each property that differs between `before` and `after` into `row`. Returns the paths of those that it leaves
+ * alone, because they were assigned since `given`.
+ */
+function copyWrites({ embeddeds, columns }: Shape, versions: ObjectLiteral[]): string[][] {
   const [row = {}, given = {}, before = {}, after = {}] = versions;
-  for (const [name, value] of Object.entries<unknown>(after)) {
-    if (isDeepStrictEqual(value, before[name])) continue;
+  return Object.entries<unknown>(after).flatMap(([name, value]) => {
+    if (isDeepStrictEqual(value, before[name]) || isDeepStrictEqual(value, row[name])) return [];
     const embedded = embeddeds.find(({ propertyName }) => propertyName === name);
     const parts = versions.map((each) => each[name] as ObjectLiteral);
-    if (embedded && parts.every(Boolean)) copyWrites(embedded, parts);
-    else if (row[name] === given[name]) row[name] = value;
-  }
+    if (embedded && parts.every(Boolean)) return copyWrites(embedded, parts).map((path) => [name, ...path]);
+    const column = columns.find(({ propertyName }) => propertyName === name);
+    const isGenerated = column && (column.isVersion || column.isUpdateDate || column.asExpression); // save() assigns these
+    if (!isGenerated && !isDeepStrictEqual(row[name], given[name])) return [[name]];
+    row[name] = value;
+    return [];
+  });
 }
