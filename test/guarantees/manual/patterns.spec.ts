@@ -241,6 +241,17 @@ describeWithServers(['redis'], 'the patterns, on two replicas', () => {
       expect(work.runs).toBe(2);
     });
 
+    it('still finds a lock busy that its own process took before the outage', async () => {
+      const service = await locks();
+      const first = page.failOpen(service, 'thumbnail', work.run);
+      await work.started();
+      proxy.cut();
+      const second = page.failOpen(service, 'thumbnail', async () => 'ran');
+      await expect(second).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
+      work.finish();
+      expect(await first).toBe('result');
+    });
+
     it('does not repeat work whose nested lock meets the outage', async () => {
       const service = await locks();
       work.finish();

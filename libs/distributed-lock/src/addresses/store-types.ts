@@ -63,9 +63,14 @@ export interface StoreUrlOptions {
   readonly keyPrefix?: string;
   /** Redis, Redlock: accepts a server that may evict locks and idempotency records under memory pressure. */
   readonly allowEviction?: boolean;
-  /** Redis: how many replicas must acknowledge each acquisition and renewal. */
+  /**
+   * Redis: how many replicas of the Redis server must acknowledge each acquisition and renewal.
+   */
   readonly minReplicas?: number;
-  /** etcd, ZooKeeper, Consul: added to every fencing token. */
+  /**
+   * etcd, ZooKeeper, Consul: added to every fencing token. After a move from another store or a restore, set it above
+   * the highest earlier token, so that tokens keep increasing.
+   */
   readonly tokenOffset?: number;
   /** SQL: the most connections of the lock store's pool, and as many for the idempotency store. Default 4. */
   readonly poolSize?: number;

@@ -23,9 +23,9 @@ import type { IdempotencyModuleOptions } from './methods/app-services.js';
 /** Options of `forRoot()`. */
 export interface DistributedLockOptions {
   /**
-   * The lock store: a URL such as `redis://localhost:6379`, a URL with options, or a store object. Redis and
-   * SQL databases also store idempotency records. Default: memory, which fails the boot with
-   * `strict` or `NODE_ENV=production`, unless you set `'memory:'`.
+   * The lock store: a URL such as `redis://localhost:6379`, a URL with options, or a store object. Redis, SQL
+   * databases and MongoDB also store idempotency records. Default: the memory of this process. With `strict` or
+   * `NODE_ENV=production`, the boot fails without a store, so write `'memory:'` if you mean that.
    */
   readonly store?: StoreSource | undefined;
   /**

@@ -51,9 +51,10 @@ export interface WithLockOptions extends LockOptions {
    */
   readonly lease?: Lease | undefined;
   /**
-   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. If it retains the lock
-   * from an earlier call, this call resumes it. `@Locked` also checks the method's arguments. Without a manager,
-   * the guard's options `currentManager` and `resume` decide. `acquire()` takes this option too.
+   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. Pass it if that transaction may
+   * already hold the lock from an earlier call. This call then uses the same lock, instead of waiting for COMMIT.
+   * `acquire()` takes this option too, and `@Locked` finds the manager among the method's arguments. Without a
+   * manager, the guard's options `currentManager` and `resume` decide.
    */
   readonly transaction?: object | undefined;
 }

@@ -32,7 +32,10 @@ export interface StepOptions<T> {
    * unknown outcome, as after a timeout, such an error says nothing about that request, and the step stays unknown.
    */
   readonly refusals?: readonly ErrorClass[];
-  /** As `refusals`, for errors that their class does not tell apart. A rerun gets a plain `Error`. */
+  /**
+   * Returns true if the error proves that this request had no effect. Use it instead of `refusals` if declines and
+   * timeouts have the same class. A rerun gets the refusal as a plain `Error`, so do not test it with `instanceof`.
+   */
   readonly isRefusal?: (error: unknown) => boolean;
   /**
    * True if the provider stores this error under the key. It then proves that earlier requests with the key had no
@@ -49,7 +52,10 @@ export interface StepOptions<T> {
    * Default: the call's `leaseMs`.
    */
   readonly inFlightMs?: number;
-  /** The provider's key until the first refusal. Default `<idempotencyKey>:<name>`. */
+  /**
+   * The idempotency key that the step sends to the provider. After a refusal, the next request gets the suffix `#2`,
+   * then `#3`. Default `<idempotencyKey>:<name>`.
+   */
   readonly key?: string;
 }
 

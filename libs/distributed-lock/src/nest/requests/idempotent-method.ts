@@ -43,20 +43,20 @@ export interface IdempotentOptions extends Omit<
    */
   readonly name?: string;
   /**
-   * Identifies the caller, so that each has a separate record. On a route or resolver with a client key it
-   * gets the request: `(request) => request.user.id`. Otherwise it gets the method's arguments. It returns a
-   * string or a number. `'anybody'`: all callers share one record.
+   * Returns the id of the user, a string or a number, so that each user has a separate record. On a route or resolver
+   * with a client key, it gets the request: `(request) => request.user.id`. Otherwise it gets the method's arguments.
+   * With `'anybody'`, all users share one record.
    *
-   * Default: none for an explicit key. Otherwise the module's `caller`, or the id of the current request's
-   * user.
+   * Default: a business key, such as `'order:<id>'`, has one record for all users. Other keys use the `caller` of
+   * `forRoot({ idempotency })`, or else the id of the current request's user.
    */
   readonly caller?: 'anybody' | UserFunction<string | number | undefined>;
   /** Declares that another method has the same business key on purpose, so that only one of them runs. Set it on each. Default false. */
   readonly sharedKey?: boolean;
   /**
-   * Whether the client must send a key. If false, a request without one runs every time.
-   *
-   * Default: true for routes and resolvers, and if `header` is set. Other handlers use their payload if no key is sent.
+   * What happens if the client sends no key. `true` rejects the request, and `false` runs it every time. Default: true
+   * for HTTP routes and GraphQL resolvers, and wherever you set `header`. Other handlers, such as those of messages,
+   * by default use the payload as the key, so two equal messages run only once.
    */
   readonly required?: boolean;
   /** The header or gRPC metadata with the key. Default: `Idempotency-Key`. In a gateway it is a field of the message, `idempotencyKey`. */

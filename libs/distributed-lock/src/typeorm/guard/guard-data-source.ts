@@ -98,9 +98,12 @@ export interface GuardOptions {
    */
   readonly mode?: 'enforce' | 'observe';
   /**
-   * Handles writes to a `@FencedBy` entity without its lock. `refuse` (default) rejects them. `warn` reports
-   * and allows them, and also writes in the wrong transaction. `allow` does not report. Stale writes are
-   * rejected in each case.
+   * What happens to a write of a `@FencedBy` entity without its lock. A stale write is always rejected.
+   *
+   * - `'refuse'` (default): it fails with `UNFENCED_WRITE`.
+   * - `'warn'`: it passes, and is reported. So does a write in a transaction that its lock does not protect. Use this
+   * while you add the missing locks.
+   * - `'allow'`: it passes without a report.
    */
   readonly unfencedWrites?: UnfencedWrites;
   /** `count` is another spelling of `mode: 'observe'`. Each stale write then emits `stale-write-passed`. Default `refuse`. */
@@ -124,12 +127,13 @@ export interface GuardOptions {
    */
   readonly readBeforeLock?: ReadBeforeLock;
   /**
-   * How long a transaction under a lock may be idle, so that a paused process does not block the next owner.
-   * `false`: no session is ever marked, limited or terminated.
+   * How long a transaction under a lock may send no statement before its session is ended. This keeps a paused process
+   * from blocking the next owner. Raise it if a transaction must wait for a slow service. With `false`, no session is
+   * marked, limited or terminated.
    *
-   * On PostgreSQL, the next owner terminates a stale owner that blocks it, by default after one second. On
-   * MariaDB and MySQL (in whole seconds), behind a pooler, and for transactions that lock a fence row, the server
-   * enforces the limit, by default two thirds of `ttlMs`.
+   * - On PostgreSQL, the next owner terminates a stale owner that blocks it, by default after one second.
+   * - On MariaDB and MySQL, behind a pooler, and in a fenced transaction, the server enforces the limit, by default
+   * two thirds of `ttlMs`. MariaDB and MySQL count in whole seconds.
    */
   readonly idleLimitMs?: number | false;
   /**
@@ -154,9 +158,13 @@ export interface GuardOptions {
    */
   readonly singleStatementSave?: boolean;
   /**
-   * Which calls resume a lock that an open transaction retains. `explicit` (the default under `strict`): only those that pass its manager, or get it from
-   * `currentManager`. `guess` (default otherwise): also those that the async context, the request or their timing suggests. A wrong guess gives one
-   * lock to two callers.
+   * A transaction that begins outside a lock keeps that lock until it ends. This option says which later calls may use
+   * the lock meanwhile. Prefer `'explicit'`.
+   *
+   * - `'explicit'` (the default under `strict`): only calls that pass the transaction's manager, or get it from
+   * `currentManager`.
+   * - `'guess'` (the default otherwise): also calls that seem to belong to the transaction, by their async context,
+   * request or timing. A wrong guess gives one lock to two callers.
    */
   readonly resume?: 'explicit' | 'guess';
   /**
