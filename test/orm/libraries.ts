@@ -90,6 +90,7 @@ export async function postgresJs(url: string, max: number) {
     transform: postgres.camel,
     connection: { application_name: '' },
     backoff: () => 0,
+    prepare: false, // a prepared COMMIT has no text by which faulty-network.ts could find it
   });
 }
 

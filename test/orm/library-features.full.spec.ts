@@ -18,10 +18,13 @@ adapterContract('Knex', knex, ['mariadb'], [knexBuilders]);
 adapterContract('Sequelize', sequelize, ['postgres', 'mariadb'], [manualEnds, sequelizeFeatures]);
 adapterContract('Kysely over postgres.js', kyselyOnPostgresJs, ['postgres'], [dialectFeatures]);
 
-it.each([knexAdapter, sequelizeAdapter, mikroOrmAdapter])('%p rejects another client', (adapter) => {
-  for (const client of [undefined, {}, 'url'])
-    expect(() => adapter(client as never)).toThrow(`${adapter.name}() needs`);
-});
+it.each<(client: never) => unknown>([knexAdapter, sequelizeAdapter, mikroOrmAdapter])(
+  '%p rejects another client',
+  (adapter) => {
+    for (const client of [undefined, {}, 'url'])
+      expect(() => adapter(client as never)).toThrow(`${adapter.name}() needs`);
+  },
+);
 
 it('loads /orm without any of the libraries', async () => {
   const names = ['knex', 'sequelize', '@mikro-orm/core', 'kysely', 'drizzle-orm', 'postgres', 'mariadb'];

@@ -84,19 +84,18 @@ function mysqlQueryOn(connection: MysqlConnection): AdapterQuery {
 }
 
 /** Like {@link queryOn}, for the callback interface of `mysql2` and `mariadb`. */
-export function mysqlCallbackQueryOn(connection: DriverConnection): AdapterQuery {
+export function mysqlCallbackQueryOn(connection: MysqlConnection): AdapterQuery {
   return (sql, parameters) =>
     new Promise((resolve, reject) => {
-      void (connection as MysqlConnection).query({ sql, ...PLAIN_ROWS }, parameters, (error, result) =>
+      void connection.query({ sql, ...PLAIN_ROWS }, parameters, (error, result) =>
         error ? reject(error) : resolve(mysqlResult(result)),
       );
     });
 }
 
 /** Like {@link queryOn}, for the promise interface of `mariadb`. */
-export function mariadbQueryOn(connection: DriverConnection): AdapterQuery {
-  return async (sql, parameters) =>
-    mysqlResult(await (connection as MysqlConnection).query({ sql, ...PLAIN_ROWS }, parameters));
+export function mariadbQueryOn(connection: MysqlConnection): AdapterQuery {
+  return async (sql, parameters) => mysqlResult(await connection.query({ sql, ...PLAIN_ROWS }, parameters));
 }
 
 function mysqlResult(result: unknown): AdapterResult {
