@@ -49,6 +49,7 @@ describeWithServers(['redis'], 'the Redis store', () => {
         },
         tokenFloor: () => (Date.now() - 60_000) * 1_000,
         tellsRemainingTime: true,
+        lacks: use === withOnePermit ? ['offersPermits'] : [],
         peek: async (key) => ((await raw.exists(`${prefix}{${key}}:owner`)) === 1 ? 'taken' : 'free'),
       };
     });
