@@ -136,9 +136,12 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    */
   readonly perTick?: boolean;
   /**
-   * The errors that are stored and replayed. After any other, a retry runs the work again. Default: on an
-   * HTTP route, exceptions with status 402, 404, 409, 410 or 422; elsewhere none. Under a business key, a 404
-   * is stored only with `onCrash: 'reject'`.
+   * The errors that are stored and replayed, as `{ describe, revive }`. `describe(error)` returns the data to store,
+   * and `revive(data)` makes the error that a retry gets. If `describe` returns undefined, a retry runs the work
+   * again.
+   *
+   * Default: on an HTTP route, exceptions with status 402, 404, 409, 410 or 422; elsewhere none. Under a business key,
+   * a 404 is stored only with `onCrash: 'reject'`.
    */
   readonly finalErrors?: FinalErrors;
   /**

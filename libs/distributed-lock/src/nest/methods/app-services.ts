@@ -214,8 +214,10 @@ export interface IdempotencyModuleOptions {
    */
   readonly enterTenant?: (tenant: string, run: () => unknown) => unknown;
   /**
-   * `false` stops looking for records of earlier releases, and from before `caller` was set. That saves some calls a
-   * round trip, but a retry of such a record runs again. Default true.
+   * Whether a call also looks for a record that an earlier release has stored, or that dates from before `caller` was
+   * set. `false` saves some calls a round trip, so set it in a new application. In an existing one, first wait until
+   * those records have expired, 30 days by default, and their calls have finished. Otherwise a retry of such a call
+   * runs again. Default true.
    */
   readonly findLegacyRecords?: boolean;
   /** Receives idempotency events, as `LockEvents` does. Errors that it throws are ignored. */
