@@ -97,7 +97,17 @@ describeOnDatabases(['postgres', 'mariadb'], 'migrations at boot', (start) => {
 
   it('are named by the error about a missing table', async () => {
     const { locks } = await storesAt(opened.server(await start()).place, { migrationMs: 0 });
-    await expect(opened.store(locks).open?.()).rejects.toThrow('store: { url, createTables: true }');
+    await expect(opened.store(locks).open?.()).rejects.toThrow(
+      /\. If your migrations .* store: { url, createTables: true }\. Without TypeORM, .* schema \w+$/,
+    );
+  });
+
+  it('are named by the error of a separate idempotency store, with its own option', async () => {
+    const idempotency = { store: opened.server(await start()).place };
+    const module = DistributedLockModule.forRoot({ store: 'memory:', idempotency });
+    await expect(
+      NestFactory.createApplicationContext(module, { logger: false, abortOnError: false }),
+    ).rejects.toThrow('If you have set idempotency.store, write that there.');
   });
 });
 

@@ -19,6 +19,7 @@ const MISSING = /^(?:42|3F)...$|^SQLITE_ERROR$|^ER_(?:NO_SUCH_TABLE|BAD_FIELD_ER
 const DENIED = /^(?:42501|ER_\w+ACCESS_DENIED_ERROR)$/;
 const AT_BOOT =
   'If your migrations run under a lock, let the store create its tables: store: { url, createTables: true }.';
+const OWN_STORE = 'If you have set idempotency.store, write that there.';
 const USE_PRIMARY = 'Connect to the primary';
 
 /** True if the database reports that a table or column is missing, or denies access to it. */
@@ -56,8 +57,9 @@ export async function requireUsableTable(
   let cause: Error | undefined;
   if (database.createsTables)
     await createOnce(database, create).catch((error: unknown) => (cause = sanitizedError(error))); // the table may exist
-  let advice = `Create it in a migration: ${creator}. ${schemaHint(database)}`;
-  if (keeps !== 'fence' && !database.createsTables) advice = `${advice}\n${AT_BOOT}`;
+  const atBoot = keeps === 'lease' ? AT_BOOT : `${AT_BOOT} ${OWN_STORE}`;
+  const otherWay = keeps === 'fence' || database.createsTables ? '' : ` ${atBoot}`;
+  let advice = `Create it in a migration: ${creator}.${otherWay} ${schemaHint(database)}`;
   const problem = await check(BOOT_TIMEOUT_MS).catch((error: unknown) => {
     if (error instanceof LockError) throw error;
     if (isReadOnly(error)) return `this server is read-only. ${USE_PRIMARY}`;
