@@ -9,7 +9,7 @@ const FOLDER_ORDER = require('./libs/distributed-lock/folder-order.cjs');
 
 const SRC = '^libs/distributed-lock/src';
 const ADAPTER = `${SRC}/(stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
-const FOLDER = `${SRC}/(core|idempotency|http-client|addresses|store-loader|cli|sql|stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
+const FOLDER = `${SRC}/(core|idempotency|http-client|transaction-handles|addresses|store-loader|cli|sql|stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
 const CORE = `${SRC}/core/`;
 const SQL = `${SRC}/(sql|stores/sql|orm)/`;
 /** Layers whose inner folders have an order instead of an index. */
@@ -79,6 +79,13 @@ module.exports = {
       severity: 'error',
       from: { path: `${SRC}/http-client/`, pathNot: SPEC },
       to: { path: `${SRC}/`, pathNot: `${SRC}/(core|http-client)/` },
+    },
+    {
+      name: 'transaction-handles-stand-on-the-core',
+      comment: 'The main entry point loads them, so they import no ORM and no adapter.',
+      severity: 'error',
+      from: { path: `${SRC}/transaction-handles/` },
+      to: { pathNot: `${SRC}/(core|transaction-handles)/`, dependencyTypesNot: ['core'] },
     },
     {
       name: 'core-specs-use-the-memory-store-only',

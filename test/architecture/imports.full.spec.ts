@@ -39,6 +39,11 @@ const PLANTS: readonly Plant[] = [
     `${SRC}/http-client/planted-consul.ts`,
     `import '../stores/consul/index.js';`,
   ),
+  plant(
+    'transaction-handles-stand-on-the-core',
+    `${SRC}/transaction-handles/planted-orm.ts`,
+    `import '../orm/index.js';`,
+  ),
   plant('through-the-index', `${SRC}/stores/memory/planted-link.ts`, `import '../redis/redis-store.js';`),
   plant('core-specs-use-the-memory-store-only', `${SRC}/core/planted.spec.ts`, `import '../nest/index.js';`),
   plant('adapters-do-not-meet', `${SRC}/nest/planted-redis.ts`, `import '../stores/redis/index.js';`),

@@ -1,5 +1,11 @@
 // The main entry point, `nestjs-distributed-lock`. Applications import from here.
 
+import { useTransactionFinder } from './core/index.js';
+import { collectUntracked } from './transaction-handles/index.js';
+
+// Here and not in the module, so that a `LockService` without Nest also reports untracked transactions.
+useTransactionFinder(collectUntracked);
+
 export {
   currentLease,
   didNotRun,

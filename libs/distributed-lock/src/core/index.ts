@@ -1,5 +1,5 @@
 export type { AmbientSource, AmbientTransactions } from './context/ambient-transactions.js';
-export { markTracked } from './context/transaction-handles.js';
+export { type FoundTransaction, useTransactionFinder } from './context/transaction-finder.js';
 export type { UntrackedCall } from './acquisition/untracked-transactions.js';
 export { NamespaceWatch, type Signature, type SignatureStore } from './acquisition/namespace-watch.js';
 export { AsyncContext, contextChain, runOutside } from './context/async-context.js';

@@ -8,7 +8,6 @@ import {
   Lease,
   LockInsideTransactionError,
   type LockRequest,
-  markTracked,
   type OuterTransaction,
   OutsideTransactionError,
   type PendingCall,
@@ -20,6 +19,7 @@ import {
 import type { IsolationLevel } from '../idempotency/index.js';
 import { type PinOwner, requireLevel } from '../sql/fence/index.js';
 import { IdempotentCall } from '../sql/transaction/index.js';
+import { markTracked } from '../transaction-handles/index.js';
 import type { TransactionScope } from './transaction-scope.js';
 
 interface Enclosing<Tx> {
@@ -38,7 +38,7 @@ const OR_JOIN =
   'itself, pass { independent: true }.';
 const RETAINED =
   'An open transaction of this process retains the lock until it ends. If this call belongs to it, pass its tx: as an argument of the ' +
-  'locked method, or as withLock(key, { transaction: tx }, …).';
+  'locked method, or as withLock(key, { transaction: tx }, …). Inside an object, tx does not count.';
 
 export class Nesting<Tx> implements ResumeRules {
   /** True if a library such as nestjs-cls gives each call the transaction of its async context. */

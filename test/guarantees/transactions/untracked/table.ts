@@ -222,6 +222,20 @@ function testLibrary(row: Row, bank: ReturnType<typeof useAccount>): void {
       }),
     ));
 
+  // MikroORM resumes a lock through its async context.
+  if (row.library !== 'MikroORM')
+    it('says that a transaction inside an object resumes no lock', async () => {
+      const { accounts, locks, begin } = await startTracked();
+      await begin(async (tx) => {
+        await accounts.locked({ tx }, () => add(tx));
+        await expect(
+          locks.withLock('account:1', { transaction: { tx }, waitMs: 0 }, nothing),
+        ).rejects.toThrow('Inside an object');
+        await accounts.locked(tx, () => add(tx));
+      });
+      expect(await bank.balance()).toBe(2);
+    });
+
   it('accepts a tracked transaction outside its async context, and its savepoints and views', async () => {
     const { accounts, begin } = await startTracked();
     const work = jest.fn();

@@ -9,8 +9,6 @@ import {
   LockService,
   memoryStore,
 } from 'nestjs-distributed-lock';
-import { pgAdapter } from 'nestjs-distributed-lock/orm';
-import pg from 'pg';
 import { EntityManager, Repository } from 'typeorm';
 
 import { describeOnDatabases } from '../../../support/databases.js';
@@ -25,52 +23,10 @@ import {
   warnings,
   type Work,
 } from './application.js';
-import { describeLibraries, READ, typed, useAccount, writeSql } from './table.js';
+import { LIBRARIES } from './libraries.js';
+import { describeLibraries, READ, useAccount, writeSql } from './table.js';
 
-describeLibraries({
-  TypeORM: {
-    library: 'TypeORM',
-    isProven: true,
-    tracker: 'DistributedLockTypeOrmModule',
-    async connect(database) {
-      const root = await database.connect();
-      return typed<EntityManager>({
-        root,
-        begin: (work) => root.transaction(work),
-        read: async (manager) => (await manager.query(READ))[0].balance,
-        write: (manager, balance) => manager.query(writeSql(balance)),
-        derive: (manager, work) => manager.transaction(work),
-        close: () => root.destroy(),
-      });
-    },
-  },
-  pg: {
-    library: 'pg',
-    isProven: false,
-    tracker: 'pgAdapter',
-    async connect({ place }) {
-      const root = new pg.Pool({ connectionString: place });
-      return typed<pg.PoolClient>({
-        root,
-        async begin(work) {
-          const client = await root.connect();
-          let end = 'ROLLBACK';
-          try {
-            await client.query('BEGIN');
-            await work(client);
-            end = 'COMMIT';
-          } finally {
-            await client.query(end).finally(() => client.release());
-          }
-        },
-        read: async (client) => (await client.query(READ)).rows[0].balance,
-        write: (client, balance) => client.query(writeSql(balance)),
-        adapter: () => pgAdapter(root),
-        close: () => root.end(),
-      });
-    },
-  },
-});
+describeLibraries(LIBRARIES);
 
 const add = async (manager: EntityManager, clause = '') =>
   manager.query(writeSql((await manager.query(`${READ} ${clause}`))[0].balance + 1));
@@ -136,6 +92,16 @@ describeOnDatabases(['postgres'], 'an unguarded TypeORM transaction', (start) =>
     });
   });
 
+  it('is found under any name, in an argument with up to 100 properties', async () => {
+    const { accounts } = await startApplication();
+    const others = Object.fromEntries(Array.from({ length: 99 }, (_, index) => [`field${index}`, index]));
+    await inTransaction(async (manager) => {
+      const passed = { ...others, accounts: new Repository('account', manager) };
+      await expect(accounts.locked(passed, nothing)).rejects.toMatchObject(REJECTION);
+      await accounts.locked({ ...passed, oneMore: 1 }, nothing);
+    });
+  });
+
   it('does not concern a permit, acquire(), a passed lease or a call with the option', async () => {
     class Exports {
       @Locked('exports', { permits: 2 })
@@ -197,9 +163,16 @@ describeOnDatabases(['postgres'], 'an unguarded TypeORM transaction', (start) =>
         return inTransaction((manager) => method.call(this, id, manager, ...rest));
       };
     };
+    const dropping: MethodDecorator = (_owner, _name, descriptor: PropertyDescriptor) => {
+      const method = descriptor.value;
+      descriptor.value = function (id: number) {
+        return inTransaction((manager) => method.call(this, id, manager));
+      };
+    };
     async function startWith(order: string, strict: '0.7' | '0.8') {
       const decorators = {
         transactional,
+        dropping,
         locked: Locked('account:1'),
         idempotent: Idempotent('credit:<0>', { fingerprint: false }),
       };
@@ -230,7 +203,13 @@ describeOnDatabases(['postgres'], 'an unguarded TypeORM transaction', (start) =>
       expect(warnings()).toEqual([expect.stringContaining(subject)]);
     });
 
+    it('gets the advice to put that decorator below ours, if it drops arguments', async () => {
+      const call = await startWith('idempotent dropping locked', '0.8');
+      await expect(call(1)).rejects.toThrow('If it begins a transaction, put it below both');
+    });
+
     it.each([
+      'idempotent locked dropping',
       'locked idempotent transactional',
       'idempotent locked transactional',
       'locked transactional idempotent',
@@ -278,6 +257,7 @@ describe('an argument that only resembles a transaction', () => {
     ['an object without a prototype', () => Object.assign(Object.create(null), json)],
     ['a getter', () => Object.defineProperty({}, 'transaction', { get: spy })],
     ['a revoked proxy', () => ({ tx: revoked.proxy })],
+    ['a getter of any name', () => Object.defineProperty({}, 'total', { get: spy, enumerable: true })],
     ['a deep mock', () => anything],
     ['a proxy that has everything', () => new Proxy({}, { has: () => true })],
     ['a stub of EntityManager', () => Object.assign(Object.create(EntityManager.prototype), json)],

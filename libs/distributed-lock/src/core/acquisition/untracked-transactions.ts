@@ -1,12 +1,7 @@
 // Reports or rejects a locked or idempotent call inside a transaction of an ORM that no fence tracks. The decorators,
 // `withLock()` and `runOnce()` call it. `AmbientTransactions` has the stricter rule for nestjs-cls and typeorm-transactional.
 
-import {
-  collectTransactions,
-  isTracked,
-  type FoundTransaction,
-  type TransactionLibrary,
-} from '../context/transaction-handles.js';
+import { collectTransactions, type FoundTransaction } from '../context/transaction-finder.js';
 import { LockInsideTransactionError } from '../errors/errors.js';
 import type { Strictness } from '../validation/strict.js';
 import { raise, warningOf, warningText, type Warning } from '../warnings/index.js';
@@ -72,15 +67,12 @@ export class UntrackedTransactions {
     for (const value of args) collectTransactions(value, found);
     for (const current of this.sources) collectTransactions(current(), found);
     if (found.length === 0) return found;
-    return found.filter(
-      (one) => !isTracked(one) && !(one.hidesRoot && this.fences.transactions.isInTransaction),
-    );
+    return found.filter((one) => !(one.hidesRoot && this.fences.transactions.isInTransaction));
   }
 
-  #rejects(api: Api, { library, isProven }: FoundTransaction): boolean {
+  #rejects(api: Api, { isProven, abortsOnConflict }: FoundTransaction): boolean {
     if (!isProven || !this.strict.has('TRANSACTION_UNTRACKED')) return false;
-    // MongoDB aborts the second of two transactions that write one document, so no update is lost.
-    if (library === 'MongoDB' && isLock(api)) return false;
+    if (abortsOnConflict && isLock(api)) return false;
     // An application's own adapter may pass a wrapper as its `tx`. The ORM's object inside is then tracked, but unmarked.
     return !this.fences.transactions.isInTransaction;
   }
@@ -98,34 +90,17 @@ export class UntrackedTransactions {
 const isLock = (api: Api): boolean => api === '@Locked' || api === 'withLock()';
 const isDecorator = (api: Api): boolean => api.startsWith('@');
 
-const throughAdapter = (adapter: string): string =>
-  `Or begin the transaction through a FencedDatabase with ${adapter}(): db.transaction(work, { requireLock: false }).`;
-
-/** How the transaction can stay outside the call. */
-const TRACKING: Readonly<Partial<Record<TransactionLibrary, string>>> = {
-  TypeORM: 'Or import DistributedLockTypeOrmModule.forRoot() for this DataSource.',
-  Drizzle: throughAdapter('drizzleAdapter'),
-  Knex: throughAdapter('knexAdapter'),
-  Kysely: throughAdapter('kyselyAdapter'),
-  MikroORM: throughAdapter('mikroOrmAdapter'),
-  pg: throughAdapter('pgAdapter'),
-  Prisma: throughAdapter('prismaAdapter'),
-  Sequelize: throughAdapter('sequelizeAdapter'),
-};
-
-function warningFor(api: Api, name: string, { library }: FoundTransaction): Warning {
+function warningFor(api: Api, name: string, found: FoundTransaction): Warning {
   const advice = [
     isDecorator(api)
       ? `Move ${api} to the method that begins the transaction.`
       : `Put ${api} around the whole transaction.`,
-    library === 'MikroORM' &&
-      'Begin it with em.fork().transactional(), because the identity map may have old entities.',
-    TRACKING[library],
+    found.advice,
   ];
   return warningOf('TRANSACTION_UNTRACKED', {
     subject: isDecorator(api) ? `${api} on ${name}` : `${api} for "${name}"`,
-    library,
-    hazard: hazardOf(api, library),
+    library: found.library,
+    hazard: hazardOf(api, found),
     advice: advice.filter(Boolean).join(' '),
     exception: isLock(api)
       ? 'the lock need not last until COMMIT'
@@ -133,12 +108,11 @@ function warningFor(api: Api, name: string, { library }: FoundTransaction): Warn
   });
 }
 
-function hazardOf(api: Api, library: TransactionLibrary): string {
+function hazardOf(api: Api, { abortsOnConflict }: FoundTransaction): string {
   if (!isLock(api))
     return 'The result is stored before COMMIT. After a rollback, a retry gets that result, although the writes are gone.';
-  const loss =
-    library === 'MongoDB'
-      ? '. A write conflict stops it only if both write the same document'
-      : ', and overwrite this update';
+  const loss = abortsOnConflict
+    ? '. A write conflict stops it only if both write the same document'
+    : ', and overwrite this update';
   return `The lock is released before COMMIT. So the next owner can read old data${loss}.`;
 }

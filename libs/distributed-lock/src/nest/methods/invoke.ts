@@ -123,6 +123,6 @@ function claimWasDropped(
 ): LockConfigInvalidError {
   return new LockConfigInvalidError(
     `${label} did not run. Between ${above} and ${decorator} it has another decorator, which does not forward all arguments. Let that one ` +
-      'call original.apply(this, args), or put it above both.',
+      'call original.apply(this, args), or put it above both. If it begins a transaction, put it below both instead.',
   );
 }

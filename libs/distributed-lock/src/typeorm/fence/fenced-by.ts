@@ -9,8 +9,8 @@ import {
   LockConfigInvalidError,
   type LockKey,
   lockKey,
-  markTracked,
 } from '../../core/index.js';
+import { markTracked } from '../../transaction-handles/index.js';
 
 /**
  * What happens to a write to a fenced entity that carries no token. In each case there is an event.

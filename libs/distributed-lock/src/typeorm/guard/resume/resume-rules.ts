@@ -40,6 +40,7 @@ export const PASS_MANAGER =
   'pass its manager: as an argument of the locked method, or as withLock(key, { transaction: manager }, …)';
 const RETAINED =
   `An open transaction of this process retains the lock until it ends. If this call belongs to it, ${PASS_MANAGER}. ` +
+  'Inside an object, it counts only as the property "manager". ' +
   'With nestjs-cls or typeorm-transactional, set the option currentManager of DistributedLockTypeOrmModule.';
 const OCCUPIES_POOL =
   'This call waited inside a transaction, so it occupied a connection. If such calls exhaust the pool, the holder cannot get a second ' +

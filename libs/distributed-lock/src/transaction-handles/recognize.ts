@@ -1,8 +1,9 @@
-// Recognizes the transaction objects of database libraries, and remembers which of them a fence tracks.
-// `UntrackedTransactions` asks it about each call. It imports and patches no library: it knows only member names.
+// Recognizes the transaction objects of database libraries, for untracked.ts. It imports and patches no library: it
+// knows only member names.
 
-import { globalSlot } from '../runtime/global-slots.js';
-import { types } from '../runtime/platform.js';
+import { types } from 'node:util';
+
+import type { FoundTransaction } from '../core/index.js';
 
 export type TransactionLibrary =
   | 'Drizzle'
@@ -17,63 +18,18 @@ export type TransactionLibrary =
   | 'TypeORM';
 
 /** A transaction that is open, or may be. */
-export interface FoundTransaction {
+export interface Transaction extends FoundTransaction {
   readonly library: TransactionLibrary;
-  /** Whether public members of the library prove that the caller's transaction is open. */
-  readonly isProven: boolean;
   /** The object that all views and savepoints of this transaction share, as far as they show one. */
   readonly root: object;
-  /** True if a view or savepoint of this library does not show the transaction that it belongs to. */
-  readonly hidesRoot?: boolean;
   /** The DataSource of a TypeORM transaction. */
   readonly dataSource?: unknown;
 }
 
 type Handle = Readonly<Record<PropertyKey, unknown>>;
-type Reader = (handle: Handle) => FoundTransaction | undefined;
+type Reader = (handle: Handle) => Transaction | undefined;
 
-const tracked = (globalSlot<WeakSet<object>>('trackedTransactions').value ??= new WeakSet());
-
-/**
- * Declares that a fence tracks this transaction, with its views and savepoints. Call it while the transaction is open.
- * For a TypeORM DataSource, it covers all transactions.
- */
-export function markTracked(handle: unknown): void {
-  if (isObject(handle)) tracked.add(transactionOf(handle)?.root ?? handle);
-}
-
-export function isTracked({ root, dataSource }: FoundTransaction): boolean {
-  return tracked.has(root) || tracked.has(dataSource as object);
-}
-
-/** The names under which an options object or a request commonly carries a transaction. */
-const PROPERTIES = [
-  'transaction',
-  'tx',
-  'trx',
-  'session',
-  'manager',
-  'entityManager',
-  'em',
-  'queryRunner',
-  'client',
-  'db',
-  'prisma',
-];
-
-/** Adds `value` to `found` if it is a transaction, and otherwise those among its {@link PROPERTIES}. */
-export function collectTransactions(value: unknown, found: FoundTransaction[]): void {
-  if (!isObject(value)) return;
-  const direct = transactionOf(value);
-  if (direct) return void found.push(direct);
-  if (typeof value === 'function' || types.isProxy(value)) return;
-  for (const name of PROPERTIES) {
-    const inner = Object.hasOwn(value, name) && transactionOf(own(value, name));
-    if (inner) found.push(inner);
-  }
-}
-
-function transactionOf(value: unknown): FoundTransaction | undefined {
+export function transactionOf(value: unknown): Transaction | undefined {
   if (!isObject(value)) return undefined;
   try {
     if (typeof value === 'function') return ofKnex(value) ?? ofPostgresJs(value);
@@ -116,7 +72,7 @@ function readerOf(prototype: object | null): Reader | null {
 
 // Where it can, a reader first checks a field that the real constructor sets. So it calls no method of a mocked class.
 
-function ofQueryRunner(runner: Handle): FoundTransaction | undefined {
+function ofQueryRunner(runner: Handle): Transaction | undefined {
   const driver = own(runner, 'driver');
   if (!driver || runner['isReleased'] !== false || runner['isTransactionActive'] !== true) return undefined;
   // On SQLite all callers share one runner, so the transaction may be that of another caller.
@@ -130,26 +86,26 @@ function ofQueryRunner(runner: Handle): FoundTransaction | undefined {
 }
 
 /** A fork with `keepTransactionContext` reports a transaction even after COMMIT, so its context decides. */
-function ofMikroOrm(em: Handle): FoundTransaction | undefined {
+function ofMikroOrm(em: Handle): Transaction | undefined {
   if (!own(em, 'config') || call(em, 'isInTransaction') !== true) return undefined;
   const context = transactionOf(call(em, 'getTransactionContext'));
   return context && context.library !== 'MongoDB' ? { ...context, library: 'MikroORM' } : context;
 }
 
-function ofMongoSession(session: Handle): FoundTransaction | undefined {
+function ofMongoSession(session: Handle): Transaction | undefined {
   if (own(session, 'hasEnded') !== false || call(session, 'inTransaction') !== true) return undefined;
-  return { library: 'MongoDB', isProven: true, root: session };
+  return { library: 'MongoDB', isProven: true, abortsOnConflict: true, root: session };
 }
 
 /** `finished` is missing from Sequelize's types. */
-function ofSequelize(transaction: Handle): FoundTransaction | undefined {
+function ofSequelize(transaction: Handle): Transaction | undefined {
   const root = outermost(transaction, 'parent');
   if (typeof own(root, 'id') !== 'string' || root['finished']) return undefined;
   return { library: 'Sequelize', isProven: false, root };
 }
 
 /** Only the result of `startTransaction()` says whether it has ended. */
-function ofKysely(tx: Handle): FoundTransaction | undefined {
+function ofKysely(tx: Handle): Transaction | undefined {
   if (tx['isTransaction'] !== true || tx['isCommitted'] || tx['isRolledBack']) return undefined;
   // A savepoint of MikroORM 7 may belong to one of our transactions, and does not show which.
   const isProven = tx['isCommitted'] === false && !Object.hasOwn(tx, 'savepointName');
@@ -157,24 +113,24 @@ function ofKysely(tx: Handle): FoundTransaction | undefined {
 }
 
 /** Nothing shows that a transaction of Drizzle has ended. */
-function ofDrizzle(tx: Handle): FoundTransaction | undefined {
+function ofDrizzle(tx: Handle): Transaction | undefined {
   const session = own(tx, 'session');
   return isObject(session) ? { library: 'Drizzle', isProven: false, root: session } : undefined;
 }
 
 /** The status lags behind a failed COMMIT, and belongs to whoever has borrowed the client now. */
-function ofPgClient(client: Handle): FoundTransaction | undefined {
+function ofPgClient(client: Handle): Transaction | undefined {
   if (!own(client, 'connection') || call(client, 'getTransactionStatus') !== 'T') return undefined;
   return { library: 'pg', isProven: false, root: client };
 }
 
-function ofKnex(trx: Handle): FoundTransaction | undefined {
+function ofKnex(trx: Handle): Transaction | undefined {
   if (own(trx, 'isTransaction') !== true || own(trx['client'], 'transacting') !== true) return undefined;
   if (call(trx, 'isCompleted') !== false) return undefined;
   return { library: 'Knex', isProven: true, root: outermost(trx, 'parentTransaction')['client'] as object };
 }
 
-function ofPostgresJs(sql: Handle): FoundTransaction | undefined {
+function ofPostgresJs(sql: Handle): Transaction | undefined {
   if (!['savepoint', 'unsafe', 'typed'].every((name) => typeof own(sql, name) === 'function'))
     return undefined;
   return { library: 'postgres.js', isProven: false, root: sql, hidesRoot: true };
@@ -183,7 +139,7 @@ function ofPostgresJs(sql: Handle): FoundTransaction | undefined {
 const PRISMA_SCOPE = Symbol.for('prisma.client.transaction.scope_context');
 
 /** A client without `$connect`. Newer versions have a private scope, which is empty once the transaction has ended. */
-function ofPrisma(tx: Handle): FoundTransaction | undefined {
+function ofPrisma(tx: Handle): Transaction | undefined {
   if (!('$executeRawUnsafe' in tx && '_engineConfig' in tx) || '$connect' in tx) return undefined;
   if (own(own(own(tx[PRISMA_SCOPE], 'scopeState'), 'stack'), 'length') === 0) return undefined;
   return { library: 'Prisma', isProven: false, root: tx, hidesRoot: true };
@@ -195,7 +151,7 @@ function outermost(handle: Handle, parentName: string): Handle {
 }
 
 /** Reads a data property, so that no getter of the application runs. */
-function own(object: unknown, name: string): unknown {
+export function own(object: unknown, name: string): unknown {
   return isObject(object) ? Object.getOwnPropertyDescriptor(object, name)?.value : undefined;
 }
 
@@ -203,6 +159,6 @@ function call(handle: Handle, method: string): unknown {
   return (handle[method] as () => unknown)();
 }
 
-function isObject(value: unknown): value is Handle {
+export function isObject(value: unknown): value is Handle {
   return typeof value === 'object' ? value !== null : typeof value === 'function';
 }

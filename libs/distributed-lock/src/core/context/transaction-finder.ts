@@ -1,0 +1,26 @@
+// The port through which `UntrackedTransactions` finds the transactions of database libraries. transaction-handles/
+// implements it, and the main entry point connects the two.
+
+/** A transaction that no fence is known to track. It is open, or may be. */
+export interface FoundTransaction {
+  readonly library: string;
+  /** Whether public members of the library prove that the caller's transaction is open. */
+  readonly isProven: boolean;
+  /** True if it may be a view or savepoint of a tracked transaction, which its library does not show. */
+  readonly hidesRoot?: boolean;
+  /** True if the database aborts the second of two transactions that write one document, so that no update is lost. */
+  readonly abortsOnConflict?: boolean;
+  /** What a warning adds for this library. */
+  readonly advice?: string | undefined;
+}
+
+/** Adds to `found` the untracked transactions that `value` is or carries. */
+export type TransactionFinder = (value: unknown, found: FoundTransaction[]) => void;
+
+let finder: TransactionFinder | undefined;
+
+export function useTransactionFinder(given: TransactionFinder): void {
+  finder = given;
+}
+
+export const collectTransactions: TransactionFinder = (value, found) => finder?.(value, found);

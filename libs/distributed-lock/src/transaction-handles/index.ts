@@ -1,0 +1,1 @@
+export { collectUntracked, markTracked } from './untracked.js';
