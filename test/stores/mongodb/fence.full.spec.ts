@@ -1,6 +1,7 @@
 import { AsyncResource } from 'node:async_hooks';
 import { join } from 'node:path';
 
+import { Logger } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import fc from 'fast-check';
 import type { ClientSession, Document } from 'mongodb';
@@ -347,9 +348,12 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
   });
 
   it('warns of a program with another namespace', async () => {
-    const environment = jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'development' });
-    const warnings = jest.spyOn(process, 'emitWarning').mockImplementation();
-    opened.atEnd(() => Promise.resolve([environment.restore(), warnings.mockRestore()]));
+    jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'development' });
+    // Once a Nest application has booted in this process, warnings go to its logger.
+    const warnings = jest.fn();
+    jest.spyOn(process, 'emitWarning').mockImplementation(warnings);
+    jest.spyOn(Logger.prototype, 'warn').mockImplementation(warnings);
+    opened.atEnd(() => Promise.resolve(jest.restoreAllMocks()));
     const programs = ['api', 'worker'].map(
       (namespace) => new LockService({ stores: { default: memoryStore() }, namespace }),
     );
@@ -358,7 +362,10 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
       await new FencedMongoDatabase({ database: other.client.db(), keys: ['account:<id>'], locks }).open();
     }
     await programs[0]!.withLock(key, () => undefined);
-    await eventually(() => expect(String(warnings.mock.calls)).toContain('"worker"'), 20_000);
+    await eventually(
+      () => expect(JSON.stringify(warnings.mock.calls)).toContain('NAMESPACES_DIFFER'),
+      20_000,
+    );
   });
 
   it('does not run without a matching lock, or with an option of SQL', async () => {
