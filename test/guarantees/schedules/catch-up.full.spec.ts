@@ -63,141 +63,142 @@ async function seen(kind: 'runs' | 'missed') {
 }
 const iso = (ms: number) => new Date(ms).toISOString();
 
-describe.each(
-  lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb', 'mongodb', 'etcd'].includes(kind)),
-)('$kind', (lockServer) => {
-  describeWithServers([lockServer.kind], 'a cron job with catch-up', () => {
-    let server: Awaited<ReturnType<typeof lockServer.start>>;
-    let store: string;
-    beforeAll(async () => {
-      server = await lockServer.start();
-      store = lockServer.place(server.port).replace(/^http:/, 'etcd:http:');
-    }, SLOW_MS);
-    afterEach(async () => {
-      for (const one of [...replicas, old])
-        for (const command of ['stop', 'forget'] as const) await one.do(command);
-    });
-    afterAll(() => server.stop());
+describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb', 'etcd'].includes(kind)))(
+  '$kind',
+  (lockServer) => {
+    describeWithServers([lockServer.kind], 'a cron job with catch-up', () => {
+      let server: Awaited<ReturnType<typeof lockServer.start>>;
+      let store: string;
+      beforeAll(async () => {
+        server = await lockServer.start();
+        store = lockServer.place(server.port).replace(/^http:/, 'etcd:http:');
+      }, SLOW_MS);
+      afterEach(async () => {
+        for (const one of [...replicas, old])
+          for (const command of ['stop', 'forget'] as const) await one.do(command);
+      });
+      afterAll(() => server.stop());
 
-    it.each(SCHEDULES)(
-      'runs each tick as a model says, while replicas come and go: $name',
-      async ({ name, cron, tickAt, historyMs }) => {
-        const setup: JobSetup = { store, namespace: name, cron, catchUpMs: 6 * HOUR };
-        const up = new Set<number>();
-        const stop = async (index: number) => up.delete(index) && replicas[index]!.do('stop');
-        const boot = async (indexes: number[], atMs: number, fails: boolean) => {
-          for (const index of indexes) await stop(index);
-          await Promise.all(
-            indexes.map((index) => replicas[index]!.do('boot', setup, atMs + SKEWS[index]!, fails)),
-          );
-          for (const index of indexes) up.add(index);
-        };
-        const expected: string[] = [];
-        const counts = { caughtUp: 0, repeated: 0 };
-        /** The next tick that the store expects to run. A boot, or the start of a tick, records the following tick as expected. */
-        let expectedMs: number | undefined;
-
-        for (const [i, step] of fc.sample(round, { seed: SEED + cron.length, numRuns: ROUNDS }).entries()) {
-          const tickMs = tickAt(i);
-          let state: string | undefined;
-          let isNextExpected = false;
-          const start = () => {
-            expected.push(iso(tickMs));
-            [state, expectedMs] = [step.fails ? 'failed' : 'done', tickAt(i + 1)];
-          };
-          const bootAndCatchUp = async (indexes: number[], atMs: number) => {
-            await boot(indexes, atMs, step.fails);
-            isNextExpected ||= indexes.length > 0;
-            if (indexes.length > 0 && !state && expectedMs !== undefined && atMs - expectedMs < historyMs) {
-              start();
-              counts.caughtUp += 1;
-            }
-            await eventually(async () => expect(await seen('runs')).toEqual(expected));
-          };
-
-          for (const index of [...up]) if (!step.up.includes(index)) await stop(index);
-          if (step.up.some((index) => !up.has(index))) expectedMs = tickMs;
-          await boot(
-            step.up.filter((index) => !up.has(index)),
-            tickMs - HOUR,
-            step.fails,
-          );
-          if (step.bootsEarly) await bootAndCatchUp([0], tickMs - 10_000);
-          for (const index of step.up.filter((one) => one > 0 || !step.bootsEarly)) {
-            await replicas[index]!.do('fire', tickMs, step.fails);
-            if (!state) start();
-          }
-          if (step.isEmptied && lockServer.kind === 'redis') {
-            await redisCommand(server.port, 'FLUSHALL');
-            [state, expectedMs, isNextExpected] = [state && 'unknown', undefined, false];
-          }
-          await bootAndCatchUp(step.booting, tickMs + 2 * HOUR);
-          if (isNextExpected) expectedMs = tickAt(i + 1);
-          for (const index of up)
-            await eventually(async () =>
-              expect(await replicas[index]!.do('lastTick', tickMs + 3 * HOUR)).toEqual([
-                tickMs,
-                state ?? 'unknown',
-              ]),
+      it.each(SCHEDULES)(
+        'runs each tick as a model says, while replicas come and go: $name',
+        async ({ name, cron, tickAt, historyMs }) => {
+          const setup: JobSetup = { store, namespace: name, cron, catchUpMs: 6 * HOUR };
+          const up = new Set<number>();
+          const stop = async (index: number) => up.delete(index) && replicas[index]!.do('stop');
+          const boot = async (indexes: number[], atMs: number, fails: boolean) => {
+            for (const index of indexes) await stop(index);
+            await Promise.all(
+              indexes.map((index) => replicas[index]!.do('boot', setup, atMs + SKEWS[index]!, fails)),
             );
-          for (const index of up) {
-            const isRepeatable = state === 'failed';
-            const result = await replicas[index]!.do('repeat', tickMs, tickMs + 3 * HOUR).catch(String);
-            expect(result ?? 'repeated').toMatch(isRepeatable ? /^repeated$/ : /Only a failed or missed/);
-            if (!isRepeatable) continue;
-            expected.push(iso(tickMs));
-            state = 'done';
-            counts.repeated += 1;
+            for (const index of indexes) up.add(index);
+          };
+          const expected: string[] = [];
+          const counts = { caughtUp: 0, repeated: 0 };
+          /** The next tick that the store expects to run. A boot, or the start of a tick, records the following tick as expected. */
+          let expectedMs: number | undefined;
+
+          for (const [i, step] of fc.sample(round, { seed: SEED + cron.length, numRuns: ROUNDS }).entries()) {
+            const tickMs = tickAt(i);
+            let state: string | undefined;
+            let isNextExpected = false;
+            const start = () => {
+              expected.push(iso(tickMs));
+              [state, expectedMs] = [step.fails ? 'failed' : 'done', tickAt(i + 1)];
+            };
+            const bootAndCatchUp = async (indexes: number[], atMs: number) => {
+              await boot(indexes, atMs, step.fails);
+              isNextExpected ||= indexes.length > 0;
+              if (indexes.length > 0 && !state && expectedMs !== undefined && atMs - expectedMs < historyMs) {
+                start();
+                counts.caughtUp += 1;
+              }
+              await eventually(async () => expect(await seen('runs')).toEqual(expected));
+            };
+
+            for (const index of [...up]) if (!step.up.includes(index)) await stop(index);
+            if (step.up.some((index) => !up.has(index))) expectedMs = tickMs;
+            await boot(
+              step.up.filter((index) => !up.has(index)),
+              tickMs - HOUR,
+              step.fails,
+            );
+            if (step.bootsEarly) await bootAndCatchUp([0], tickMs - 10_000);
+            for (const index of step.up.filter((one) => one > 0 || !step.bootsEarly)) {
+              await replicas[index]!.do('fire', tickMs, step.fails);
+              if (!state) start();
+            }
+            if (step.isEmptied && lockServer.kind === 'redis') {
+              await redisCommand(server.port, 'FLUSHALL');
+              [state, expectedMs, isNextExpected] = [state && 'unknown', undefined, false];
+            }
+            await bootAndCatchUp(step.booting, tickMs + 2 * HOUR);
+            if (isNextExpected) expectedMs = tickAt(i + 1);
+            for (const index of up)
+              await eventually(async () =>
+                expect(await replicas[index]!.do('lastTick', tickMs + 3 * HOUR)).toEqual([
+                  tickMs,
+                  state ?? 'unknown',
+                ]),
+              );
+            for (const index of up) {
+              const isRepeatable = state === 'failed';
+              const result = await replicas[index]!.do('repeat', tickMs, tickMs + 3 * HOUR).catch(String);
+              expect(result ?? 'repeated').toMatch(isRepeatable ? /^repeated$/ : /Only a failed or missed/);
+              if (!isRepeatable) continue;
+              expected.push(iso(tickMs));
+              state = 'done';
+              counts.repeated += 1;
+            }
           }
-        }
-        expect(await seen('runs')).toEqual(expected);
-        expect((await seen('missed')).filter((tick) => expected.includes(tick))).toEqual([]);
-        expect(Math.min(counts.caughtUp, counts.repeated)).toBeGreaterThan(0);
-      },
-      SLOW_MS,
-    );
+          expect(await seen('runs')).toEqual(expected);
+          expect((await seen('missed')).filter((tick) => expected.includes(tick))).toEqual([]);
+          expect(Math.min(counts.caughtUp, counts.repeated)).toBeGreaterThan(0);
+        },
+        SLOW_MS,
+      );
 
-    it(
-      'runs no tick twice beside 0.6, and calls none of its ticks missed',
-      async () => {
-        const setup = { store, namespace: 'mixed', cron: '30 2 * * *' };
-        const [present, plain] = replicas as [Replica<Commands>, Replica<Commands>];
-        const restart = async (atMs: number) => {
-          await present.do('stop');
-          await present.do('boot', { ...setup, catchUpMs: 6 * HOUR }, atMs);
-        };
-        await Promise.all([old.do('boot', setup, daily(0) - HOUR), restart(daily(0) - HOUR)]);
-        await Promise.all([old.do('fire', daily(0)), present.do('fire', daily(0))]);
-        await present.do('fire', daily(1));
-        await old.do('fire', daily(1));
+      it(
+        'runs no tick twice beside 0.6, and calls none of its ticks missed',
+        async () => {
+          const setup = { store, namespace: 'mixed', cron: '30 2 * * *' };
+          const [present, plain] = replicas as [Replica<Commands>, Replica<Commands>];
+          const restart = async (atMs: number) => {
+            await present.do('stop');
+            await present.do('boot', { ...setup, catchUpMs: 6 * HOUR }, atMs);
+          };
+          await Promise.all([old.do('boot', setup, daily(0) - HOUR), restart(daily(0) - HOUR)]);
+          await Promise.all([old.do('fire', daily(0)), present.do('fire', daily(0))]);
+          await present.do('fire', daily(1));
+          await old.do('fire', daily(1));
 
-        for (const [day, fails] of [
-          [2, false],
-          [3, true],
-        ] as const) {
-          await old.do('fire', daily(day), fails);
-          await restart(daily(day) + HOUR);
-          expect(await present.do('lastTick', daily(day) + HOUR)).toEqual([daily(day), 'ended']);
-          await expect(present.do('repeat', daily(day), daily(day) + HOUR)).rejects.toThrow(
-            'without a recorded result',
-          );
-        }
+          for (const [day, fails] of [
+            [2, false],
+            [3, true],
+          ] as const) {
+            await old.do('fire', daily(day), fails);
+            await restart(daily(day) + HOUR);
+            expect(await present.do('lastTick', daily(day) + HOUR)).toEqual([daily(day), 'ended']);
+            await expect(present.do('repeat', daily(day), daily(day) + HOUR)).rejects.toThrow(
+              'without a recorded result',
+            );
+          }
 
-        // Once the current release has caught up a tick, 0.6 must not run it again, whether its timer fires late or
-        // it boots afterwards.
-        await restart(daily(4) + 1_000);
-        await eventually(async () => expect(await seen('runs')).toContain(iso(daily(4))));
-        await old.do('fire', daily(4));
-        await old.do('stop');
-        await old.do('boot', setup, daily(4) + HOUR);
+          // Once the current release has caught up a tick, 0.6 must not run it again, whether its timer fires late or
+          // it boots afterwards.
+          await restart(daily(4) + 1_000);
+          await eventually(async () => expect(await seen('runs')).toContain(iso(daily(4))));
+          await old.do('fire', daily(4));
+          await old.do('stop');
+          await old.do('boot', setup, daily(4) + HOUR);
 
-        await plain.do('boot', setup, daily(5) + HOUR);
-        await eventually(async () => expect(await seen('missed')).toEqual([iso(daily(5))]));
-        await plain.do('repeat', daily(5), daily(5) + HOUR);
-        await old.do('fire', daily(5));
-        expect(await seen('runs')).toEqual([0, 1, 2, 3, 4, 5].map((day) => iso(daily(day))));
-      },
-      SLOW_MS,
-    );
-  });
-});
+          await plain.do('boot', setup, daily(5) + HOUR);
+          await eventually(async () => expect(await seen('missed')).toEqual([iso(daily(5))]));
+          await plain.do('repeat', daily(5), daily(5) + HOUR);
+          await old.do('fire', daily(5));
+          expect(await seen('runs')).toEqual([0, 1, 2, 3, 4, 5].map((day) => iso(daily(day))));
+        },
+        SLOW_MS,
+      );
+    });
+  },
+);

@@ -28,7 +28,7 @@ export async function openBank(url: string, layer: Layer = 'the driver', clock?:
   const events: LockEvent[] = [];
   locks.events.subscribe((event) => events.push(event));
   const db = new FencedMongoDatabase<ClientSession>({
-    database: database as MongoClient,
+    database,
     keys: ['account:<id>'],
     locks,
   });
@@ -81,5 +81,5 @@ async function withMongoose(url: string, transactionAsyncLocalStorage: boolean) 
       add: (amount) => account.set({ balance: account.balance! + amount }).save(),
     };
   };
-  return { database, client: database.getClient() as unknown as MongoClient, load };
+  return { database, client: database.getClient(), load };
 }
