@@ -31,7 +31,7 @@ const MAX_SEARCHED = 200;
 /** The maximum number of ticks that a listing reads. Most of them are skipped ones, which are read only once. */
 const MAX_LISTED = 1_000;
 /** Once a tick is older than this, the results of the ticks before it have expired. */
-const MAX_AGE_MS = 8 * 86_400_000;
+const MAX_AGE_MS = 7 * 86_400_000;
 
 /**
  * Returns the past ticks that should have run but that no replica has started, newest first. A slower replica may still
@@ -87,6 +87,7 @@ function* searchable<T extends Tick>(locks: LockService, past: PastTicks<T>): It
     const markers = new TickMarkers(locks, tick);
     if (!tick.scheduleId || (searched += 1) > MAX_SEARCHED || markers.ageMs > markers.historyMs) return;
     yield [tick, markers];
+    if (markers.ageMs > MAX_AGE_MS) return; // saves the search for the date of the tick before
   }
 }
 
