@@ -142,6 +142,7 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
         write: async (em, balance) => em.assign(await em.findOneOrFail(schema, 1), { balance }),
         derive: (em, work) => em.transactional((inner) => work(inner.fork({ keepTransactionContext: true }))),
         clear: (em) => em.flush().then(() => em.clear()),
+        repositoryOf: (em) => em.getRepository(schema),
         adapter: () => mikroOrmAdapter(root),
         close: () => root.close(),
       });

@@ -47,6 +47,10 @@ const CLASSES: readonly (readonly [members: readonly string[], read: Reader])[] 
   [['getRepository', 'withRepository', 'findOneBy'], (manager) => transactionOf(own(manager, 'queryRunner'))],
   [['createQueryBuilder', 'extend', 'findOneBy'], (repository) => transactionOf(own(repository, 'manager'))],
   [['isInTransaction', 'getTransactionContext', 'getUnitOfWork'], ofMikroOrm],
+  [
+    ['getEntityManager', 'findOneOrFail', 'nativeUpdate'],
+    (repository) => transactionOf(own(repository, 'em')),
+  ],
   [['inTransaction', 'withTransaction', 'advanceClusterTime'], ofMongoSession],
   [['afterCommit', 'prepareEnvironment', 'LOCK'], ofSequelize],
   [['isTransaction', 'selectFrom', 'withoutPlugins'], ofKysely],

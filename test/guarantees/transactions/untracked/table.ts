@@ -29,6 +29,7 @@ export interface Client<Tx = unknown> {
   derive?(tx: Tx, work: (inner: unknown) => Promise<void>): Promise<unknown>;
   /** Empties an identity map. Otherwise the adapter rejects a later lock, with this advice. */
   clear?(tx: Tx): Promise<void>;
+  repositoryOf?(tx: Tx): unknown;
   adapter?(): TransactionAdapter<Tx>;
   close(): unknown;
 }
@@ -133,6 +134,16 @@ function testLibrary(row: Row, bank: ReturnType<typeof useAccount>): void {
       expect(outcomes).toMatchObject(row.isProven ? [REJECTION, REJECTION] : [undefined, undefined]);
       expect([await bank.balance(), warnings().length]).toEqual(row.isProven ? [0, 0] : [2, 2]);
     });
+  });
+
+  it('is found outside its async context, also through a repository in an object', async () => {
+    const { accounts } = await start({ strict: '0.7' });
+    await client.begin(
+      AsyncResource.bind((tx: unknown) =>
+        accounts.locked({ rows: client.repositoryOf?.(tx) ?? tx }, nothing),
+      ),
+    );
+    expect(warnings()).toEqual([report('@Locked on Accounts.locked')]);
   });
 
   it("accepts the root client beside another caller's transaction", async () => {
