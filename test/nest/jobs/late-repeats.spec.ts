@@ -130,32 +130,64 @@ describe('a billing that has failed halfway', () => {
     expect(bills).toEqual(['a', 'c']);
   });
 
-  it('keeps the record that a recovery has completed', async () => {
-    class Billing {
-      @Cron(MONTHLY, { timeZone: 'UTC' })
-      @Locked('billing')
-      async run() {
-        for (const id of CUSTOMERS) await this.bill(id);
-      }
+  it('says how to finish if the arguments of a completed call have changed', async () => {
+    const billingOfRows = (options: { fingerprint?: false } = {}) => {
+      class Billing {
+        @Cron(MONTHLY, { timeZone: 'UTC' })
+        @Locked('billing')
+        async run() {
+          for (const id of CUSTOMERS) await this.bill({ id, isBilled: bills.includes(id) });
+        }
 
-      @Idempotent('bill:<id>', { perTick: true, recover: true })
-      async bill(id: string, @CurrentAttempt() attempt?: Attempt) {
-        const charge = async () => (await faults[id]?.(), bills.push(id));
-        await attempt!.step('charge', { id }, charge, { onUnknown: 'rerun', keyTtlMs: DAY });
+        @Idempotent('bill:<customer.id>', { perTick: true, ...options })
+        async bill(customer: { id: string; isBilled: boolean }) {
+          await faults[customer.id]?.();
+          bills.push(customer.id);
+        }
       }
-    }
-    await cluster.boot(Billing);
+      return Billing;
+    };
+    await cluster.boot(billingOfRows());
     await advance(20_000);
     faults = {};
-    await cluster.restartAt('03-01T06:05', Billing, { script: true });
-    await advance(5 * MINUTE);
-    expect(bills).toEqual(['a']);
-    await cluster.restartAt('03-01T06:15', Billing);
-    await advance(5 * MINUTE);
-    expect(bills).toEqual(['a', 'b']);
-    await repeat(await cluster.restartAt('03-25T09:00', Billing), true);
+    await expect(repeat(await cluster.restartAt('03-03T09:00', billingOfRows()))).rejects.toThrow(
+      /do not change the key.*fingerprint: false/,
+    );
+    await repeat(await cluster.restartAt('03-03T10:00', billingOfRows({ fingerprint: false })), true);
     expect(bills).toEqual(CUSTOMERS);
   });
+
+  it.each(['repeated', 'marked as handled'])(
+    'has its unfinished call completed once, by a recovery, if it is %s',
+    async (repair) => {
+      class Billing {
+        @Cron(MONTHLY, { timeZone: 'UTC' })
+        @Locked('billing')
+        async run() {
+          for (const id of CUSTOMERS) await this.bill(id);
+        }
+
+        @Idempotent('bill:<id>', { perTick: true, recover: true })
+        async bill(id: string, @CurrentAttempt() attempt?: Attempt) {
+          const charge = async () => (await faults[id]?.(), bills.push(id));
+          await attempt!.step('charge', { id }, charge, { onUnknown: 'rerun', keyTtlMs: DAY });
+        }
+      }
+      await cluster.boot(Billing);
+      await advance(20_000);
+      faults = {};
+      const { jobs } = await cluster.restartAt('03-01T06:05', Billing, { script: true });
+      if (repair !== 'repeated') await settled(jobs.markHandled('billing', TICK));
+      await advance(5 * MINUTE);
+      expect(bills).toEqual(['a']);
+      await cluster.restartAt('03-01T06:15', Billing);
+      await advance(5 * MINUTE);
+      expect(bills).toEqual(['a', 'b']);
+      if (repair !== 'repeated') return;
+      await repeat(await cluster.restartAt('03-25T09:00', Billing), true);
+      expect(bills).toEqual(CUSTOMERS);
+    },
+  );
 });
 
 it('a monthly tick that found no replica for a weekend is repeated after a confirmation', async () => {

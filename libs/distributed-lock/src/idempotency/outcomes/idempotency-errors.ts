@@ -164,7 +164,7 @@ export class IdempotencyResultOmittedError extends IdempotencyError<'IDEMPOTENCY
 /** The part of a call that the functions below need. */
 interface FailedCall {
   readonly identity: { readonly key: string };
-  readonly options: { readonly leaseMs: number };
+  readonly options: { readonly leaseMs: number; readonly perTick?: true };
   readonly store: { readonly kind: string };
   readonly emit: (details: IdempotencyHappening) => void;
 }
@@ -186,8 +186,12 @@ export function inProgress(
 
 export function keyReused(call: FailedCall): IdempotencyKeyReusedError {
   call.emit({ type: 'key-reused' });
+  const fix = call.options.perTick
+    ? 'If the tick is being repeated and the arguments have changed since, do not change the key: that would do the work twice. ' +
+      'Set fingerprint: false, and repeat again. Only other work needs a key of its own.'
+    : 'Give it a key of its own.';
   return new IdempotencyKeyReusedError(
-    `"${call.identity.key}" was used before for another request. This one did nothing. Give it a key of its own.`,
+    `"${call.identity.key}" was used before for another request. This one did nothing. ${fix}`,
     subjectOf(call),
   );
 }
