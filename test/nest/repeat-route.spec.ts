@@ -1,3 +1,5 @@
+import { format } from 'node:util';
+
 import { Logger } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 import { Cron, ScheduleModule } from '@nestjs/schedule';
@@ -10,6 +12,7 @@ const advance = (ms: number) => jest.advanceTimersByTimeAsync(ms);
 
 let app: TestingModule;
 let runs: number;
+let failure: Error | undefined;
 let log: string[];
 const requested = () => log.filter((line) => line.includes('RUN_REPEAT_REQUESTED'));
 
@@ -19,6 +22,7 @@ class Reports {
   @Locked('report', { waitMs: 8_000 })
   async write() {
     if ((runs += 1) === 1) throw new Error('no paper');
+    if (failure) throw failure;
     await new Promise((resolve) => setTimeout(resolve, 20_000));
   }
 }
@@ -48,11 +52,11 @@ beforeEach(async () => {
     now: Date.parse(TICK) - 5_000,
     doNotFake: ['nextTick', 'queueMicrotask'],
   });
-  [runs, log] = [0, []];
+  [runs, log, failure] = [0, [], undefined];
   for (const level of ['warn', 'error'] as const)
     jest
       .spyOn(Logger.prototype, level)
-      .mockImplementation((...[text]: unknown[]) => void log.push(String(text)));
+      .mockImplementation((...[text]: unknown[]) => void log.push(format('%s', text)));
   const module = await Test.createTestingModule({
     imports: [
       ScheduleModule.forRoot(),
@@ -84,6 +88,15 @@ describe('POST /locks/repeat', () => {
     await busy.release();
     expect(runs).toBe(1);
     expect(log).toContainEqual(expect.stringContaining(`The repeat of "report" planned for ${TICK}`));
+  });
+
+  it.each([
+    ['a long error', new Error('x'.repeat(1_000)), `Error: ${'x'.repeat(493)}`],
+    ['a plain object', { message: 'no funds' }, 'no funds'],
+    ['an object without a prototype', Object.create(null), 'a value that has no text'],
+  ])('responds with a short text if the job throws %s', async (_, thrown, text) => {
+    failure = thrown as Error;
+    expect(await post({})).toEqual([`500 {"error":"report has failed: ${text}"}`]);
   });
 
   it.each([

@@ -86,10 +86,39 @@ it.each([
 it.each([
   ['a long error', new Error('x'.repeat(100_000)), `Error: ${'x'.repeat(493)}`],
   ['an object without a prototype', Object.create(null), 'a value that has no text'],
+  ['a long text of emoji', new Error('😀'.repeat(900)), `Error: ${'😀'.repeat(246)}`],
+  ['an object with a message', { message: 'no funds' }, 'no funds'],
+  ['an object with a code', { code: 'E_FUNDS', card: '4242' }, 'E_FUNDS'],
+  ['a response', { status: 402, card: '4242' }, 'status 402'],
+  [
+    'a failed fetch',
+    new TypeError('fetch failed', { cause: new AggregateError([new Error('refused')]) }),
+    'TypeError: fetch failed, caused by AggregateError, caused by Error: refused',
+  ],
+  [
+    'an error that quotes its cause',
+    new Error('bank: closed', { cause: new Error('closed') }),
+    'Error: bank: closed',
+  ],
 ])('stores a short text for %s', async (_, thrown, error) => {
   const { jobs } = await cluster.boot(report(DAILY, { work: () => Promise.reject(thrown as Error) }));
   await advance(MINUTE);
   expect((await jobs.history('report')).runs).toMatchObject([{ result: 'failed', error }]);
+});
+
+it('logs a short text for an interrupted run', async () => {
+  const work = () => sleep(MINUTE).then(() => Promise.reject(new Error('x'.repeat(100_000))));
+  const renew = cluster.store.renew.bind(cluster.store);
+  // Only the tick's lock is lost, so the job's own error is reported.
+  jest.spyOn(cluster.store, 'renew').mockImplementation((claims, ms) =>
+    renew(
+      claims.map((one) => (one.key.includes(' @ ') ? { ...one, ownerId: 'a'.repeat(32) } : one)),
+      ms,
+    ),
+  );
+  await cluster.boot(report(DAILY, { work }));
+  await advance(2 * MINUTE);
+  expect(cluster.logged('RUN_INTERRUPTED').map((line) => / Error: x{493}\. Make/.test(line))).toEqual([true]);
 });
 
 it('stores no error text under encryption', async () => {

@@ -20,7 +20,7 @@ import {
   type LockLocation,
   warn,
 } from '../core/index.js';
-import { CALL_ACTIONS, type CallAddress, type CallInspector } from '../idempotency/index.js';
+import { CALL_ACTIONS, errorLine, type CallAddress, type CallInspector } from '../idempotency/index.js';
 import { DecoratedProviders, escapingLogger, idempotencyOf } from '../nest/index.js';
 import { pageAssets } from './assets.js';
 import { CALLS_PER_PAGE } from './call-watch.js';
@@ -271,10 +271,10 @@ export class DashboardRoutes {
       };
       const onError = (error: unknown): void => {
         if (hasResponded)
-          escapingLogger.error(`The repeat of "${job}" planned for ${time} has failed: ${String(error)}`);
+          escapingLogger.error(`The repeat of "${job}" planned for ${time} has failed: ${errorLine(error)}`);
         else if (isConfirmable(error)) resolve([428, { error: error.message }]);
         else if (isLockError(error) && didNotRun(error)) resolve([409, { error: error.message }]);
-        else resolve([500, { error: `${job} has failed: ${String(error)}` }]);
+        else resolve([500, { error: `${job} has failed: ${errorLine(error)}` }]);
       };
       void this.feed.scheduledJobs
         .repeatObserved(job, plannedAt, { onAccepted, confirmed })

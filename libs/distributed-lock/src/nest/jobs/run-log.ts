@@ -17,7 +17,6 @@ import {
   type Tick,
 } from '../../core/index.js';
 import { errorLine } from '../../idempotency/index.js';
-import { unlessItThrows } from '../framework/unless-it-throws.js';
 import { idempotencyOf } from '../methods/app-services.js';
 
 /** One run of a tick, as `ScheduledJobs.history()` returns it. */
@@ -102,9 +101,7 @@ export class RunLog {
   }: Pick<JobRun, 'result' | 'durationMs'> & { readonly error?: unknown }): Promise<void> {
     const { locks, tick } = this;
     const isOverLimit = hasCode(error, 'LEASE_LOST') && (error as LeaseLostError).reason === 'max-hold';
-    const text = isOverLimit
-      ? MAX_HOLD_TEXT
-      : (unlessItThrows(() => errorLine(error)) ?? 'a value that has no text');
+    const text = isOverLimit ? MAX_HOLD_TEXT : errorLine(error);
     if (result === 'failed')
       warn('RUN_FAILED', { job: tick.name, plannedAt: tick.plannedAt.toISOString(), reason: text });
     const isSecret = !isOverLimit && idempotencyOf(locks)?.service.isEncrypted;

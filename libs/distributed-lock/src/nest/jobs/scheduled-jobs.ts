@@ -23,6 +23,7 @@ import {
   warn,
   WarnOnce,
 } from '../../core/index.js';
+import { errorLine } from '../../idempotency/index.js';
 import { AUDIT } from '../diagnostics/audit.js';
 import { withCode } from '../errors/error-log.js';
 import { logger } from '../framework/loggers.js';
@@ -291,6 +292,10 @@ function logTick(event: LockEvent): void {
         : '';
   if (event.type === 'tick-missed')
     warn('RUN_MISSED', { ...run, reason: WHY_MISSED[event.reason] + cause + more });
-  else if (event.type === 'tick-interrupted') warn('RUN_INTERRUPTED', { ...run, reason: cause });
+  else if (event.type === 'tick-interrupted')
+    warn('RUN_INTERRUPTED', {
+      ...run,
+      reason: event.cause === undefined ? '' : ` ${errorLine(event.cause)}.`,
+    });
   else warn('RUN_SHARED', run);
 }
