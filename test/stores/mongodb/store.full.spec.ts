@@ -160,10 +160,8 @@ describeWithServers(['mongodb'], 'a standalone MongoDB', () => {
     });
     await expect(db.onModuleInit()).rejects.toThrow('need a replica set');
     expect(await cli('doctor')).toMatchObject({ code: 0, said: expect.stringContaining('all is well') });
-    expect(await cli('doctor', '--fence', server.url)).toMatchObject({
-      code: 1,
-      said: expect.stringContaining('need a replica set'),
-    });
+    const { code, said } = await cli('doctor', '--fence', server.url);
+    expect([code, said.match(/need a replica set/g)?.length]).toEqual([1, 1]);
   });
 
   it('rejects permits and transactional calls at boot, and attempt.transaction() before it runs', async () => {

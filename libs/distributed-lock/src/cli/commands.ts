@@ -272,12 +272,14 @@ async function doctor(args: CliArgs, store: OpenStore): Promise<CommandResult> {
   findings.push(...findingsIn(reports));
   if (await keepsStepsOnRedis(args, store))
     findings.push(`${warningText(stepsOnRedis())} Then add --idempotency-store URL here.`);
-  const inspectedAddresses = [address, ...(database ? [withoutPassword(fence)] : [])].join(' and ');
+  const inspectedAddresses = [...new Set([address, ...(database ? [withoutPassword(fence)] : [])])].join(
+    ' and ',
+  );
   const text =
     findings.length > 0
       ? findings.map((each) => `- ${each}`).join('\n')
       : `${inspectedAddresses}: all is well.`;
-  const notes = reports.flatMap((report) => report.notes ?? []);
+  const notes = reports.flatMap((report) => report.notes ?? []).filter((note) => !findings.includes(note));
   return {
     text: [text, ...notes.map((note) => `Note: ${note}`)].join('\n'),
     data: { findings, ...(notes.length > 0 && { notes }) },

@@ -70,6 +70,7 @@ export type LockEventDetails =
   | {
       readonly type: 'session-terminated';
       readonly token: number;
+      /** 0 on MongoDB, and if the ORM does not show its connection. */
       readonly pid: number;
       /**
        * Set if the server ended the session because its transaction was idle for this long. Behind a connection pooler,

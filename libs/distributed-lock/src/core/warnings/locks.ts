@@ -2,6 +2,10 @@
 
 import type { Values, WarningEntries } from './entry.js';
 
+/** A `pid` of 0 means that the session's id is unknown. */
+const sessionName = (pid: string | number, noun = 'session'): string =>
+  pid ? `${noun} ${pid}` : `a ${noun}`;
+
 export const LOCK_WARNINGS = {
   FETCH_WITHOUT_TIMEOUT: {
     message: ({ method }: Values<'method'>) =>
@@ -100,12 +104,12 @@ export const LOCK_WARNINGS = {
   },
   SESSION_IDLE: {
     message: ({ pid, key, idleLimitMs }: Values<'pid' | 'key' | 'idleLimitMs'>) =>
-      `The database ended session ${pid}: its transaction under lock "${key}" was idle for ${idleLimitMs} ms.`,
+      `The database ended ${sessionName(pid)}: its transaction under lock "${key}" was idle for ${idleLimitMs} ms.`,
     fix: 'Move slow calls out of the transaction, or raise idleLimitMs.',
   },
   SESSION_TERMINATED: {
     message: ({ pid, key, token }: Values<'pid' | 'key' | 'token'>) =>
-      `Terminated database session ${pid}, a stale owner of lock "${key}" with token ${token}.`,
+      `Terminated ${sessionName(pid, 'database session')}, a stale owner of lock "${key}" with token ${token}.`,
     fix: 'Its transaction was rolled back. Find out why its process was paused.',
   },
 } satisfies WarningEntries;
