@@ -86,6 +86,21 @@ function unitOfWork(bank: Bank, version: 6 | 7): void {
     expect(await balance()).toBe(3);
   });
 
+  it('undoes a change to a loaded entity only in a savepoint with its own identity map', async () => {
+    const { em, add, fenced, balance } = await setUp();
+    const twoOfThree = (clear: boolean) =>
+      fenced(async () => {
+        await add();
+        await em.flush();
+        await expect(em.transactional(() => add().then(fail), { clear })).rejects.toBe(DECLINED);
+        await em.transactional(add, { clear });
+      });
+    await twoOfThree(true);
+    expect(await balance()).toBe(2);
+    await twoOfThree(false); // control: the failed change is written too
+    expect(await balance()).toBe(5);
+  });
+
   it('rolls back if the flush fails', async () => {
     const { em, Account, add, fenced, balance } = await setUp();
     const { id } = await bank.account();

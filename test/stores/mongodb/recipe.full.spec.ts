@@ -3,6 +3,7 @@ import { Test } from '@nestjs/testing';
 import type { ClientSession, Model } from 'mongoose';
 import { IdempotencyService, Idempotent, LockService } from 'nestjs-distributed-lock';
 import type { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
+import { LockTesting } from 'nestjs-distributed-lock/testing';
 
 import { exportsOf } from '../../guarantees/payments/recipe-files.js';
 import { Opened } from '../../support/opened.js';
@@ -51,5 +52,29 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
     await charge(String);
     await charge(String);
     expect(await balance()).toBe(19);
+  });
+});
+
+describe('a unit test of the Mongoose recipe', () => {
+  LockTesting.setup({ strict: '0.8' });
+
+  it('needs no server if it replaces Database', async () => {
+    process.env['MONGODB_URL'] ??= 'mongodb://unused.invalid/bank'; // AppModule is loaded, and never started
+    const { Accounts, Database } = await exportsOf('docs/recipes/mongoose.md');
+    const [tx, session] = [{}, jest.fn(() => true)];
+    const app = await Test.createTestingModule({
+      providers: [
+        Accounts,
+        {
+          provide: Database,
+          useValue: { transaction: async (work: (given: object) => unknown) => work(tx) },
+        },
+        { provide: getModelToken('Account'), useValue: {} },
+        { provide: getModelToken('Deposit'), useValue: { exists: () => ({ session }) } },
+      ],
+    }).compile();
+    await app.get(Accounts).deposit('7', 'd1', 1);
+    await app.get(Accounts).deposit('7', 'd1', 1);
+    expect(session.mock.calls).toEqual([[tx]]);
   });
 });

@@ -20,7 +20,7 @@ interface EntityManager {
 /**
  * Runs fenced transactions with MikroORM 6 or 7. The work gets a fork with an empty identity map, which is flushed
  * before COMMIT. Injected entity managers and repositories use that fork too. **Load your entities inside the work:**
- * changes to those that were loaded earlier are not flushed.
+ * one that was loaded earlier is stale, and is not flushed with the transaction.
  *
  * @example
  * const { MikroORM } = await import('@mikro-orm/postgresql');
