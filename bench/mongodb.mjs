@@ -52,5 +52,7 @@ try {
   }
 } finally {
   await Promise.all([locks.close(0), client.close()]);
-  await set.stop();
+  // The test server does not keep the process alive while it stops.
+  const keepAlive = setInterval(() => undefined, 1_000);
+  await set.stop().finally(() => clearInterval(keepAlive));
 }
