@@ -1,13 +1,21 @@
-// node scripts/api-surface.mjs [CHECKOUT]: prints all that a program can name: exports, members, options and their literal values.
-// test/compatibility keeps this report for each release, and fails if one of its lines is gone.
+// node scripts/api-surface.mjs [--record] [CHECKOUT]: prints all that a program can name: exports, members, options and their
+// literal values. With --record, it adds them to test/compatibility/api.txt instead. A test fails if a name of that file is gone.
+import { readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join, resolve } from 'node:path';
+import { parseArgs } from 'node:util';
 import ts from 'typescript';
 
 /** Deep enough for `DistributedLockModule.forRoot(0).idempotency.defaults.onCrash`. */
 const DEPTH = 5;
 const HIDDEN = ts.ModifierFlags.NonPublicAccessibilityModifier;
 
-const checkout = resolve(process.argv[2] ?? dirname(import.meta.dirname));
+const RELEASED = join(import.meta.dirname, '../test/compatibility/api.txt');
+
+const { values, positionals } = parseArgs({
+  options: { record: { type: 'boolean' } },
+  allowPositionals: true,
+});
+const checkout = resolve(positionals[0] ?? dirname(import.meta.dirname));
 const { config } = ts.readConfigFile(join(checkout, 'tsconfig.json'), ts.sys.readFile);
 const { options } = ts.convertCompilerOptionsFromJson(
   { ...config.compilerOptions, types: ['node'] },
@@ -46,12 +54,15 @@ for (const { name, file } of entries) {
     }
   }
 }
-console.log(
-  [...report]
-    .map(([path, names]) => `${path}: ${[...names].sort().join(' ')}`)
-    .sort()
-    .join('\n'),
-);
+if (values.record) {
+  for (const line of readFileSync(RELEASED, 'utf8').trim().split('\n')) {
+    const [path = '', names = ''] = line.split(': ');
+    for (const name of names.split(' ')) add(path, name);
+  }
+}
+const lines = [...report].map(([path, names]) => `${path}: ${[...names].sort().join(' ')}`).sort();
+if (values.record) writeFileSync(RELEASED, `${lines.join('\n')}\n`);
+else console.log(lines.join('\n'));
 
 /** @param {string} path @param {string} name */
 function add(path, name) {

@@ -2,8 +2,6 @@ import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
-import { RELEASES } from './releases.js';
-
 /** The renewal loop of 0.1 called these on a lease. They were visible in its types, and no program could call them safely. */
 const INTERNAL = /^\. Lease(\.|: )renewal/;
 
@@ -22,8 +20,8 @@ beforeAll(() => {
   present = new Set(namesIn(execFileSync(process.execPath, [script], { encoding: 'utf8' })));
 });
 
-it.each(RELEASES)('has every export, member, argument, option and value of %s', (release) => {
-  const released = namesIn(readFileSync(join(import.meta.dirname, release, 'api.txt'), 'utf8'));
+it('has every export, member, argument, option and value of each release', () => {
+  const released = namesIn(readFileSync(join(import.meta.dirname, 'api.txt'), 'utf8'));
   expect(released).toContain(". OnBusy: 'skip'");
   const isKept = (name: string) => present.has(name) || present.has(name.replace(/'.*'$/, '<string>'));
   expect(released.filter((name) => !isKept(name) && !INTERNAL.test(name))).toEqual([]);

@@ -19,6 +19,7 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
   '0.4': ['switchOnEvent'],
   '0.5': ['switchOnReason'],
   '0.6': [],
+  '0.7': [],
 };
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');
