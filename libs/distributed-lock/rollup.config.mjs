@@ -186,4 +186,4 @@ const types = {
   },
 };
 
-export default [modules, forRequire, types];
+export default ({ configPart }) => (configPart === 'types' ? [types] : [modules, forRequire]);
