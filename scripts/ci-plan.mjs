@@ -91,7 +91,11 @@ export function rotatedSpecs(commit, required, specs) {
 export function sampleFor(commit, names, count) {
   /** @param {string} name */
   const rank = (name) => createHash('sha256').update(`${commit} ${name}`).digest().readUInt32BE();
-  return [...names].sort((a, b) => rank(a) - rank(b)).slice(0, count);
+  return names
+    .map((name) => ({ name, rank: rank(name) }))
+    .sort((a, b) => a.rank - b.rank)
+    .slice(0, count)
+    .map(({ name }) => name);
 }
 
 /**

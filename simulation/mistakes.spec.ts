@@ -6,8 +6,8 @@ import { loadRedisWorld } from './redis/world.js';
 const MOST_STORIES = 600;
 
 /** The first story that breaks a promise. */
-function firstBroken(world: LoadedWorld, { among }: Mistake) {
-  for (let seed = 1; seed <= MOST_STORIES; seed += 1) {
+function firstBroken(world: LoadedWorld, { among, firstSeed = 1 }: Mistake) {
+  for (let seed = firstSeed; seed < firstSeed + MOST_STORIES; seed += 1) {
     const story = { ...world.storyOf(seed), ...among };
     const { broken } = world.live(story);
     if (broken) return { story, broken };

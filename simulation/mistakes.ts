@@ -6,6 +6,8 @@ export interface Mistake extends SourceChange {
   readonly rule: string;
   /** The simulation settings under which this bug is found quickly. If absent, any settings will do. */
   readonly among?: Partial<Story>;
+  /** Where the search begins: a story that is known to show this bug. If it no longer does, the search goes on. Default: 1. */
+  readonly firstSeed?: number;
 }
 
 const DEPLOYMENT: Partial<Story> = {
@@ -63,6 +65,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'the clock of the store may run faster than ours',
+    firstSeed: 10,
     file: 'core/renewal/lease-monitor.ts',
     instead: 'const DRIFT_SHARE = 0.01;',
     write: 'const DRIFT_SHARE = 0;',
@@ -90,6 +93,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a shorter ttl does not make a machine forget that it has slept',
+    firstSeed: 22,
     file: 'core/renewal/lease-monitor.ts',
     instead: 'const wallMs = Math.min(deadline.wallMs, state.deadline.wallMs);',
     write: 'const { wallMs } = deadline;',
@@ -110,6 +114,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'an owner whose renewal is rejected has lost its lock',
+    firstSeed: 17,
     file: 'core/renewal/lease-monitor.ts',
     instead: "if (response === 'lost') return this.lose('taken-over');",
     write: "if (response === 'lost') return;",
@@ -117,12 +122,14 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a lease is renewed before it ends',
+    firstSeed: 21,
     file: 'core/renewal/lease-monitor.ts',
     instead: 'this.renewalDueAtMs = sentAt.monotonicMs + ttlMs / 3;\n    this.maxHoldMs',
     write: 'this.renewalDueAtMs = sentAt.monotonicMs + ttlMs * 3;\n    this.maxHoldMs',
   },
   {
     rule: 'a lock that was released is not renewed any more',
+    firstSeed: 21,
     file: 'core/renewal/lease-monitor.ts',
     instead: "this.#apply({ type: 'release-started' });",
     write: '',
@@ -150,6 +157,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a claim without a response is released',
+    firstSeed: 6,
     file: 'core/acquisition/attempts.ts',
     instead: 'this.releaseUnused(claim, cause instanceof ResponseTimeoutError ? command : undefined);',
     write: ';',
@@ -163,6 +171,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a grant whose caller no longer waits is released',
+    firstSeed: 18,
     file: 'core/acquisition/attempts.ts',
     instead: "if (kind === 'granted') this.releaseUnused(pending.claim);",
     write: '',
@@ -177,12 +186,14 @@ export const MISTAKES: readonly Mistake[] = [
   // Bugs in releasing a lock or reporting its loss
   {
     rule: 'a lock is released at the end of its work',
+    firstSeed: 6,
     file: 'core/renewal/releases.ts',
     instead: 'return withinTime(this.clock, timeoutMs, send, { read, recover });',
     write: "return Promise.resolve(read('released' as never));",
   },
   {
     rule: 'an owner that loses the lock before its work ends gets an error',
+    firstSeed: 13,
     file: 'core/leases/hold.ts',
     instead: 'const loss = this.lossError(result) ?? (late && leaseLost(this, late, result));',
     write: 'const loss = undefined as LeaseLostError | undefined;',
@@ -190,6 +201,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'an owner that may have slept too long, and gets no response, gets an error',
+    firstSeed: 18,
     file: 'core/leases/hold.ts',
     instead:
       "if (state.kind === 'uncertain' && state.doubt === 'clocks') this.#lostAtRelease = 'clock-jump';",
@@ -210,6 +222,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a release without a response is sent again',
+    firstSeed: 10,
     file: 'core/renewal/releases.ts',
     instead: 'this.sendInBackground(store, request, ttlMs);\n      return onFailure(cause);',
     write: 'return onFailure(cause);',
@@ -285,6 +298,7 @@ export const MISTAKES: readonly Mistake[] = [
   // Payments
   {
     rule: 'a claim of a payment is not freed before its work has ended',
+    firstSeed: 9,
     file: 'idempotency/attempts/claim-run-settle.ts',
     instead: 'value = await procedure.proceed(this);',
     write: `await this.call.leases.endRecord(this.call, this.record.ownerId, notDone(this.call, this.record, NOT_BEGUN));
@@ -292,12 +306,14 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a claim of a payment is renewed while its work runs',
+    firstSeed: 20,
     file: 'idempotency/claims/owned-record.ts',
     instead: 'return [await store.renew({ id, ownerId, leaseMs, keepMs }, timeoutMs)];',
     write: "return [await Promise.resolve('renewed' as const)];",
   },
   {
     rule: 'a claim of a payment that got no response is released',
+    firstSeed: 7,
     file: 'idempotency/claims/claiming.ts',
     instead: 'void call.leases.undoClaim(call, this.#ownerId, ending, underWay);',
     write: 'void [ending, underWay];',
@@ -305,18 +321,21 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'only its owner ends a payment',
+    firstSeed: 9,
     file: 'idempotency/store/idempotency-store.ts',
     instead: "return (state.kind === 'running' || state.kind === 'lapsed') && state.ownerId === ownerId;",
     write: "return (state.kind === 'running' || state.kind === 'lapsed') && ownerId !== '';",
   },
   {
     rule: 'a retry of a payment learns of the earlier crash',
+    firstSeed: 20,
     file: 'idempotency/store/idempotency-store.ts',
     instead: 'takenOver: origin !== FRESH }',
     write: 'takenOver: false }',
   },
   {
     rule: 'a claim that is released does not hide an earlier crash',
+    firstSeed: 8,
     file: 'idempotency/store/idempotency-store.ts',
     instead: "if (step.type === 'free' && !state.takenOver)",
     write: "if (step.type === 'free')",
@@ -329,6 +348,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'an owner that has lost a payment returns the result of its successor',
+    firstSeed: 20,
     file: 'idempotency/attempts/claim-run-settle.ts',
     instead:
       "if (settlement === 'refused') return this.#replayRecorded(() => this.record.lossError({ value }));",
@@ -363,6 +383,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'the script of Redis keeps a key that was released for minHoldMs',
+    firstSeed: 6,
     file: 'stores/redis/redis-store.ts',
     instead: "if ARGV[2 * i + 1] == '0' then",
     write: 'if true then',
@@ -420,6 +441,7 @@ export const MISTAKES: readonly Mistake[] = [
   // Steps
   {
     rule: 'a rate limit proves nothing about an earlier request',
+    firstSeed: 8,
     file: 'idempotency/steps/step.ts',
     instead: 'if (followsUnknown) return false;',
     write: '',
@@ -434,6 +456,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a look-up proves nothing while the request may be on its way',
+    firstSeed: 27,
     file: 'idempotency/steps/step.ts',
     instead: '>= inFlightMs',
     write: '>= 0',
@@ -476,6 +499,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a caught refusal is not tried again',
+    firstSeed: 184,
     file: 'idempotency/journal/transitions.ts',
     instead: '{ ...step, caughtAt }',
     write: 'step',
@@ -483,6 +507,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a caught refusal is stored before the next transaction',
+    firstSeed: 79,
     file: 'idempotency/steps/attempt-transactions.ts',
     instead: ' && !journal.hasUnstoredDecision',
     write: '',
@@ -504,6 +529,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'crashes before the first step lock out no card',
+    firstSeed: 24,
     file: 'idempotency/attempts/claim-run-settle.ts',
     instead: ' && !steps?.isRecoverable',
     write: '',

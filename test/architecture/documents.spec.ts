@@ -3,6 +3,8 @@ import { dirname, join } from 'node:path';
 import ts from 'typescript';
 import { documents, pathsBelow, REPOSITORY } from './repository-files.js';
 
+const known = ['test', 'bench', 'libs', 'apps', 'docs', 'scripts'].flatMap((top) => pathsBelow(top));
+
 describe.each(documents)('%s', (path) => {
   const text = readFileSync(join(REPOSITORY, path), 'utf8');
 
@@ -25,7 +27,6 @@ describe.each(documents)('%s', (path) => {
     const named = [
       ...text.matchAll(/`((?:test|bench|libs|apps|docs|scripts)\/[^`*<\s]+|[\w-]+\.spec\.ts)`/g),
     ];
-    const known = ['test', 'bench', 'libs', 'apps', 'docs', 'scripts'].flatMap((top) => pathsBelow(top));
     const missing = named
       .map(([, name]) => name as string)
       .filter(
