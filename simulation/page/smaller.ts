@@ -13,7 +13,7 @@ import type { Plugin } from 'esbuild';
  * metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue))\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|last-attempts|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue))\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
@@ -85,7 +85,8 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   ReplicaClock: 'goBack',
   SharedTimer: 'add remove arm fire',
   StoreLocks:
-    'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn raiseDelayMs keyForPermit',
+    'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn raiseDelayMs keyForPermit ' +
+    'takeTurn awaitResponse lastAttempt',
   Terminations: 'terminateIfForced',
   TransactionTrackers: 'runIdempotent outerTransaction contextFor isInTransaction resumeRules',
   TurnQueue: 'take',
