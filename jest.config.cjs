@@ -26,9 +26,8 @@ const entryPoints = Object.fromEntries(
   ]),
 );
 
-// What each suite leaves to the other. scripts/test.mjs sets TEST_SUITE; plain `jest` runs both.
-/** @type {Record<string, string[]>} */
-const EXCLUDED = { short: ['\\.full\\.spec\\.ts$'], full: ['(?<!\\.full)[.-]spec\\.ts$'] };
+// scripts/test.mjs sets TEST_SUITE. Plain `jest` runs all suites.
+const { IGNORED } = require('./scripts/suites.cjs');
 
 const SUMMARY = '<rootDir>/scripts/summary-reporter.mjs';
 /** The suites print progress and failures. Plain `jest` prints everything. */
@@ -44,7 +43,7 @@ module.exports = {
   testEnvironmentOptions: { globalsCleanup: 'off' },
   ...(process.env.TEST_SUITE ? QUIET : { reporters: ['default', SUMMARY] }),
   // Specs often wait for leases and servers, so two cores need more than two workers. Full specs start processes of their own.
-  maxWorkers: process.env.TEST_SUITE === 'short' ? 4 : 3,
+  maxWorkers: ['short', 'matrix'].includes(process.env.TEST_SUITE ?? '') ? 4 : 3,
   // A replaced worker must compile all modules and start its shared servers again.
   workerIdleMemoryLimit: '1500MB',
   // On a busy machine, a worker with a large heap needs more than Jest's half second to exit. That is no leak.
@@ -56,7 +55,7 @@ module.exports = {
     '<rootDir>/apps/*/test/*.e2e-spec.ts',
     '<rootDir>/{test,simulation}/**/*.spec.ts',
   ],
-  testPathIgnorePatterns: ['/node_modules/', ...(EXCLUDED[process.env.TEST_SUITE ?? ''] ?? [])],
+  testPathIgnorePatterns: ['/node_modules/', ...(IGNORED[process.env.TEST_SUITE ?? ''] ?? [])],
   setupFilesAfterEnv: [
     '<rootDir>/test/support/seed-math-random.ts',
     '<rootDir>/test/support/array-lengths.ts',

@@ -3,7 +3,7 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { guaranteesIn, requiredSpecs, rotatedSpecs } from './ci-plan.mjs';
-import { REPOSITORY, say } from './prepare.mjs';
+import { REPOSITORY, say } from './clone.mjs';
 import { run } from './run.mjs';
 
 const [part, commit = 'HEAD'] = process.argv.slice(2);

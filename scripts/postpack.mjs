@@ -3,10 +3,10 @@
 import { cpSync, existsSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { basename, dirname, join, resolve } from 'node:path';
-import { npm, REPOSITORY } from './prepare.mjs';
+import { npm, REPOSITORY } from './clone.mjs';
 
 const MODULE_TO_COPY = 'apps/demo-billing/src/pending-payments';
-const DEVELOPMENT_FIELDS = ['scripts', 'devDependencies', 'allowScripts'];
+const DEVELOPMENT_FIELDS = ['scripts', 'devDependencies', 'overrides', 'allowScripts'];
 
 const manifest = JSON.parse(readFileSync(join(REPOSITORY, 'package.json'), 'utf8'));
 const { INIT_CWD = '.', npm_config_pack_destination: destination = '.', npm_command: command } = process.env;

@@ -1,10 +1,11 @@
 // npm run simulate [-- --minutes N --seed S]: lets faults strike the library's core in a simulated world. See docs/simulation.md.
 import { join } from 'node:path';
 import { becomeNode } from './pass-through.mjs';
-import { installDependencies, REPOSITORY, requireNode } from './prepare.mjs';
+import { REPOSITORY, requireNode } from './clone.mjs';
+import { installDependencies } from './dependencies.mjs';
 
 requireNode();
-installDependencies();
+installDependencies('tests');
 const runner = join(REPOSITORY, 'test/support/processes/run-typescript.mjs');
 // Millions of small objects live for a moment only.
 becomeNode([

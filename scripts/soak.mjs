@@ -2,10 +2,11 @@
 import { join } from 'node:path';
 import { fetchMissingServers } from './fetch-servers.mjs';
 import { becomeNode } from './pass-through.mjs';
-import { installDependencies, REPOSITORY, requireNode, say } from './prepare.mjs';
+import { REPOSITORY, requireNode, say } from './clone.mjs';
+import { installDependencies } from './dependencies.mjs';
 
 requireNode();
-installDependencies();
+installDependencies('tests');
 fetchMissingServers(say);
 const runner = join(REPOSITORY, 'test/support/processes/run-typescript.mjs');
 becomeNode([runner, join(REPOSITORY, 'test/soak/main.ts'), ...process.argv.slice(2)]);

@@ -1,7 +1,9 @@
 // npm start: installs and builds what is missing, then serves the billing application with the sample invoices.
 import { join } from 'node:path';
 import { becomeNode } from './pass-through.mjs';
-import { buildApplication, installDependencies, REPOSITORY, requireNode } from './prepare.mjs';
+import { REPOSITORY, requireNode } from './clone.mjs';
+import { installDependencies } from './dependencies.mjs';
+import { buildApplication } from './prepare.mjs';
 
 const SAMPLE_INVOICES = join(REPOSITORY, 'apps/demo-billing/data/invoices.csv');
 

@@ -1,12 +1,17 @@
 import { writeSync } from 'node:fs';
 import { relative } from 'node:path';
+import { LEFT_OUT } from './suites.cjs';
 
 /** @typedef {import('@jest/reporters').AggregatedResult} AggregatedResult */
 
 const REASON = /\[skipped: (.+)\]$/;
 const SLOWEST_FILES = 10;
+const NOT_IN_SHORT_SUITE = [
+  'Left out: servers other than Redis and PostgreSQL, other ORMs and transports, earlier releases, packaging,\n',
+  'the slowest specs, and most generated programs. To run them: npm run test:matrix\n',
+];
 
-/** Prints the slowest files, why tests were skipped, and as the last line the counts, which scripts read. */
+/** Prints the slowest files, why tests were skipped, what the suite leaves out, and as the last line the counts, which scripts read. */
 export default class SummaryReporter {
   /**
    * @param {unknown} _contexts
@@ -17,9 +22,11 @@ export default class SummaryReporter {
     // Count a suite that could not be loaded as a failure. It has no failed tests, so the run would otherwise report "0
     // failed".
     const failed = results.numFailedTests + results.numRuntimeErrorTestSuites;
-    const skipped = results.numPendingTests + results.numTodoTests;
+    const skipped =
+      results.numPendingTests + results.numTodoTests - testsOf(results).filter(isLeftOut).length;
+    const leftOut = process.env['TEST_SUITE'] === 'short' ? NOT_IN_SHORT_SUITE : [];
     const verdict = `${results.numPassedTests} passed, ${failed} failed, ${skipped} skipped\n`;
-    const summary = [...slowestFiles(results), ...reasons, verdict].join('');
+    const summary = [...slowestFiles(results), ...reasons, ...leftOut, verdict].join('');
     // Printed on exit, because Jest prints its own summary after those of the reporters.
     process.once('exit', () => writeSync(process.stdout.fd, summary));
   }
@@ -45,11 +52,21 @@ function slowestFiles({ testResults }) {
 function skipsByReason(results) {
   /** @type {Map<string, number>} */
   const counts = new Map();
-  for (const test of results.testResults.flatMap((file) => file.testResults)) {
+  for (const test of testsOf(results).filter((one) => !isLeftOut(one))) {
     const reason = test.ancestorTitles
       .map((title) => REASON.exec(title)?.[1])
       .find((found) => found !== undefined);
     if (test.status === 'pending' && reason) counts.set(reason, (counts.get(reason) ?? 0) + 1);
   }
   return [...counts];
+}
+
+/** @param {AggregatedResult} results */
+function testsOf(results) {
+  return results.testResults.flatMap((file) => file.testResults);
+}
+
+/** @param {{ title: string }} test */
+function isLeftOut({ title }) {
+  return title.endsWith(LEFT_OUT);
 }

@@ -1,26 +1,37 @@
-// node scripts/test.mjs [--full] [jest options]: installs what is missing, fetches missing servers, then runs one suite.
-// With --full it runs the files named *.full.spec.ts, otherwise all the others.
+// node scripts/test.mjs [--matrix | --full] [jest options]: installs the packages and fetches the servers that one suite
+// needs, then runs it. suites.cjs says which specs each suite has.
 import { existsSync, statfsSync } from 'node:fs';
 import { freemem } from 'node:os';
 import { join } from 'node:path';
 import { fetchMissingServers } from './fetch-servers.mjs';
 import { becomeNode } from './pass-through.mjs';
-import { installDependencies, REPOSITORY, requireNode, say } from './prepare.mjs';
+import { REPOSITORY, requireNode, say } from './clone.mjs';
+import { installDependencies } from './dependencies.mjs';
+import { SHORT_SERVERS } from './suites.cjs';
 
 const PLENTY_BYTES = 8 * 1024 ** 3;
 /** Tests leave much garbage that lives for a short time. With room for it, they need a tenth less of the processor. Jest's workers get it, too. */
 const LESS_GARBAGE = ['--max-semi-space-size=64', '--single-threaded-gc'];
 
-const options = process.argv.slice(2).filter((option) => option !== '--full');
+const suite = ['matrix', 'full'].find((name) => process.argv.includes(`--${name}`)) ?? 'short';
+const options = process.argv.slice(2).filter((option) => option !== `--${suite}`);
 
 requireNode();
-installDependencies();
-fetchMissingServers(say);
+if (suite === 'short') {
+  installDependencies('tests');
+  fetchMissingServers(say, SHORT_SERVERS);
+} else {
+  installDependencies('tests', 'matrix');
+  // The full suite tests the import rules.
+  if (suite === 'full') installDependencies('checks');
+  fetchMissingServers(say);
+}
+say('Running the tests. A line of progress follows each 20 files.');
 process.chdir(REPOSITORY);
 becomeNode([...LESS_GARBAGE, join(REPOSITORY, 'node_modules/jest/bin/jest.js'), ...options], {
   TMPDIR: folderInMemory(),
   ...process.env,
-  TEST_SUITE: process.argv.includes('--full') ? 'full' : 'short',
+  TEST_SUITE: suite,
 });
 
 /**

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { REPOSITORY } from './repository-files.js';
 
 /** The lines that the reporter prints after a run in which the spec files took these times. */
-function summaryOf(runtimesMs: readonly number[]): string[] {
+function summaryOf(runtimesMs: readonly number[], suite = 'matrix'): string[] {
   const results = {
     numPassedTests: 40,
     numFailedTests: 1,
@@ -21,7 +21,7 @@ function summaryOf(runtimesMs: readonly number[]): string[] {
     import Reporter from './scripts/summary-reporter.mjs';
     new Reporter().onRunComplete(undefined, ${JSON.stringify(results)});
   `;
-  const options = { cwd: REPOSITORY, encoding: 'utf8' } as const;
+  const options = { cwd: REPOSITORY, encoding: 'utf8', env: { TEST_SUITE: suite } } as const;
   const output = execFileSync(process.execPath, ['--input-type=module', '-e', program], options);
   return output.trimEnd().split('\n');
 }
@@ -37,6 +37,10 @@ describe('the summary of a test run', () => {
       '   10.5 s  test/10.spec.ts',
     ]);
     expect(lines.slice(10)).toEqual(['    0.9 s  test/0.spec.ts', COUNTS]);
+  });
+
+  it('says what npm test has left out, and what runs it', () => {
+    expect(summaryOf([900], 'short').join('\n')).toMatch(/^Left out: [^]* npm run test:matrix\n40 passed/);
   });
 
   it('has only the counts after a few files', () => expect(summaryOf([900, 10])).toEqual([COUNTS]));

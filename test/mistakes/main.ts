@@ -17,21 +17,33 @@ const selected = PLANTED_MISTAKES.filter(
 if (selected.length === 0)
   throw new Error(`No mistake has any of these words in its name: ${words.join(', ')}.`);
 
-const control = runTestsOf(selected);
-if (!control.success) throw new Error(`The tests fail without a mistake:\n${control.output}`);
+const SUITES = { short: 'npm test', matrix: 'the matrix' };
+type Suite = keyof typeof SUITES;
 
-let missed = 0;
+console.log(`Planting ${selected.length} mistakes, one at a time`);
+const found: Record<Suite, PlantedMistake[]> = { short: [], matrix: [] };
 for (const mistake of selected) {
-  const { numFailedTests, numPassedTests } = runTestsOf([mistake], mistake);
-  if (numFailedTests === 0) missed += 1;
-  console.log(
-    `${numFailedTests > 0 ? 'found ' : 'MISSED'} ${mistake.name} (${numFailedTests} of ${numFailedTests + numPassedTests} tests fail)`,
+  const suite = (['short', 'matrix'] as const).find(
+    (one) => runTestsOf(one, [mistake], mistake).numFailedTests > 0,
   );
+  if (suite) found[suite].push(mistake);
+  console.log(`${suite ? `found by ${SUITES[suite]}` : 'MISSED'}: ${mistake.name}`);
 }
-console.log(`${selected.length - missed} found, ${missed} missed`);
+
+console.log('Running the same tests without a mistake');
+for (const suite of ['short', 'matrix'] as const) {
+  if (found[suite].length === 0) continue;
+  const control = runTestsOf(suite, found[suite]);
+  if (!control.success) throw new Error(`The tests fail without a mistake:\n${control.output}`);
+}
+
+const missed = selected.length - found.short.length - found.matrix.length;
+console.log(
+  `${found.short.length} found by npm test, ${found.matrix.length} only by the matrix, ${missed} missed`,
+);
 process.exitCode = missed > 0 ? 1 : 0;
 
-function runTestsOf(mistakes: readonly PlantedMistake[], planted?: PlantedMistake) {
+function runTestsOf(suite: Suite, mistakes: readonly PlantedMistake[], planted?: PlantedMistake) {
   const folder = mkdtempSync(join(tmpdir(), 'lock-mistakes-'));
   const outputFile = join(folder, 'result.json');
   const jest = [
@@ -39,6 +51,7 @@ function runTestsOf(mistakes: readonly PlantedMistake[], planted?: PlantedMistak
     '--config=test/mistakes/jest.config.cjs',
     '-i',
     '--forceExit',
+    '--passWithNoTests',
   ];
   const tests = ['-t', mistakes.map(({ test }) => test).join('|'), ...mistakes.map(({ spec }) => spec)];
   try {
@@ -49,7 +62,7 @@ function runTestsOf(mistakes: readonly PlantedMistake[], planted?: PlantedMistak
         encoding: 'utf8',
         env: {
           ...process.env,
-          TEST_SUITE: 'short',
+          TEST_SUITE: suite,
           TEST_ON: mistakes.map(({ on }) => on).join(),
           PLANTED_MISTAKE: JSON.stringify(planted),
         },

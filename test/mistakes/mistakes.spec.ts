@@ -5,7 +5,7 @@ import { REPOSITORY } from '../architecture/repository-files.js';
 import { PLANTED_MISTAKES } from './mistakes.js';
 
 it.each(PLANTED_MISTAKES)(
-  '"$name" matches its source once, and names a spec of npm test',
+  '"$name" matches its source once, and names a spec of every CI run',
   ({ file, instead, spec }) => {
     const source = readFileSync(join(REPOSITORY, 'libs/distributed-lock/src', file), 'utf8');
     expect(source.split(instead).length - 1).toBe(1);

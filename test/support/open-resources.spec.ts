@@ -30,7 +30,11 @@ async function runSpecs(bodies: Record<string, string>, closeLimitMs: number): P
     testEnvironmentOptions: { closeLimitMs },
   });
   const args = ['node_modules/jest/bin/jest.js', '-i', '--config', config, '--json', '--outputFile', report];
-  const child = spawn(process.execPath, args, { cwd: REPOSITORY, stdio: 'ignore' });
+  const child = spawn(process.execPath, args, {
+    cwd: REPOSITORY,
+    stdio: 'ignore',
+    env: { ...process.env, TEST_SUITE: 'full' },
+  });
   const exited = once(child, 'exit');
   try {
     return await eventually(() => JSON.parse(readFileSync(report, 'utf8')).testResults);

@@ -12,6 +12,7 @@ import { DataSource } from 'typeorm';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { elsewhere } from '../../support/owners.js';
 import { Applications } from '../strict/application.js';
+import { programCount } from '../../support/suites.js';
 import {
   CRITERIA,
   type EarlyRead,
@@ -28,7 +29,7 @@ import {
   WRITES,
 } from './early-reads.js';
 
-const PROGRAMS = Number(process.env['PROGRAMS'] ?? 50);
+const PROGRAMS = programCount({ short: 20, full: 50 });
 const FIRST = Number(process.env['FIRST_PROGRAM'] ?? 0);
 
 const apart = <T>(work: () => Promise<T>) =>

@@ -6,10 +6,11 @@ import {
   describeOnEachDialect,
   type TestDatabase,
 } from '../../support/databases.js';
+import { programCount } from '../../support/suites.js';
 import { Comparison } from './comparison.js';
 import type { Step } from './programs.js';
 
-const PROGRAMS = Number(process.env['PROGRAMS'] ?? 100);
+const PROGRAMS = programCount({ short: 20, full: 100 });
 const FIRST = Number(process.env['FIRST_PROGRAM'] ?? 0);
 /**
  * How many differences to collect before stopping. Shrinking a failing program is slow, so a short run stops at the

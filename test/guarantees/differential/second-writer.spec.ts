@@ -4,10 +4,11 @@ import { isDeepStrictEqual } from 'node:util';
 
 import { describeBehindPgBouncer, describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { type Owner, Owners } from '../../support/owners.js';
+import { programCount } from '../../support/suites.js';
 import { InterleavedRuns } from './interleaved-run.js';
 import { generateInterleaving, type Interleaving, Member, type MemberStep } from './interleavings.js';
 
-const PROGRAMS = Number(process.env['PROGRAMS'] ?? 60);
+const PROGRAMS = programCount({ short: 10, full: 60 });
 const FIRST = Number(process.env['FIRST_PROGRAM'] ?? 0);
 
 const setPlan: MemberStep = { call: 'load, change and save', values: { plan: 'v:gold' } };

@@ -1,6 +1,7 @@
 import { Injectable, Module } from '@nestjs/common';
 import { type Attempt, CurrentAttempt, Idempotent, type IdempotentOptions } from 'nestjs-distributed-lock';
 
+import { leaveToMatrix } from '../../support/suites.js';
 import { billingWith, codes, deployment, LEASE_MS, logged, SWEEP_MS, unchanged } from './deployment.js';
 import { told, WITH_KEYS } from './provider.js';
 
@@ -30,8 +31,10 @@ function shopWith(options: IdempotentOptions = {}) {
   return { Shop, requests };
 }
 
-describe('a backlog of one method', () => {
-  it('of 20,000 calls delays the recovery of another by no more than one sweep', async () => {
+describe('a backlog of 20,000 calls of one method', () => {
+  leaveToMatrix();
+
+  it('delays the recovery of another by no more than one sweep', async () => {
     const { start, clock } = deployment();
     const { Shop, requests } = shopWith();
     const { app, sent } = await start([Shop]);
@@ -54,7 +57,9 @@ describe('a backlog of one method', () => {
     await clock.advance(3 * SWEEP_MS);
     expect(sent.length).toBeLessThan(2_000);
   });
+});
 
+describe('a backlog of one method', () => {
   it('is worked off in one sweep, by two replicas, and each call once', async () => {
     const { start, clock } = deployment();
     const { Shop, requests } = shopWith();

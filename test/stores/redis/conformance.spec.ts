@@ -4,6 +4,7 @@ import { redisStore, type RedisStoreOptions } from 'nestjs-distributed-lock/redi
 import type { LockStoreHarness } from 'nestjs-distributed-lock/testing';
 
 import { describeWithServers, startRedis, type RedisServer } from '../../support/servers/index.js';
+import { leaveToMatrix } from '../../support/suites.js';
 import { itConforms } from '../run-conformance.js';
 
 /** What the two ways to configure the store differ in. */
@@ -31,7 +32,8 @@ const setups: readonly Setup[] = [
 ];
 
 describeWithServers(['redis'], 'the Redis store', () => {
-  describe.each(setups)('$title', ({ prefix, options, use = (store) => store }) => {
+  describe.each(setups)('$title', ({ title, prefix, options, use = (store) => store }) => {
+    if (title !== 'by url') leaveToMatrix();
     const clients: Redis[] = [];
     let server: RedisServer;
     let raw: Redis;

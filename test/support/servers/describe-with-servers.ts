@@ -1,20 +1,31 @@
+import { SHORT_SERVERS } from '../../../scripts/suites.cjs';
+import { leaveToMatrix } from '../suites.js';
 import { adviceFor, locate, type ServerKind } from './binaries.mjs';
 
 /**
  * `describe` for tests that start servers of these kinds. Where the machine lacks one, the tests are reported as skipped
  * under the sentence that says what to install; with `REQUIRE_SERVERS=1` they fail with it instead.
+ * `npm test` leaves them to the matrix unless it has all these servers.
  */
 export function describeWithServers(kinds: readonly ServerKind[], title: string, body: () => void): void {
-  if (!isSelected(kinds)) return describeSkipped(`${title} [skipped: not in TEST_ON]`, body);
+  const inItsSuite = (define: () => void) => () => {
+    if (!kinds.every((kind) => SHORT_SERVERS.some((one) => one === kind))) leaveToMatrix();
+    define();
+  };
+  if (!isSelected(kinds)) return describeSkipped(`${title} [skipped: not in TEST_ON]`, inItsSuite(body));
   const missing = kinds.filter((kind) => locate(kind) === null);
-  if (missing.length === 0) return describe(title, body);
+  if (missing.length === 0) return describe(title, inItsSuite(body));
   const reason = missing.map(adviceFor).join('; ');
-  if (process.env['REQUIRE_SERVERS'] !== '1') return describeSkipped(`${title} [skipped: ${reason}]`, body);
-  describe(title, () => {
-    it('has the servers that it needs', () => {
-      throw new Error(`REQUIRE_SERVERS=1, but ${reason}.`);
-    });
-  });
+  if (process.env['REQUIRE_SERVERS'] !== '1')
+    return describeSkipped(`${title} [skipped: ${reason}]`, inItsSuite(body));
+  describe(
+    title,
+    inItsSuite(() => {
+      it('has the servers that it needs', () => {
+        throw new Error(`REQUIRE_SERVERS=1, but ${reason}.`);
+      });
+    }),
+  );
 }
 
 /** `TEST_ON=postgres,redis` selects the blocks that need no other server. SQLite needs none, and is selected as `sqlite`. */

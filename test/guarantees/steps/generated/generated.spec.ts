@@ -1,9 +1,11 @@
 import { SEED } from '../../../support/seed.js';
 import { collectWarnings } from '../warnings.js';
+import { programCount, sized } from '../../../support/suites.js';
 import { PayoutScenario } from './payouts.js';
 import { Scenario } from './scenario.js';
 
-const PROGRAMS = Number(process.env['PROGRAMS'] ?? 600);
+const PROGRAMS = programCount({ short: 80, full: 600 });
+const REACHES_RARE_OUTCOMES = sized({ short: false, full: true });
 const TIMEOUT_MS = 300_000 + 500 * PROGRAMS;
 
 collectWarnings();
@@ -38,7 +40,8 @@ it(
     const told = ['paid', 'card_declined', 'payment required', 'sold out', 'IDEMPOTENCY_UNFINISHED'];
     const undone = ['booking failed by throwing', 'booking failed at COMMIT'];
     const reasons = ['no-recover', 'refused', 'refusal-final', 'step-missed'];
-    expect(seen).toEqual(expect.arrayContaining([...told, ...undone, ...reasons]));
+    const expected = REACHES_RARE_OUTCOMES ? [...told, ...undone, ...reasons] : told;
+    expect(seen).toEqual(expect.arrayContaining(expected));
   },
   TIMEOUT_MS,
 );
@@ -48,7 +51,9 @@ it(
   async () => {
     const { examples, seen } = await explore(PayoutScenario, PROGRAMS / 2, (scenario) => scenario.run());
     expect(examples).toEqual({});
-    expect(seen).toEqual(expect.arrayContaining(['step-missed', 'overtaken']));
+    expect(seen).toEqual(
+      expect.arrayContaining(REACHES_RARE_OUTCOMES ? ['step-missed', 'overtaken'] : ['step-missed']),
+    );
   },
   TIMEOUT_MS,
 );

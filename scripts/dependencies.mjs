@@ -1,0 +1,111 @@
+// Installs the packages that a command needs. The root package has those of the build and the demo. The others are in the
+// private packages of test/packages, and are linked into the root's node_modules. See ADR 42.
+import { existsSync, lstatSync, mkdirSync, rmSync, symlinkSync } from 'node:fs';
+import { basename, dirname, join, relative } from 'node:path';
+import { alone, npm, readIfThere, REPOSITORY, say } from './clone.mjs';
+
+/** The folders of test/packages, and what needs each. */
+export const PACKAGE_SETS = {
+  tests: 'npm test',
+  matrix: 'the tests of other ORMs, transports and bundlers',
+  checks: 'the linter and the formatter',
+  docs: 'the documentation site',
+};
+
+/** @typedef {keyof typeof PACKAGE_SETS} PackageSet */
+
+/** @param {...PackageSet} sets installed in addition to the root's packages */
+export function installDependencies(...sets) {
+  alone('installation', () => {
+    install(REPOSITORY, 'the library and the demo');
+    for (const set of sets) {
+      const folder = join(REPOSITORY, 'test/packages', set);
+      install(folder, PACKAGE_SETS[set]);
+      removeCopiesOfRootPackages(folder);
+      linkIntoRoot(folder);
+    }
+  });
+}
+
+/** @param {string} folder @param {string} purpose */
+function install(folder, purpose) {
+  if (isInstalled(folder)) return;
+  say(`Installing the packages of ${purpose}, with npm ci`);
+  // No package needs its install script, and the root's would build the library for commands that do not use it.
+  npm(['ci', '--include=dev', '--ignore-scripts', '--no-audit', '--no-fund', '--loglevel=error'], folder);
+}
+
+/**
+ * Prisma's adapter depends on `pg`, and recognizes a pool with `instanceof`. So it must load the same copy as the tests.
+ *
+ * @param {string} folder
+ */
+function removeCopiesOfRootPackages(folder) {
+  const [root, own] = [lockOf(REPOSITORY), lockOf(folder)];
+  for (const path of declaredIn(root))
+    if (own[path]?.version === root[path]?.version)
+      rmSync(join(folder, path), { recursive: true, force: true });
+}
+
+/** @param {string} folder */
+function linkIntoRoot(folder) {
+  const lock = lockOf(folder);
+  for (const path of declaredIn(lock)) {
+    link(join(folder, path), join(REPOSITORY, path));
+    for (const [program, file] of Object.entries(lock[path]?.bin ?? {}))
+      link(join(folder, path, file), join(REPOSITORY, 'node_modules/.bin', basename(program)));
+  }
+}
+
+/** Leaves alone what the root has installed under the same name. @param {string} target @param {string} path */
+function link(target, path) {
+  if (existsSync(path)) return;
+  if (lstatSync(path, { throwIfNoEntry: false })) rmSync(path); // a link whose target is gone
+  mkdirSync(dirname(path), { recursive: true });
+  symlinkSync(relative(dirname(path), target), path);
+}
+
+/** @param {Record<string, LockedPackage>} lock @returns the paths of the packages that its manifest names */
+function declaredIn(lock) {
+  return Object.keys(lock['']?.devDependencies ?? {}).map((name) => `node_modules/${name}`);
+}
+
+/** @param {string} folder */
+function lockOf(folder) {
+  return packagesIn(join(folder, 'package-lock.json'));
+}
+
+/**
+ * Compares what is installed with what the lock requires, rather than dates: a checkout renews those. Optional packages
+ * may be missing: they are for other systems.
+ *
+ * @param {string} folder
+ */
+function isInstalled(folder) {
+  const wanted = lockOf(folder);
+  const installed = packagesIn(join(folder, 'node_modules', '.package-lock.json'));
+  return Object.entries(wanted)
+    .filter(([path]) => path.startsWith('node_modules/'))
+    .every(([path, { version, optional, devOptional }]) =>
+      path in installed ? installed[path]?.version === version : (optional ?? devOptional),
+    );
+}
+
+/**
+ * @typedef {object} LockedPackage
+ * @property {string} [version]
+ * @property {boolean} [optional]
+ * @property {boolean} [devOptional]
+ * @property {Record<string, string>} [bin]
+ * @property {Record<string, string>} [devDependencies]
+ */
+
+/**
+ * @param {string} lockFile
+ * @returns {Record<string, LockedPackage>}
+ */
+function packagesIn(lockFile) {
+  const text = readIfThere(lockFile) || '{ "packages": {} }';
+  const lock = /** @type {{ packages: Record<string, LockedPackage> }} */ (JSON.parse(text));
+  return lock.packages;
+}

@@ -1,0 +1,83 @@
+// Which suite runs which spec file: `short` is `npm test`, `matrix` is `npm run test:matrix`, and `full` is `npm run test:full`.
+
+/** The servers of `npm test`. A block of tests that needs another one belongs to the matrix. */
+const SHORT_SERVERS = /** @type {const} */ (['redis', 'postgres']);
+
+/** The beginnings of the paths of the specs that `npm test` leaves to the matrix as a whole. */
+const MATRIX_ONLY = [
+  // They need a package of test/packages/matrix.
+  'test/compatibility/',
+  'test/guarantees/payments/hurried-setups',
+  'test/nest/business-keys',
+  'test/nest/conventions/test-setup',
+  'test/nest/queue-hooks',
+  'test/nest/results/round-trip',
+  'test/nest/setups/ioredis-mock',
+  'test/nest/transports/contract',
+  'test/orm/',
+  'test/packaging/',
+  // They test other stores.
+  'test/stores/consul/',
+  'test/stores/etcd/',
+  'test/stores/mongodb/',
+  'test/stores/mysql/',
+  'test/stores/redlock/',
+  'test/stores/zookeeper/',
+  'test/stores/sql/mysql-urls',
+  // They are slow, mostly because they wait for real timeouts.
+  'simulation/simulation',
+  'test/architecture/suites.spec',
+  'test/guarantees/across-services/',
+  'test/guarantees/adoption/application-patterns',
+  'test/guarantees/adoption/cost-without-locks',
+  'test/guarantees/deploys/',
+  'test/guarantees/hurried-payments',
+  'test/guarantees/idempotency/tables',
+  'test/guarantees/lifecycle/nestings',
+  'test/guarantees/lifecycle/rules',
+  'test/guarantees/manual/patterns',
+  'test/guarantees/operations/',
+  'test/guarantees/payments/pending-poller',
+  'test/guarantees/payments/stripe-recipe',
+  'test/guarantees/races/stale-sessions',
+  'test/guarantees/races/switched-role',
+  'test/guarantees/requests/payouts',
+  'test/guarantees/strict/early-reads-jobs',
+  'test/guarantees/strict/guard-advice',
+  'test/guarantees/transactions/concurrent-programs',
+  'test/guarantees/transactions/transaction-libraries',
+  'test/nest/busy-boot',
+  'test/nest/database-reset',
+  'test/nest/idempotent/stacked-decorators',
+  'test/nest/transports/existing-api',
+  'test/nest/wrappers',
+  'test/stores/broken-',
+  'test/stores/postgres/conformance-advisory',
+  'test/stores/postgres/release-notifications',
+  'test/stores/redis/secured',
+  'test/stores/secrets.property',
+  'test/support/open-resources',
+  'test/typeorm/tenants',
+];
+
+/** Ends the title of a test that is skipped because the other suite runs it. */
+const LEFT_OUT = ' [in the other suite]';
+
+/** This spec of test/orm uses only the drivers, so `npm test` runs it. */
+const WITHOUT_ORM = 'test/orm/fenced-database';
+const MATRIX_ONLY_PATTERN = `(?!${WITHOUT_ORM})(?:${MATRIX_ONLY.join('|')})`;
+
+/** @param {string} path relative to the repository */
+const isMatrixOnly = (path) => new RegExp(`^${MATRIX_ONLY_PATTERN}`).test(path);
+
+const FULL = '\\.full\\.spec\\.ts$';
+
+/** Jest's `testPathIgnorePatterns` for each suite. @type {Record<string, string[]>} */
+const IGNORED = {
+  short: [FULL, `<rootDir>/${MATRIX_ONLY_PATTERN}`],
+  // The library's unit tests need no server, and have one size.
+  matrix: [FULL, '<rootDir>/libs/'],
+  full: ['(?<!\\.full)[.-]spec\\.ts$'],
+};
+
+module.exports = { IGNORED, isMatrixOnly, LEFT_OUT, MATRIX_ONLY, SHORT_SERVERS };

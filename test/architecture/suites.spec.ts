@@ -1,0 +1,57 @@
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+
+import { isMatrixOnly, LEFT_OUT, MATRIX_ONLY } from '../../scripts/suites.cjs';
+import { run } from '../packaging/packed-library.js';
+import { pathsBelow, REPOSITORY } from './repository-files.js';
+
+const SUITES = ['short', 'matrix', 'full'];
+const specs = ['libs', 'apps', 'test', 'simulation', 'bench', 'scripts']
+  .flatMap(pathsBelow)
+  .filter((path) => /([.-]spec|\.test)\.\w+$/.test(path));
+
+function runJest(suite: string, ...args: string[]) {
+  const environment = { TEST_SUITE: suite, TEST_ON: '', REQUIRE_SERVERS: '' };
+  return run(process.execPath, ['node_modules/jest/bin/jest.js', ...args], REPOSITORY, environment);
+}
+
+describe('the suites', () => {
+  it('together load each spec', () => {
+    const listed = SUITES.map((suite) => runJest(suite, '--listTests').split('\n'));
+    const suitesOf = (spec: string) =>
+      SUITES.filter((_, i) => listed[i]!.includes(join(REPOSITORY, spec))).join();
+    const expectedOf = (spec: string) => {
+      if (spec.endsWith('.full.spec.ts')) return 'full';
+      if (isMatrixOnly(spec)) return 'matrix';
+      return spec.startsWith('libs/') ? 'short' : 'short,matrix';
+    };
+    expect(specs.length).toBeGreaterThan(500);
+    expect(specs.filter((spec) => suitesOf(spec) !== expectedOf(spec))).toEqual([]);
+  });
+
+  it('leave only existing specs to the matrix', () => {
+    expect(MATRIX_ONLY.filter((start) => !specs.some((spec) => spec.startsWith(start)))).toEqual([]);
+  });
+
+  it.each([
+    ['short', ['no server', 'on Redis', '2 programs']],
+    ['matrix', ['on Redis and MariaDB', '20 programs', '20 programs on MariaDB', 'slow']],
+  ])('split the tests of one file, so that %s runs %j', (suite, titles) => {
+    const folder = mkdtempSync(join(tmpdir(), 'lock-suites-'));
+    try {
+      const report = join(folder, 'report.json');
+      runJest(suite, '--testMatch=**/suites-example.ts', '--json', `--outputFile=${report}`);
+      const tests: { title: string }[] = JSON.parse(readFileSync(report, 'utf8')).testResults[0]
+        .assertionResults;
+      expect(tests.map(({ title }) => title).filter((title) => !title.endsWith(LEFT_OUT))).toEqual(titles);
+    } finally {
+      rmSync(folder, { recursive: true });
+    }
+  });
+
+  it('all run in CI', () => {
+    const script = readFileSync(join(REPOSITORY, '.ci/run'), 'utf8');
+    expect(script).toMatch(/^part .* npm test\npart .* npm run test:matrix$/m);
+  });
+});
