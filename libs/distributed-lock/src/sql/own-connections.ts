@@ -6,7 +6,7 @@ import type { Dialect } from './dialect.js';
 import { prepareMysqlSession } from './drivers/index.js';
 import { cut, type ServerConnection } from './server-connection.js';
 import { withResetAdvice } from './test-resets.js';
-import { countdown, driverCode, isReadOnly, retryTransient } from './transient.js';
+import { countdown, driverCode, isReadOnly, NoTimeLeftError, retryTransient } from './transient.js';
 
 export interface OwnConnectionOptions {
   /** The maximum number of connections to a server. SQLite always has one. */
@@ -113,7 +113,8 @@ async function inOwnSession<T>(
   usedConnections.add(connection);
   const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => cut(connection));
   try {
-    if (remainingMs() < 0) throw new Error('no time was left when there was a connection to the database');
+    if (remainingMs() < 0)
+      throw new NoTimeLeftError('no time was left when there was a connection to the database');
     return await work(session);
   } catch (error) {
     if (!isReadOnly(error)) throw withResetAdvice(error);

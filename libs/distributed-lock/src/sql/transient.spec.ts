@@ -1,4 +1,4 @@
-import { retryTransient } from './transient.js';
+import { NoTimeLeftError, retryTransient } from './transient.js';
 
 describe('a statement that fails with a transient error', () => {
   const busy = Object.assign(new Error('database is locked'), { code: 'SQLITE_BUSY' });
@@ -22,6 +22,13 @@ describe('a statement that fails with a transient error', () => {
     };
     await expect(retryTransient(10, attempt)).rejects.toBe(busy);
     expect(attempts).toBe(1);
+  });
+
+  it('fails with the error of the database if the time runs out while a retry waits for its connection', async () => {
+    const late = new NoTimeLeftError();
+    const attempt = jest.fn().mockRejectedValueOnce(busy).mockRejectedValue(late);
+    await expect(retryTransient(60_000, attempt)).rejects.toBe(busy);
+    await expect(retryTransient(60_000, attempt)).rejects.toBe(late);
   });
 });
 

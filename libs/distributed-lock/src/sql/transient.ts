@@ -44,8 +44,11 @@ export function countdown(timeoutMs: number): () => number {
   return () => endsAtMs - performance.now();
 }
 
+/** An attempt sent nothing, because its time had run out. */
+export class NoTimeLeftError extends Error {}
+
 /**
- * Retries after transient errors until `timeoutMs` has passed, and then throws the last error.
+ * Retries after transient errors until `timeoutMs` has passed, and then throws the last error of the database.
  *
  * @param isRetryable true for an error that the next attempt may not get
  *
@@ -58,10 +61,13 @@ export async function retryTransient<T>(
   isRetryable = isTransient,
 ): Promise<T> {
   const remainingMs = countdown(timeoutMs);
+  let lastError: unknown;
   for (let retries = 0; ; retries += 1) {
     try {
       return await attempt();
     } catch (error) {
+      if (retries > 0 && error instanceof NoTimeLeftError) throw lastError;
+      lastError = error;
       const pauseMs = backoffMs(RETRIES, retries);
       if (!isRetryable(error) || remainingMs() < pauseMs) throw error;
       const delayMs = jittered(pauseMs);
