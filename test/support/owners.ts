@@ -85,7 +85,9 @@ export class Owners {
     source: Partial<DataSourceOptions> = {},
   ): Promise<Owner> {
     const dataSource = await this.database.connect({ entities: [...this.entities], ...source });
-    const locks = new LockService({ stores: { default: this.store }, clock, strict });
+    // Without the guard no transaction is tracked, so `strict` would reject the programs that serve as a reference.
+    const outerTransaction = plain ? 'ignore' : undefined;
+    const locks = new LockService({ stores: { default: this.store }, clock, strict, outerTransaction });
     const events: LockEvent[] = [];
     locks.events.subscribe((event) => void events.push(event));
     if (!plain) guardDataSource(dataSource, locks, options);
