@@ -5,9 +5,19 @@ import type { WarningEntry } from '../../libs/distributed-lock/src/core/warnings
 
 const HEAD = `# Warnings
 
-Each warning has a code that never changes, and a message that explains it and names its fix. In Nest, it is logged as \`[CODE] message\`, and \`LockEvents\` emits it with the type \`warning\`. Without Nest, it is a process warning. Deprecations are always process warnings too. So are some other warnings, under a more general code such as \`UNFENCED_WRITE\`, but only before the boot, in tests, if your logger prints no warnings, or if you listen with \`process.on('warning')\`. To keep those off stderr, run \`node --disable-warning=TYPE\`. \`CALL_PENDING\` and \`CALL_FINISHED\` are only logged.
+Each warning has a code that never changes. Its message explains the mistake and names the fix.
 
-Those with the log level \`error\` have a summary here. "Strict" marks the mistakes that [strict mode](strict.md) rejects.
+In Nest, a warning is logged as \`[CODE] message\`, and \`LockEvents\` emits it with the type \`warning\`. The exceptions are \`CALL_PENDING\` and \`CALL_FINISHED\`, which are only logged.
+
+A warning is a process warning of Node in these cases:
+
+- The library runs without Nest.
+- It is a deprecation.
+- It also has a more general code, such as \`UNFENCED_WRITE\`, and the log alone may not reach you. That is so before the boot, in tests, if your logger prints no warnings, and if you listen with \`process.on('warning')\`.
+
+Node prints a process warning to stderr, with its code in brackets. To hide it, pass that code: \`node --disable-warning=UNFENCED_WRITE\`.
+
+The warnings with the log level \`error\` have a summary below. "Strict" marks the mistakes that [strict mode](strict.md) rejects.
 `;
 
 export function warningsPage(): string {
