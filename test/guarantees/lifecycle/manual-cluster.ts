@@ -114,6 +114,9 @@ export class Replica {
     for (const cell of cells) {
       if (entry === 'cron') {
         const job = this.app.get(SchedulerRegistry).getCronJob(cell.id);
+        // No timer can call a job that was never started, so that call would count as `runOnInit`.
+        job.start();
+        void job.stop();
         job.lastExecution = new Date(); // as its timer does
         void job.fireOnTick();
       } else if (entry !== 'leader') void this.pay(cell).then((result) => this.results.set(cell, result));
