@@ -173,14 +173,29 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
       expect(await other.balanceOf(id)).toBe(1);
     });
 
-    it('does not repeat an idempotent call that has not used the session', async () => {
+    it('does not replay a rolled-back call that has left its write to the caller', async () => {
+      const deposit = (fails: boolean) =>
+        bank.transact(id, async (session) => {
+          const unsaved = { amount: 0 };
+          await idempotency.runOnce(`deposit:${id}`, {}, () => (unsaved.amount += 5));
+          await bank.add(id, unsaved.amount, session);
+          if (fails) throw new Error('no');
+        });
+      await expect(deposit(true)).rejects.toThrow('no');
+      await deposit(false);
+      await deposit(false);
+      expect(await other.balanceOf(id)).toBe(5);
+    });
+
+    it("does not repeat a rolled-back call with onCrash: 'reject'", async () => {
       const charge = jest.fn(() => 'charged');
       const call = () =>
-        bank.transact(id, () =>
-          idempotency.runOnce(`charge:${id}`, {}, charge).then(() => Promise.reject(new Error('no'))),
-        );
+        bank.transact(id, async () => {
+          await idempotency.runOnce(`charge:${id}`, { onCrash: 'reject' }, charge);
+          throw new Error('no');
+        });
       await expect(call()).rejects.toThrow('no');
-      await expect(call()).rejects.toThrow('no');
+      await expect(call()).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
       expect(charge).toHaveBeenCalledTimes(1);
     });
 

@@ -66,7 +66,7 @@ export class FencedMongoDatabase<Session> {
     locks.strict.checkOptions('FencedMongoDatabase');
     const nesting = new Nesting(locks.strict, JOIN_ADVICE);
     const fence = new MongoFence(new MongoServer(connection), locks, templatesOf(keys, invalid), tenant, {
-      runIdempotent: (key, work) => nesting.runIdempotent(key, work),
+      runIdempotent: (key, work) => runTiedToTransactions(nesting, key, work),
       outerTransactions: () => nesting.outerOfCall(),
       isInTransaction: () => nesting.enclosing().some((scope) => !scope.isClosed),
     });
@@ -134,6 +134,19 @@ export class FencedMongoDatabase<Session> {
   onApplicationShutdown(): Promise<void> {
     return this.close();
   }
+}
+
+/** A call may change a document that its caller saves. So its record waits for the commit, even if it sends no command. */
+function runTiedToTransactions<T>(
+  nesting: Nesting<unknown>,
+  key: string,
+  work: () => Promise<T>,
+): Promise<T> {
+  return nesting.runIdempotent(key, () => {
+    for (const scope of nesting.enclosing())
+      if (!scope.isClosed) for (const call of nesting.callsInside(scope)) call.join(scope, false);
+    return work();
+  });
 }
 
 function invalid(problem: string): LockConfigInvalidError {
