@@ -148,7 +148,7 @@ export { Renewals } from './renewal/renewals.js';
 export { leasesOn, MANY_KEYS, oncePerList } from './leases/lease-lists.js';
 export { ByOwner, nameOfOwner, type LockClaimer } from './store/by-owner.js';
 export { heldSince, NativeTokens, TOKEN_OFFSET_RULE } from './store/native-tokens.js';
-export { nameIn, ownerName } from './store/owner-name.js';
+export { nameIn } from './store/owner-name.js';
 export type {
   Busy,
   LockClaim,
@@ -226,7 +226,6 @@ export {
   type LogLine,
   type Warning,
   type WarningCode,
-  type WarningValues,
 } from './warnings/index.js';
 export { warnDeprecated } from './warnings/deprecation.js';
 export {
@@ -299,7 +298,6 @@ export {
   grantName,
   type StaleWrite,
   type RecentActivity,
-  type RecentSums,
   type ForceReleasedLock,
 } from './activity/recent-activity.js';
 export { isLogged, markLogged } from './warnings/logged-errors.js';

@@ -1,7 +1,6 @@
 export {
   HttpClient,
   textOf,
-  type HttpResponse,
   type HttpRequest,
   securedUrl,
   type TlsFiles,

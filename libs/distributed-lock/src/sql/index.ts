@@ -16,7 +16,6 @@ export {
 export {
   affectedRows,
   type OwnSession,
-  queryPrepared,
   type SqlDatabase,
   type SqlPool,
   type SqlSession,

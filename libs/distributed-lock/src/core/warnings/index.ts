@@ -11,5 +11,4 @@ export {
   type LogLine,
   type Warning,
   type WarningCode,
-  type WarningValues,
 } from './channel.js';

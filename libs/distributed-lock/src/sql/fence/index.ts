@@ -22,7 +22,7 @@ export {
   hasNameMark,
   replacedName,
 } from './session-marks.js';
-export { STALE_GRACE_MS, StaleSessions } from './stale-sessions.js';
+export { StaleSessions } from './stale-sessions.js';
 export { staleWriteEvent } from './stale-write-event.js';
 export type { DirectConnection, StatementCancellation } from './statement-cancellation.js';
 export { TenantKeys } from './tenant-keys.js';

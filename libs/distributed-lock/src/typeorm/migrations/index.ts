@@ -4,7 +4,6 @@ export {
   dropLockTokenColumn,
   dropLockTokenColumnSql,
   runStatements,
-  tableName,
   type TokenColumnOptions,
 } from './token-column.js';
 export {

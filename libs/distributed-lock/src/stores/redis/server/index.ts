@@ -7,30 +7,19 @@ export {
   requireUsable,
   touchKey,
   type ServerInfo,
-  type ServerTerms,
 } from './boot-check.js';
-export { keyPrefixRule, redisKeys, releaseChannel, spreadTags, tagBeside, type RedisKeys } from './keys.js';
+export { keyPrefixRule, redisKeys, releaseChannel, spreadTags, tagBeside } from './keys.js';
 export {
   connectToServer,
   connectTo,
   messageOf,
-  type ClusterMaster,
   type RedisAccess,
   type RedisAddress,
   type RedisClient,
   type RedisConnection,
   type RedisPipeline,
   type RedisTarget,
-  type RedisSubscriber,
 } from './connection.js';
 export { ReleaseWatch } from './release-watch.js';
-export {
-  script,
-  responsesIn,
-  ScriptBatches,
-  ScriptRunner,
-  wholeMs,
-  type ConfirmedReply,
-  type RedisScript,
-} from './scripts.js';
+export { script, responsesIn, ScriptBatches, ScriptRunner, wholeMs, type RedisScript } from './scripts.js';
 export { ALLOW_EVICTION_RULE, PLACE_RULES } from './client-options.js';
