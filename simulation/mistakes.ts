@@ -413,8 +413,8 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'a run that a shutdown cut short is not done',
     file: 'core/scheduling/ticks.ts',
-    instead: 'if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort) {',
-    write: 'if (false) {',
+    instead: 'if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort)',
+    write: 'if (false)',
     among: { ...DEPLOYMENT, latencyMs: 40 },
   },
   {
@@ -427,7 +427,7 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'a repeated run outwaits the record of its predecessor',
     file: 'core/scheduling/ticks.ts',
-    instead: 'execution.scheduledRun = tick;',
+    instead: 'execution.scheduledRun = ',
     write: '',
     among: { ...DEPLOYMENT, ttlMs: 15_000, calmAtMs: 90_000 },
   },
@@ -493,8 +493,8 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'the caller of an unfinished call learns that its outcome is unknown',
     file: 'idempotency/steps/call-progress.ts',
-    instead: 'return unfinished(this.call, why, error);',
-    write: 'return error;',
+    instead: 'attemptFailed(this.call, wait, error)',
+    write: 'error',
     among: billing('keys', { 'answer-lost': 0.1 }),
   },
   {
