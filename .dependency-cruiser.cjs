@@ -206,7 +206,7 @@ module.exports = {
       name: 'source-does-not-know-tests',
       severity: 'error',
       from: { path: '^(libs|apps)/[^/]+/src/' },
-      to: { path: '^(test|bench|scripts)/' },
+      to: { path: '^(test|bench|scripts)/', pathNot: '/node_modules/' },
     },
     {
       name: 'only-specs-know-test-tools',

@@ -1,7 +1,7 @@
 import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
-import { OLDEST_PEERS } from '../../libs/distributed-lock/src/addresses/index.js';
+import { OLDEST_PEERS } from '../../libs/distributed-lock/test/setup-internals.js';
 import { Opened } from '../support/opened.js';
 import { describeWithServers, startPostgres, startRedis } from '../support/servers/index.js';
 import { npm, run, type PackedLibrary } from './packed-library.js';

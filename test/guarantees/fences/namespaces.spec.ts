@@ -12,8 +12,7 @@ import {
 import pg from 'pg';
 import { Column, type DataSource, Entity, PrimaryColumn } from 'typeorm';
 
-import { logWarningsWith } from '../../../libs/distributed-lock/src/core/index.js';
-import { SignatureRows } from '../../../libs/distributed-lock/src/sql/fence/signature-rows.js';
+import { logWarningsWith, SignatureRows } from '../../../libs/distributed-lock/test/setup-internals.js';
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
 
 function entityOf(table: string, schema?: string) {

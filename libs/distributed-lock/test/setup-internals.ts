@@ -1,0 +1,5 @@
+// What the tests of peers and namespaces need of the library's internals.
+
+export { OLDEST_PEERS } from '../src/addresses/index.js';
+export { logWarningsWith } from '../src/core/index.js';
+export { SignatureRows } from '../src/sql/fence/signature-rows.js';
