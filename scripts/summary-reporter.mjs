@@ -8,7 +8,7 @@ const REASON = /\[skipped: (.+)\]$/;
 const SLOWEST_FILES = 10;
 const NOT_IN_SHORT_SUITE = [
   'Left out: servers other than Redis and PostgreSQL, other ORMs and transports, earlier releases, packaging,\n',
-  'the slowest specs, and most generated programs. To run them: npm run test:matrix\n',
+  'the simulation, the slowest specs, and most generated programs. To run them: npm run test:matrix\n',
 ];
 
 /** Prints the slowest files, why tests were skipped, what the suite leaves out, and as the last line the counts, which scripts read. */

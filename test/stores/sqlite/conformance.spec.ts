@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { createLockTables, typeormStore } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
+import { leaveToMatrix } from '../../support/suites.js';
 import { itConforms } from '../run-conformance.js';
 
 const driver: unknown = createRequire(__filename)('libsql');
@@ -13,6 +14,7 @@ const driver: unknown = createRequire(__filename)('libsql');
 describe.each([{ enableWAL: true }, { enableWAL: false }])(
   'the lease table on SQLite, %j',
   ({ enableWAL }) => {
+    if (!enableWAL) leaveToMatrix();
     const folder = mkdtempSync(join(tmpdir(), 'lock-sqlite-'));
     const dataSource = new DataSource({
       type: 'better-sqlite3',
