@@ -50,6 +50,7 @@ module.exports = {
   workerGracefulExitTimeout: 10_000,
   // It only ends a test that hangs, so it leaves room for a busy machine.
   testTimeout: 300_000,
+  testSequencer: '<rootDir>/test/support/sequencer.cjs',
   testMatch: [
     '<rootDir>/{libs,apps}/*/src/**/*.spec.ts',
     '<rootDir>/apps/*/test/*.e2e-spec.ts',
