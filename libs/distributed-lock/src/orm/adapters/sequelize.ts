@@ -2,6 +2,7 @@
 
 import type { IsolationLevel } from '../../idempotency/index.js';
 import { driverCode } from '../../sql/index.js';
+import { markTracked } from '../../transaction-handles/index.js';
 import { type AdapterOptions, hasMethod, sqlOf, type TransactionAdapter, wrongClient } from '../adapter.js';
 import {
   type DriverConnection,
@@ -86,6 +87,8 @@ function guardedTransaction(
       throw error;
     }
   });
+  // Otherwise a call that gets `tx` would find an untracked transaction of `pg` in it.
+  markTracked(tx.connection);
   tx.commit = async () => await guard(() => real.commit(), 'COMMIT');
   tx.rollback = async () => {
     // Sequelize itself calls this after a deadlock on MySQL, which has already rolled back. The caller needs that error.
