@@ -61,7 +61,10 @@ export interface StoreUrlOptions {
   readonly tls?: ConnectionOptions;
   /** Redis, Redlock, etcd, Consul: replaces the default key prefix. Idempotency records go under `<keyPrefix>idempotency:`. */
   readonly keyPrefix?: string;
-  /** Redis, Redlock: accepts a server that may evict locks and idempotency records under memory pressure. */
+  /**
+   * Redis, Redlock: accepts a server that may evict locks and idempotency records under memory pressure. Work may then
+   * run twice. By default such a server fails the boot: give it `maxmemory-policy noeviction`.
+   */
   readonly allowEviction?: boolean;
   /**
    * Redis: how many replicas of the Redis server must acknowledge each acquisition and renewal.
@@ -72,7 +75,10 @@ export interface StoreUrlOptions {
    * the highest earlier token, so that tokens keep increasing.
    */
   readonly tokenOffset?: number;
-  /** SQL: the most connections of the lock store's pool, and as many for the idempotency store. Default 4. */
+  /**
+   * SQL: the connection limit of the lock store's pool. The idempotency store has a second pool of the same size.
+   * Default 4.
+   */
   readonly poolSize?: number;
 }
 

@@ -12,7 +12,10 @@ export interface LockDashboardOptions {
   readonly guards?: readonly (Type<CanActivate> | CanActivate)[];
   /** The modules that provide the guards' dependencies. */
   readonly imports?: ModuleMetadata['imports'];
-  /** Lets every dashboard user force-release locks, settle calls and repeat ticks or mark them as handled. Default false: the dashboard shows the CLI command. */
+  /**
+   * Lets every dashboard user force-release locks, settle idempotent calls, and repeat scheduled runs or mark them as
+   * handled. Default false: the dashboard shows the CLI command.
+   */
   readonly allowRelease?: boolean;
   /** The name of the store to show. Default `default`. */
   readonly store?: StoreName;

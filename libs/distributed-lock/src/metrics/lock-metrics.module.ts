@@ -24,9 +24,9 @@ import { globalTracer, traceWith, type OpenTelemetryTracer } from './traces.js';
 export interface LockMetricsOptions {
   /** The Prometheus registry. Default: the global one of `prom-client`. */
   readonly registry?: PrometheusRegistry;
-  /** Sends metrics to OpenTelemetry instead. `'global'` uses the provider registered before boot. */
+  /** Sends metrics to OpenTelemetry instead of Prometheus. `'global'` uses the provider registered before boot. */
   readonly meter?: OpenTelemetryMeter | 'global';
-  /** Creates spans for waits, holds and steps. Also accepts `'global'`. */
+  /** Creates spans for waits, holds and steps. `'global'` uses the global tracer provider of OpenTelemetry. */
   readonly tracer?: OpenTelemetryTracer | 'global';
   /**
    * Adds a `tenant` label to metrics with a `template` label, for up to 200 tenants. Each tenant adds time

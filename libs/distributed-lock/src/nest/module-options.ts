@@ -23,17 +23,21 @@ import type { IdempotencyModuleOptions } from './methods/app-services.js';
 /** Options of `forRoot()`. */
 export interface DistributedLockOptions {
   /**
-   * The lock store: a URL such as `redis://localhost:6379`, a URL with options, or a store object. Redis, SQL
-   * databases and MongoDB also store idempotency records. Default: the memory of this process. With `strict` or
-   * `NODE_ENV=production`, the boot fails without a store, so write `'memory:'` if you mean that.
+   * The lock store: a URL such as `redis://localhost:6379`, a URL with options, or a store object. Redis, SQL databases
+   * and MongoDB also store idempotency records. Default: the memory of this process. With `strict` or
+   * `NODE_ENV=production`, the boot fails without a store, so write `'memory:'` if you want the in-memory store.
    */
   readonly store?: StoreSource | undefined;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. The value names a fixed list of
-   * checks. An explicit option wins over a rule. Default: none, so that existing programs keep working.
+   * Rejects the common mistakes that can lose data, instead of warning of them. Each value names a fixed list of
+   * checks, and includes those of the lower values. An explicit option, such as `readBeforeLock: 'warn'`, overrides its
+   * check. Default: none, so that existing programs keep working.
    */
   readonly strict?: '0.5' | '0.6' | '0.7' | '0.8' | false | undefined; // not `StrictVersion`, so that a compiler error lists the sets
-  /** More stores by name, for `@Locked(key, { store: 'name' })`. */
+  /**
+   * More lock stores by name, such as `{ jobs: 'redis://jobs:6379' }`. Select one with
+   * `@Locked(key, { store: 'jobs' })`.
+   */
   readonly stores?: Readonly<Record<string, StoreSource>>;
   /**
    * The name under which this process appears as a lock holder. Default: the end of its host name, and its
@@ -42,7 +46,7 @@ export interface DistributedLockOptions {
   readonly name?: string;
   /**
    * A prefix for every lock key and record. Programs that write the same data, such as an API and its worker, need the
-   * same one. Each environment needs its own.
+   * same namespace, or their locks do not exclude each other. Each environment needs its own.
    */
   readonly namespace?: string;
   /**
@@ -51,13 +55,14 @@ export interface DistributedLockOptions {
    */
   readonly otherNamespaces?: 'ignore' | undefined;
   /**
-   * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in one
-   * transaction. Elsewhere, prefer the option of a single method. Default: calls are checked.
+   * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in
+   * one transaction. That check reports a call inside a transaction that this library does not track. Outside tests,
+   * set `outerTransaction` on a single `@Locked` or `@Idempotent` instead. Default: calls are checked.
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /**
-   * Returns the current tenant, which becomes part of every key. If it returns undefined, the call is
-   * rejected.
+   * Returns the current tenant, which becomes part of every key. If it returns undefined, the call is rejected. For a
+   * method that has no tenant, set `tenant: null` in its decorator.
    */
   readonly tenant?: () => string | undefined;
   /** @deprecated Use `tenant`. */
@@ -66,11 +71,14 @@ export interface DistributedLockOptions {
   readonly defaults?: LockDefaults;
   /** Where and how `@Idempotent` stores results. */
   readonly idempotency?: IdempotencyModuleOptions;
-  /** With `false`, this process runs no `@Leading` method, and recovers no unfinished call. It still runs jobs. Default true. */
+  /**
+   * With `false`, this process runs no `@Leading` method, and leaves the unfinished calls of
+   * `@Idempotent({ recover: true })` to other replicas. It still runs scheduled jobs. Default true.
+   */
   readonly campaign?: boolean;
   /**
-   * Set it in a migration or another script that boots your application. The process then takes no ticks of locked jobs,
-   * recovers no unfinished calls, and takes no leader roles, whatever `campaign` says. Default false.
+   * Set it in a migration or another script that boots your application. The process then runs no locked scheduled jobs
+   * and no `@Leading` methods, and recovers no unfinished calls, whatever `campaign` says. Default false.
    */
   readonly script?: boolean;
   /**
@@ -80,7 +88,7 @@ export interface DistributedLockOptions {
   readonly bootWaitMs?: number;
   /** How long running work may continue at shutdown before its locks are released. Default 10 000. */
   readonly shutdownGraceMs?: number;
-  /** Replaces clocks and timers, for tests. */
+  /** Replaces clocks and timers in tests, for example with a `ManualClock`. */
   readonly clock?: Clock;
 }
 
@@ -96,7 +104,10 @@ export type StoreSource = string | StoreUrl | LockStore | (() => LockStore);
 
 /** The options that cannot come from a factory. */
 export interface StaticLockOptions {
-  /** `false` leaves this library's errors to your own exception filter. See `toHttpException()`. Default true. */
+  /**
+   * `false` leaves this library's errors to your own exception filter, which can convert them with `toHttpException()`.
+   * Default true.
+   */
   readonly filter?: boolean;
   /** `false` gives your catch-all filters this library's 4xx errors and busy locks as they are, instead of as an `HttpException`. Default true. */
   readonly convertErrors?: boolean;

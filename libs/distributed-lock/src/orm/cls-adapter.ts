@@ -9,9 +9,11 @@ type ProviderToken<Value> = string | symbol | (abstract new (...args: never[]) =
 
 /** Options of {@link FencedTransactionalAdapter}. */
 export interface FencedTransactionalAdapterOptions<Tx> {
-  /** The provider of the `FencedDatabase`. */
+  /** The injection token of the `FencedDatabase`. */
   readonly databaseToken: ProviderToken<FencedDatabase<Tx>>;
-  /** The provider of your library's client or pool. Outside a transaction, `txHost.tx` is this client. */
+  /**
+   * The injection token of your database library's client or pool. Outside a transaction, `txHost.tx` is this client.
+   */
   readonly clientToken: ProviderToken<unknown>;
   /** The options of each transaction that does not set its own. */
   readonly defaultTxOptions?: FencedTransactionalOptions;
@@ -19,7 +21,10 @@ export interface FencedTransactionalAdapterOptions<Tx> {
 
 /** Options of `@Transactional()` with {@link FencedTransactionalAdapter}. */
 export interface FencedTransactionalOptions {
-  /** The spellings of Prisma, Drizzle and Kysely are accepted too. Default: that of the library or database. */
+  /**
+   * The isolation level. The spellings of Prisma, Drizzle and Kysely are accepted too. Default: that of the library or
+   * database.
+   */
   readonly isolationLevel?: IsolationLevel | Lowercase<IsolationLevel> | PrismaIsolationLevel | undefined;
 }
 

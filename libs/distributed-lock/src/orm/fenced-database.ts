@@ -42,11 +42,17 @@ export interface FencedDatabaseOptions<Tx> {
   readonly adapter: TransactionAdapter<Tx>;
   /** The adapter's database, as a URL, a pool or `sqlDatabase()`. The fence opens its own connections to it. */
   readonly database: SqlSource | undefined;
-  /** The key templates of the locks that protect this database. Acquiring such a lock raises its fence. */
+  /**
+   * The key templates of the locks that protect this database, such as `['account:<id>']`. Acquiring such a lock stores
+   * its fencing token in the database, so that the previous owner's fenced transactions cannot commit.
+   */
   readonly keys: readonly (string | LockKey)[];
   /** The service that grants these locks. */
   readonly locks: LockService;
-  /** Runs its `transactional` calls through the adapter. Its records must be in this database. Default: none. */
+  /**
+   * Pass the `IdempotencyService` to run `@Idempotent({ transactional: true })` calls through the adapter. The
+   * idempotency records must then be stored in this database. Default: none.
+   */
   readonly idempotency?: IdempotencyService;
   /** The tenant that owns this database. Default: all tenants share it. */
   readonly tenant?: string;
@@ -56,8 +62,8 @@ export interface FencedDatabaseOptions<Tx> {
    */
   readonly idleLimitMs?: number | false;
   /**
-   * The most connections on which the fence stores tokens. One is usually enough, and each lock that waits
-   * for the open transaction of its previous owner needs another. Default 10.
+   * The connection limit of the separate pool that writes fencing tokens to the database. One connection is usually
+   * enough, but each lock that waits for the open transaction of its previous owner needs another. Default 10.
    */
   readonly poolSize?: number;
 }
@@ -66,13 +72,17 @@ export interface FencedDatabaseOptions<Tx> {
 export interface DatabaseTransactionOptions {
   /** The isolation level. Default: that of the library or database. */
   readonly isolation?: IsolationLevel;
-  /** The locks to check. Default: all locks and accepted tokens of the current call that match `keys`. */
+  /**
+   * The locks to check. Default: the current call's locks, and its tokens from `@AcceptFencingToken()`, that match
+   * `keys`.
+   */
   readonly leases?: readonly Lease[];
   /** Inside another fenced transaction, begins a separate one on a second connection. Default false. */
   readonly independent?: boolean;
   /**
-   * With `false`, the transaction may begin without a lock, and locked and idempotent calls inside may join
-   * it. Their locks and records last until it ends, and so do the locks that it begins under. Default true.
+   * With `false`, the transaction may begin without a lock, and locked and idempotent calls inside may join it. Those
+   * calls keep their locks and idempotency records until the transaction ends. Locks that are held when the transaction
+   * begins also stay held until then. Default true.
    */
   readonly requireLock?: boolean;
 }

@@ -56,8 +56,8 @@ export function typeormStore(given: TypeOrmStoreOptions): LockStore {
 /** Options of {@link typeormIdempotencyStore}. */
 export interface TypeOrmIdempotencyStoreOptions {
   /**
-   * Supplies the settings for the store's own connections, and is never closed. `transactional` calls run on
-   * it, and need it initialised and guarded.
+   * Supplies the settings for the store's own connections, and is never closed. `transactional` calls run on it, so for
+   * them it must be initialised, and guarded by `DistributedLockTypeOrmModule` or `guardDataSource()`.
    */
   readonly dataSource: DataSource;
   /** The table created by `createIdempotencyTable(dataSource)`. Default `idempotency_record`. */

@@ -9,12 +9,12 @@ import { tenantResolverOf } from './scope.js';
 export interface KeySpaceOptions {
   /**
    * A prefix for every lock key and record. Programs that write the same data, such as an API and its worker, need the
-   * same one. Each environment needs its own.
+   * same namespace, or their locks do not exclude each other. Each environment needs its own.
    */
   readonly namespace?: string;
   /**
-   * Returns the current tenant, which becomes part of every key. If it returns undefined, the call is
-   * rejected.
+   * Returns the current tenant, which becomes part of every key. If it returns undefined, the call is rejected. For a
+   * method that has no tenant, set `tenant: null` in its decorator.
    */
   readonly tenant?: () => string | undefined;
   /** @deprecated Use `tenant`. */

@@ -19,13 +19,15 @@ export interface LockServiceOptions extends KeySpaceOptions {
   /** The stores by name. `default` is used when a call names none. */
   readonly stores: Readonly<Record<string, LockStore>>;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. The value names a fixed list of
-   * checks. An explicit option wins over a rule. Default: none, so that existing programs keep working.
+   * Rejects the common mistakes that can lose data, instead of warning of them. Each value names a fixed list of
+   * checks, and includes those of the lower values. An explicit option, such as `readBeforeLock: 'warn'`, overrides its
+   * check. Default: none, so that existing programs keep working.
    */
   readonly strict?: StrictVersion | false | undefined;
   /**
-   * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in one
-   * transaction. Elsewhere, prefer the option of a single method. Default: calls are checked.
+   * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in
+   * one transaction. That check reports a call inside a transaction that this library does not track. Outside tests,
+   * set `outerTransaction` on a single `@Locked` or `@Idempotent` instead. Default: calls are checked.
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /**
@@ -53,8 +55,9 @@ export interface WithLockOptions extends LockOptions {
   /**
    * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. Pass it if that transaction may
    * already hold the lock from an earlier call. This call then uses the same lock, instead of waiting for COMMIT.
-   * `acquire()` takes this option too, and `@Locked` finds the manager among the method's arguments. Without a
-   * manager, the guard's options `currentManager` and `resume` decide.
+   * `acquire()` takes this option too, and `@Locked` finds the manager among the method's arguments. Without a manager,
+   * `currentManager` and `resume` of `DistributedLockTypeOrmModule.forRoot()` decide whether the call may use that
+   * lock.
    */
   readonly transaction?: object | undefined;
 }

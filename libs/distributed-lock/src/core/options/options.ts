@@ -9,15 +9,18 @@ import { PERMITS_RULE, requirePermits } from './permits.js';
 /** Options that can be set once for all locks. Durations are milliseconds. */
 export interface LockDefaults {
   /**
-   * How long the lock outlives a crashed or paused process. It is renewed every third of this time, so work
-   * may run longer. Default 15 000.
+   * How long the lock outlives a crashed or paused process. The lock is renewed every third of this time, so work may
+   * run longer. Default 15 000.
    */
   readonly ttlMs?: number;
-  /** The acquire timeout. 0 tries once, and `Infinity` has no limit. Default 5 000. */
+  /**
+   * How long a call waits for a busy lock before it throws `LOCK_TIMEOUT`. 0 tries once, and `Infinity` has no limit.
+   * Default 5 000.
+   */
   readonly waitMs?: number;
   /**
-   * The maximum hold time. Then the lock is lost with the reason `max-hold`. `Infinity` has no limit. Default
-   * one hour.
+   * The maximum hold time. After it, the lock is lost with the reason `max-hold`, and `lease.signal` aborts. `Infinity`
+   * has no limit. Default one hour.
    */
   readonly maxHoldMs?: number;
 }
@@ -25,17 +28,17 @@ export interface LockDefaults {
 /** Options of one lock. Omitted options come from the module's `defaults`. */
 export interface LockOptions extends LockDefaults {
   /**
-   * Makes the key a semaphore with this many concurrent holders. All callers must use the same number.
-   * Permits do not fence writes. Redis and memory stores only. Default: one holder.
+   * Makes the key a semaphore with this many concurrent holders. All callers must use the same number. Permits do not
+   * fence writes, so use them to limit load, not to protect rows. Redis and memory stores only. Default: one holder.
    */
   readonly permits?: number;
   /**
-   * The minimum hold time, even if the work ends sooner. At most `ttlMs`. For a cooldown, set both to its period,
-   * with `onBusy: 'skip'`. `@Cron` does not need it. Some stores reject it, such as etcd, ZooKeeper and Consul.
-   * Default 0.
+   * The minimum hold time, even if the work ends sooner. At most `ttlMs`. To run a method at most once a minute, set
+   * `{ minHoldMs: 60_000, ttlMs: 60_000, onBusy: 'skip' }`. `@Cron` does not need this option. Some stores reject it,
+   * such as etcd, ZooKeeper and Consul. Default 0.
    */
   readonly minHoldMs?: number;
-  /** The name of the store. Default `default`. */
+  /** A name from `forRoot({ stores })`. Default `default`, which is `forRoot({ store })`. */
   readonly store?: StoreName;
   /** The tenant of the lock key, or null for none. Default: the result of `forRoot({ tenant })`. */
   readonly tenant?: string | null;
@@ -43,7 +46,8 @@ export interface LockOptions extends LockDefaults {
   readonly scope?: 'global';
   /**
    * `'ignore'` allows the call inside a transaction that this library does not track. The lock is then released before
-   * COMMIT. Default: such a call is reported as `TRANSACTION_UNTRACKED`.
+   * COMMIT, so the next owner may not see this call's writes. Default: such a call is reported as
+   * `TRANSACTION_UNTRACKED`.
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /** Aborts the wait for the lock, but not the work. */

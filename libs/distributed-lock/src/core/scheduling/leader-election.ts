@@ -30,8 +30,8 @@ export type LeaderWork = (lease: Lease) => Promise<unknown>;
 /** Options of a leader election. Durations are milliseconds. */
 export interface LeaderOptions extends Pick<LockOptions, 'ttlMs' | 'store' | 'tenant'> {
   /**
-   * How long the work may take to stop after `lease.signal` aborts. Then another process may lead, even if it
-   * still runs. Default 10 000.
+   * How long the work may take to stop after `lease.signal` aborts. Then another process may lead, even if the work
+   * still runs here. Default 10 000.
    */
   readonly graceMs?: number;
 }

@@ -100,8 +100,8 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   /** @internal The lock that the call acquires after its claim, if the two can share their round trips. */
   readonly pairedLock?: PairedLock | undefined;
   /**
-   * Identifies the payload: `fingerprintOf(data)`, or any string. A retry with a different fingerprint is
-   * rejected. Default: no comparison.
+   * Identifies the payload: `fingerprintOf(data)`, or any string. A retry with a different fingerprint throws
+   * `IDEMPOTENCY_KEY_REUSED`. Default: no comparison.
    */
   readonly fingerprint?: string;
   /** @internal A failed claim is retried for at least this long, even if `waitMs` is shorter. */
@@ -111,27 +111,28 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   /** @internal A fingerprint of another version is a mismatch, unless it is equivalent. It costs a replay one read. */
   readonly comparesAllVersions?: boolean;
   /**
-   * What to do if an earlier attempt has an unknown outcome: it crashed, lost its lock, or failed halfway
-   * with an error of this library. Any other error frees the record, also a provider's timeout, so call a provider in
-   * `attempt.step()`. Once a step has begun, its `onUnknown` decides instead.
+   * What to do if an earlier attempt has an unknown outcome: it crashed, lost its lock, or failed halfway with an error
+   * of this library. Any other error frees the record, so a retry runs the work again. That includes the timeout of a
+   * payment request that may have succeeded, so call external services in `attempt.step()`. Once a step has begun, its
+   * `onUnknown` decides instead.
    *
-   * - `'rerun'` (default): run again. This is safe if you forward the idempotency key to every service that
-   *   the work calls.
-   * - `'reject'`: throw `IDEMPOTENCY_OUTCOME_UNKNOWN` until you call `resolve()` or `forget()`.
-   * - A function that finds out what that attempt did, and returns `'rerun'`, `'reject'` or
-   *   `{ completed: result }`.
+   * - `'rerun'` (default): run again. This is safe if you forward the idempotency key to every service that the work
+   *   calls.
+   * - `'reject'`: throw `IDEMPOTENCY_OUTCOME_UNKNOWN` until you call `resolve()` or `forget()` of `IdempotencyService`.
+   * - A function that finds out what that attempt did, and returns `'rerun'`, `'reject'` or `{ completed: result }`.
    */
   readonly onCrash?: 'rerun' | 'reject' | CrashHook<T>;
   /**
-   * `true` declares that the work has no effects of its own: it only reads, and makes locked or idempotent
-   * calls, one after another. If none of those has started, a busy lock keeps the outcome `not-started` (HTTP 423), and the key
-   * stays free. `false`: the outcome is `unknown` (503). Default: false under `strict`. Without `strict`, true if
-   * the source shows that the work begins with that one call.
+   * `true` declares that the work has no effects of its own: it only reads, and makes locked or idempotent calls, one
+   * after another. The option matters when a nested lock stays busy before any of those calls has started. With `true`,
+   * the error has the outcome `not-started` (HTTP 423), and the key stays free for a retry. With `false`, the outcome
+   * is `unknown` (503). Default: false under `strict`. Without `strict`, true if the method's source code begins with
+   * the nested call.
    */
   readonly onlyDelegates?: boolean;
   /**
-   * `true` adds the planned time of the current scheduled run to the key. The work then runs in every tick,
-   * and only once if another replica repeats that tick. The record is kept while the tick can be repeated, even if
+   * `true` adds the planned time of the current scheduled run to the key. The work then runs once for each planned time
+   * (tick), even if another replica repeats that tick. The record is kept while the tick can be repeated, even if
    * `retentionMs` is shorter. A call outside a scheduled run is rejected. Default false.
    */
   readonly perTick?: boolean;
@@ -145,8 +146,9 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    */
   readonly finalErrors?: FinalErrors;
   /**
-   * The classes allowed in the result, besides TypeORM entities, BSON values and the `Decimal` of Prisma or decimal.js. A
-   * result with instances of other classes is not stored. Not needed over HTTP.
+   * The classes allowed in the result, besides TypeORM entities, BSON values and the `Decimal` of Prisma or decimal.js.
+   * List them by name: `{ Money: { type: Money } }`. A result with instances of other classes is not stored, so retries
+   * get `IDEMPOTENCY_RESULT_OMITTED`. Not needed over HTTP.
    */
   readonly classes?: ResultClasses;
   /**
@@ -171,13 +173,16 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
 /** Options that can be set once for all idempotent calls. Durations are milliseconds. */
 export interface IdempotencyDefaults {
   /**
-   * How long retries are blocked if this process crashes. The lease is renewed every third of this time.
-   * Default 30 000.
+   * How long retries are blocked if this process crashes. A running call renews its lease every third of this time, so
+   * work may run longer. Default 30 000.
    */
   readonly leaseMs?: number;
-  /** How long the result is replayed after the work ends. Default 24 hours. */
+  /**
+   * How long the result is replayed after the work ends. A later call with the same key runs the work again. Default 24
+   * hours.
+   */
   readonly retentionMs?: number;
-  /** How long a record with an unknown outcome is retained. Default 30 days. */
+  /** How long a record is retained if its outcome is unknown, as after a crash. Default 30 days. */
   readonly unknownRetentionMs?: number;
   /**
    * How long to wait for a concurrent call with the same key, or for an unavailable store. Default 10 000. A
@@ -185,7 +190,10 @@ export interface IdempotencyDefaults {
    * `@Idempotent` sets `waitMs`.
    */
   readonly waitMs?: number;
-  /** After this many attempts, a crashed call is not run again and its outcome stays unknown. Default 5. */
+  /**
+   * After this many attempts, a crashed call is not run again and its outcome stays unknown. An operator must then
+   * check what the call did, and settle it. Default 5.
+   */
   readonly maxAttempts?: number;
   /** A larger result is not stored, and retries get `IDEMPOTENCY_RESULT_OMITTED`. Default 262 144. */
   readonly maxResultBytes?: number;
@@ -194,12 +202,12 @@ export interface IdempotencyDefaults {
 /** How the work and its record share one transaction. */
 export interface TransactionalOptions {
   /**
-   * When the record is claimed.
+   * When the idempotency record is claimed, which marks the call as in progress.
    *
-   * - `'first'` (default): before the transaction. Duplicates see the claim at once and hold no connection.
-   *   After a crash, the lease must expire.
-   * - `'inside'`: in the transaction. A crash rolls back everything at once. The claim is invisible until the
-   *   commit, so keep the work short.
+   * - `'first'` (default): before the transaction. Duplicates see the claim at once and hold no connection. After a
+   *   crash, retries are blocked for up to `leaseMs`.
+   * - `'inside'`: in the transaction. A crash rolls back everything at once. The claim is invisible until the commit,
+   *   so keep the work short.
    */
   readonly claim?: 'first' | 'inside';
   /** The isolation level. Default: that of the DataSource or database. */

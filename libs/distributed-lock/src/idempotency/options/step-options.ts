@@ -21,15 +21,18 @@ export interface StepOptions<T> {
   /**
    * What a rerun does with a step whose outcome is unknown, as after a timeout or a crash.
    *
-   * - `'rerun'`: send it again with the same key. Only for a provider that honours the key, or an effect that may repeat.
-   * - `'reject'`: leave it to an operator.
-   * - A function that looks the key up at the provider. If it throws, the step stays unknown.
+   * - `'rerun'`: send it again with the same key. Use it only if the provider (the service that the step calls)
+   *   deduplicates by that key, or if repeating the effect is harmless.
+   * - `'reject'`: do not send it again. An operator must find out what happened, and settle the step.
+   * - A function that looks the key up at the provider. It returns `{ completed: result }`, `{ refused: error }`,
+   *   `'rerun'` if the request never arrived, or `'reject'`. If it throws, the step stays unknown.
    */
   readonly onUnknown: 'rerun' | 'reject' | ((key: string) => StepVerdict<T> | Promise<StepVerdict<T>>);
   /**
-   * The classes of the errors that prove that this request had no effect, such as a decline or a rate limit. A rerun
-   * gets such a refusal with its class. The next request gets a new key. If an earlier request with the key has an
-   * unknown outcome, as after a timeout, such an error says nothing about that request, and the step stays unknown.
+   * The classes of the errors that prove that this request had no effect, such as a decline or a rate limit. Such an
+   * error is called a refusal. A rerun gets it with its class, so `instanceof` works. The step's next request gets a
+   * new key. A refusal says nothing about earlier requests: if one times out and its repeat hits a rate limit, the step
+   * stays unknown. See `isStoredRefusal`.
    */
   readonly refusals?: readonly ErrorClass[];
   /**
@@ -38,18 +41,21 @@ export interface StepOptions<T> {
    */
   readonly isRefusal?: (error: unknown) => boolean;
   /**
-   * True if the provider stores this error under the key. It then proves that earlier requests with the key had no
-   * effect either. Default: no error does.
+   * Returns true for an error that the provider stores under the key and replays, such as a card decline. Such an error
+   * proves that earlier requests with the key had no effect either, even one that timed out. Default: false for every
+   * error.
    */
   readonly isStoredRefusal?: (error: unknown) => boolean;
   /**
-   * How long the provider remembers a key, or `Infinity` for an effect that may repeat. After that, `'rerun'` acts as
-   * `'reject'`. `strict` requires it with `'rerun'`. Default 23 hours.
+   * How long the provider remembers a key, or `Infinity` for an effect that may repeat. After this time,
+   * `onUnknown: 'rerun'` acts as `'reject'`, because the provider would not recognise the duplicate. From
+   * `strict: '0.6'` on, `'rerun'` requires this option. Default 23 hours.
    */
   readonly keyTtlMs?: number;
   /**
-   * How long a request may take to show at the provider. Until then, a look-up that finds no effect proves nothing.
-   * Default: the call's `leaseMs`.
+   * How long a request may take to show at the provider. If an `onUnknown` function finds no effect before this time
+   * has passed, the step stays unknown and is not sent again yet. Set it above the provider's longest delay. Default:
+   * the call's `leaseMs`.
    */
   readonly inFlightMs?: number;
   /**

@@ -45,9 +45,12 @@ import { warnOfDynamicJob } from './schedules.js';
 export interface ScheduledJobOptions extends Pick<LockOptions, 'store' | 'tenant' | 'ttlMs' | 'maxHoldMs'> {
   /** `'skip'` drops a run while an earlier one is still running. Default: the run waits. */
   readonly onBusy?: 'skip';
-  /** The period in milliseconds, if the callback is for `setInterval()`. Default: it is for a `CronJob`. */
+  /** The period in milliseconds, if the callback is for `setInterval()`. Omit it for a `CronJob`. */
   readonly everyMs?: number;
-  /** As the option of `@Locked`. The `CronJob` must be started, and in the `SchedulerRegistry`. */
+  /**
+   * Makes up for a missed run, as `catchUpMs` of `@Locked` does. The `CronJob` must be started, and in the
+   * `SchedulerRegistry`.
+   */
   readonly catchUpMs?: number;
 }
 

@@ -38,11 +38,14 @@ import type { Fits } from './method-types.js';
 /** Where a call carries its fencing token, and which store issued it. */
 export interface AcceptFencingTokenOptions<From extends TokenSource = TokenSource> {
   /**
-   * The store that issued the token: its name, or `{ elsewhere: 'billing' }` if only the callers use it.
-   * Tokens of different stores are not comparable. Default `default`.
+   * The store that issued the token: its name, or `{ elsewhere: 'billing' }` if only the calling services use that
+   * store. Tokens of different stores are not comparable. Default `default`.
    */
   readonly store?: TokenOrigin;
-  /** `false` accepts calls without a token. Their guarded writes then need their own lock. Default true. */
+  /**
+   * `false` accepts calls without a token. Such a call must take the lock itself before it writes a `@FencedBy` entity.
+   * Default true.
+   */
   readonly required?: boolean;
   /**
    * Reads the token, a number or its digits, from the arguments: `(job) => job.data.fencingToken`. Default:

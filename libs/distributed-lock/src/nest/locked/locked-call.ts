@@ -36,18 +36,19 @@ import {
 /** Options of `@Locked`. Durations are milliseconds. Omitted options come from the module's `defaults`. */
 export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOptions, 'signal'> {
   /**
-   * What to do when the lock stays busy. Default `'throw'`. With `'skip'` the call does not wait, unless you
-   * set `waitMs`.
+   * What to do when the lock stays busy. `'throw'` (default) throws `LOCK_TIMEOUT`. `'skip'` returns undefined, and
+   * does not wait unless you set `waitMs`. A function gets the timeout error and the method's arguments, and the call
+   * returns its result.
    */
   readonly onBusy?: Busy;
   /**
-   * For a `@Cron` method: at boot, run the latest tick for which no replica was up, if it is at most this old. At most 12
-   * hours. Default: such a tick is only reported.
+   * For a `@Cron` method: at boot, makes up for the latest run that was missed because no replica was up, if that run
+   * is at most this old. The maximum is 12 hours. Default: a missed run is only reported.
    */
   readonly catchUpMs?: number;
   /**
-   * Reads the caller's lease for a reentrant call where `@CurrentLease()` cannot, as on a command bus:
-   * `(command) => command.lease`.
+   * Returns the caller's lease from the method's arguments, so that the method reuses a lock that its caller holds. Use
+   * it where the lease cannot be a `@CurrentLease()` parameter, as on a command bus: `(command) => command.lease`.
    */
   readonly lease?: LeaseSource;
   /**

@@ -200,31 +200,36 @@ export interface IdempotencyModuleOptions {
   readonly store?: string | StoreUrl | IdempotencyStore | (() => IdempotencyStore) | undefined;
   /** Default options for all idempotent calls. */
   readonly defaults?: IdempotencyDefaults;
-  /** Your `encrypt` and `decrypt` functions for stored results. */
+  /**
+   * Encrypts stored results with your functions `{ encrypt, decrypt }`. Each gets `(text, recordId)`, and returns a
+   * string or a promise of one.
+   */
   readonly encryption?: ResultEncryption;
   /**
-   * Identifies the caller for methods without their own `caller`. It gets the HTTP request, also in GraphQL,
-   * or `{ headers, user, context, data }` on other transports. `'anybody'` is for an application without
-   * authentication: all requests with one client key share its record.
+   * Returns the id of the user, so that two users who send the same key get separate records. A method's own `caller`
+   * overrides it. The function gets the HTTP request, also in GraphQL, or `{ headers, user, context, data }` on other
+   * transports. `'anybody'` is for an application without authentication: all requests that send the same key share one
+   * record.
    */
   readonly caller?: CallerFunction | 'anybody';
   /**
-   * For `recover` in an application with tenants. It must call `run` so that `forRoot({ tenant })` returns this tenant,
-   * and return its result.
+   * Restores the tenant of a recovered call. `@Idempotent({ recover: true })` needs it in an application with tenants.
+   * Call `run` in a context where `forRoot({ tenant })` returns this tenant, and return the result of `run`. With an
+   * `AsyncLocalStorage`: `(tenant, run) => storage.run(tenant, run)`.
    */
   readonly enterTenant?: (tenant: string, run: () => unknown) => unknown;
   /**
-   * Whether a call also looks for a record that an earlier release has stored, or that dates from before `caller` was
-   * set. `false` saves some calls a round trip, so set it in a new application. In an existing one, first wait until
-   * those records have expired, 30 days by default, and their calls have finished. Otherwise a retry of such a call
-   * runs again. Default true.
+   * Whether a call also looks for a record that an earlier release of this library has stored, or that dates from
+   * before `caller` was set. `false` saves some calls a round trip, so set it in a new application. In an existing one,
+   * first wait until those records have expired, 30 days by default, and their calls have finished. Otherwise a retry
+   * of such a call runs again. Default true.
    */
   readonly findLegacyRecords?: boolean;
   /** Receives idempotency events, as `LockEvents` does. Errors that it throws are ignored. */
   readonly onEvent?: IdempotencyListener;
   /**
-   * How often one process deletes expired records from a SQL store, and expired markers. `Infinity` disables it.
-   * Default one hour.
+   * How often one process deletes expired records from a SQL store. It also deletes expired markers, the rows that
+   * prove that an `attempt.transaction()` has committed. `Infinity` disables the purge. Default one hour.
    */
   readonly purgeEveryMs?: number;
 }

@@ -31,27 +31,32 @@ export interface IdempotentOptions extends Omit<
   | 'signal'
 > {
   /**
-   * Lets a replica finish an unfinished call, even if no client retries. The arguments are stored while the call is
-   * unfinished, so pass ids. It needs `@CurrentAttempt()`, a business key and a singleton service. Default false.
+   * Lets a replica finish a call that stopped halfway through its steps, even if no client retries. The arguments are
+   * stored while the call is unfinished, so pass ids. The method must be in a singleton service, and have a
+   * `@CurrentAttempt()` parameter. It also needs a business key, which is a key written in the decorator:
+   * `@Idempotent('payment:<id>')`. Default false.
    */
   readonly recover?: boolean;
   /**
    * The operation name, which is part of the stored key. When you rename a method or route that has no business key,
-   * set the old name here, or retries run again. Do not add it to a method with a business key: that would change
-   * its records. By default, a route with a header key is named like `POST /route/:id`, a method with a business key
-   * has no name, and any other is named `Class.method`.
+   * set the old name here, or retries run again. Do not add `name` to a method with a business key: its calls would no
+   * longer find their existing records. By default, a route with a header key is named like `POST /route/:id`, a method
+   * with a business key has no name, and any other is named `Class.method`.
    */
   readonly name?: string;
   /**
    * Returns the id of the user, a string or a number, so that each user has a separate record. On a route or resolver
-   * with a client key, it gets the request: `(request) => request.user.id`. Otherwise it gets the method's arguments.
-   * With `'anybody'`, all users share one record.
+   * whose client sends the key, the function gets the request: `(request) => request.user.id`. Otherwise it gets the
+   * method's arguments. With `'anybody'`, all users share one record.
    *
    * Default: a business key, such as `'order:<id>'`, has one record for all users. Other keys use the `caller` of
    * `forRoot({ idempotency })`, or else the id of the current request's user.
    */
   readonly caller?: 'anybody' | UserFunction<string | number | undefined>;
-  /** Declares that another method has the same business key on purpose, so that only one of them runs. Set it on each. Default false. */
+  /**
+   * Declares that another method has the same business key on purpose, so that only one of them runs. Set it on both
+   * methods, or the boot reports `BUSINESS_KEY_SHARED`. Default false.
+   */
   readonly sharedKey?: boolean;
   /**
    * What happens if the client sends no key. `true` rejects the request, and `false` runs it every time. Default: true
@@ -59,7 +64,10 @@ export interface IdempotentOptions extends Omit<
    * by default use the payload as the key, so two equal messages run only once.
    */
   readonly required?: boolean;
-  /** The header or gRPC metadata with the key. Default: `Idempotency-Key`. In a gateway it is a field of the message, `idempotencyKey`. */
+  /**
+   * The header or gRPC metadata with the key. Default: `Idempotency-Key`. In a WebSocket gateway it is a field of the
+   * message, `idempotencyKey`.
+   */
   readonly header?: string;
   /** Further response headers that a route stores and replays, such as `['X-Job-Id']`. Cookies are rejected. Default: none. */
   readonly replayHeaders?: readonly string[];
@@ -68,8 +76,9 @@ export interface IdempotentOptions extends Omit<
   /** @deprecated Use `caller`. For `'global'`, use `caller: 'anybody', tenant: null`. */
   readonly scope?: 'global' | ((...args: never[]) => string | undefined);
   /**
-   * Selects the arguments that a retry must match: `(job) => job.data`. `false` compares nothing. Default:
-   * route parameters, query, body and files over HTTP, otherwise all arguments except Nest contexts.
+   * Selects the arguments that a retry must match: `(job) => job.data`. A call with the same key and other values
+   * throws `IDEMPOTENCY_KEY_REUSED`. `false` compares nothing. Default: route parameters, query, body and files over
+   * HTTP, otherwise all arguments except Nest contexts.
    */
   readonly fingerprint?: false | UserFunction<unknown>;
 }

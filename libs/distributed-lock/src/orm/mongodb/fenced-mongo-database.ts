@@ -19,7 +19,10 @@ import { MongoTransaction, type Surroundings } from './mongo-transaction.js';
 export interface FencedMongoDatabaseOptions<Session> {
   /** The Mongoose connection, `MongoClient` or `Db` that the work uses. The fence is stored in its database. */
   readonly database: MongoConnection<Session>;
-  /** The key templates of the locks that protect this database. Acquiring such a lock raises its fence. */
+  /**
+   * The key templates of the locks that protect this database, such as `['account:<id>']`. Acquiring such a lock stores
+   * its fencing token in the database, so that the previous owner's fenced transactions cannot commit.
+   */
   readonly keys: readonly (string | LockKey)[];
   /** The service that grants these locks. */
   readonly locks: LockService;

@@ -55,8 +55,8 @@ export interface ConsulStoreOptions {
   /** The key prefix: letters, digits, `_`, `-` and `/`. Default `lock/`. */
   readonly keyPrefix?: string;
   /**
-   * How long a key stays locked after its session expires, in addition to the TTL. It does not apply to a
-   * release. Only unfenced work needs it. Default 0, at most 60 000.
+   * How long a key stays locked after its session expires, in addition to the TTL. It does not apply to a release. Set
+   * it only if the work writes to a resource that cannot check fencing tokens. Default 0, at most 60 000.
    */
   readonly lockDelayMs?: number;
   /** The connection limit, at least 2. An agent normally accepts 200 per host. Default 20. */

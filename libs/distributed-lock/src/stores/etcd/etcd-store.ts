@@ -34,7 +34,7 @@ export interface EtcdStoreOptions {
   readonly hosts: string | readonly string[];
   /** The key prefix. Default `lock/`. */
   readonly keyPrefix?: string;
-  /** A user with read and write access to `keyPrefix`. */
+  /** The `{ username, password }` of a user with read and write access to `keyPrefix`. */
   readonly auth?: EtcdCredentials;
   /** Enables TLS, also for `http://`: a private CA, a client certificate, or other `node:tls` options. */
   readonly tls?: TlsOptions;

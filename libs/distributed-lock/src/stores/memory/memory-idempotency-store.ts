@@ -28,11 +28,17 @@ import { MemoryJournal } from './memory-journal.js';
 
 /** Options of {@link memoryIdempotencyStore}. */
 export interface MemoryIdempotencyStoreOptions {
-  /** The record limit. Beyond it, new calls are rejected, since eviction could run work twice. Default 10 000. */
+  /**
+   * The record limit. Beyond it, new calls throw `STORE_UNAVAILABLE`, since eviction could run work twice. Default
+   * 10 000.
+   */
   readonly maxRecords?: number;
-  /** The limit for all stored results together. Default 64 Mi. */
+  /**
+   * The limit for the length of all stored results together. Beyond it, new calls throw `STORE_UNAVAILABLE`. Default
+   * 67 108 864.
+   */
   readonly maxStoredCharacters?: number;
-  /** Replaces clocks and timers, for tests. */
+  /** Replaces clocks and timers in tests, for example with a `ManualClock`. */
   readonly clock?: Clock;
 }
 

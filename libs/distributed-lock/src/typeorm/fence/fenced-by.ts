@@ -25,7 +25,7 @@ export const UNFENCED_WRITES: readonly UnfencedWrites[] = ['refuse', 'warn', 'al
 
 /** Options of `@FencedBy`. */
 export interface FencedByOptions {
-  /** Overrides the guard's `unfencedWrites` for this entity. */
+  /** Overrides `unfencedWrites` of `DistributedLockTypeOrmModule.forRoot()` for this entity. */
   readonly unfencedWrites?: UnfencedWrites;
   /**
    * Your reason for letting `ON DELETE` or `ON UPDATE` rules change these rows without their lock. Otherwise

@@ -98,52 +98,55 @@ export interface GuardOptions {
    */
   readonly mode?: 'enforce' | 'observe';
   /**
-   * What happens to a write of a `@FencedBy` entity without its lock. A stale write is always rejected.
+   * What happens to a write of a `@FencedBy` entity without its lock. A stale write, whose owner has lost the lock, is
+   * rejected with all three values.
    *
    * - `'refuse'` (default): it fails with `UNFENCED_WRITE`.
    * - `'warn'`: it passes, and is reported. So does a write in a transaction that its lock does not protect. Use this
-   * while you add the missing locks.
+   *   while you add the missing locks.
    * - `'allow'`: it passes without a report.
    */
   readonly unfencedWrites?: UnfencedWrites;
   /** `count` is another spelling of `mode: 'observe'`. Each stale write then emits `stale-write-passed`. Default `refuse`. */
   readonly staleWrites?: 'refuse' | 'count';
   /**
-   * When the previous owner is fenced off. `true` (default): before your method runs, in every database with
-   * entities for the key. `false`: only before your method's first statement to this database, so a call that does
-   * not use it sends nothing there. For a database per tenant, use `tenant` instead.
+   * When the new fencing token is stored in the database, which from then on rejects writes of the lock's previous
+   * owner. `true` (default): before your method runs, in every database with entities for the key. `false`: only before
+   * your method's first statement to this database, so a call that does not use it sends nothing there. For a database
+   * per tenant, use `tenant` instead.
    */
   readonly fenceOnAcquire?: boolean;
   /**
-   * `refuse` (default) requires `defaultMode: 'master'` with replication, to prevent stale reads under a
-   * lock. `allow` permits replica reads. Writes and their checks always use the primary.
+   * For a DataSource with TypeORM's `replication`. `refuse` (default) requires `defaultMode: 'master'` there, to
+   * prevent stale reads under a lock. `allow` permits replica reads. Writes and their checks always use the primary.
    */
   readonly replicaReads?: 'refuse' | 'allow';
   /**
-   * Handles the write of a row, or a copy, that was read before its lock was acquired. `warn` (default) logs once
-   * per call site. `refuse` rejects it. Under `strict`, the default rejects a write that sets a column that has
-   * changed since the read. No setting finds every lost update, so read inside the lock. An object loaded under an
-   * earlier lock is always rejected.
+   * What happens if you read a row before its lock is acquired, and then write that object or a copy of it. Such a
+   * write can overwrite a concurrent change. `warn` (default) logs once per call site. `refuse` rejects it. Under
+   * `strict`, the default rejects a write that sets a column that has changed since the read. No setting finds every
+   * lost update, so read inside the lock. An object loaded under an earlier lock is always rejected.
    */
   readonly readBeforeLock?: ReadBeforeLock;
   /**
    * How long a transaction under a lock may send no statement before its session is ended. This keeps a paused process
-   * from blocking the next owner. Raise it if a transaction must wait for a slow service. With `false`, no session is
-   * marked, limited or terminated.
+   * from blocking the next owner. Raise it if a transaction must wait for a slow service. With `false`, the guard does
+   * not tag, limit or terminate database sessions, so a paused owner can block the next one.
    *
-   * - On PostgreSQL, the next owner terminates a stale owner that blocks it, by default after one second.
-   * - On MariaDB and MySQL, behind a pooler, and in a fenced transaction, the server enforces the limit, by default
-   * two thirds of `ttlMs`. MariaDB and MySQL count in whole seconds.
+   * - On PostgreSQL, the next owner terminates the session of a previous owner that blocks it, by default after one
+   *   second.
+   * - On MariaDB and MySQL, behind a pooler, and in a fenced transaction, the server enforces the limit, by default two
+   *   thirds of `ttlMs`. MariaDB and MySQL count in whole seconds.
    */
   readonly idleLimitMs?: number | false;
   /**
-   * The most connections on which the fence stores tokens. One is usually enough, and each lock that waits
-   * for the open transaction of its previous owner needs another. Default 10.
+   * The connection limit of the separate pool that writes fencing tokens to the database. One connection is usually
+   * enough, but each lock that waits for the open transaction of its previous owner needs another. Default 10.
    */
   readonly poolSize?: number;
   /**
-   * The tenant that owns this database. An outage then affects only that tenant's locks. Default: all tenants
-   * need it.
+   * The tenant that owns this database. An outage then affects only that tenant's locks. Default: the locks of all
+   * tenants depend on this database.
    */
   readonly tenant?: string;
   /**
@@ -158,20 +161,20 @@ export interface GuardOptions {
    */
   readonly singleStatementSave?: boolean;
   /**
-   * A transaction that begins outside a lock keeps that lock until it ends. This option says which later calls may use
-   * the lock meanwhile. Prefer `'explicit'`.
+   * If you begin a transaction and then use it in a locked method, the lock stays held until COMMIT or ROLLBACK. This
+   * option says which later calls may use the lock meanwhile. Prefer `'explicit'`.
    *
    * - `'explicit'` (the default under `strict`): only calls that pass the transaction's manager, or get it from
-   * `currentManager`.
+   *   `currentManager`.
    * - `'guess'` (the default otherwise): also calls that seem to belong to the transaction, by their async context,
-   * request or timing. A wrong guess gives one lock to two callers.
+   *   request or timing. A wrong guess gives one lock to two callers.
    */
   readonly resume?: 'explicit' | 'guess';
   /**
-   * Returns the manager of the current transaction, for nestjs-cls (`() => host.tx`) and typeorm-transactional (`()
-   * => dataSource.manager`). It is called before each lock, also outside transactions. The async context can be
-   * wrong, so a call that resumes a lock this way counts as part of that transaction only from its first statement
-   * in it.
+   * Returns the manager of the current transaction, for nestjs-cls (`() => host.tx`) and typeorm-transactional
+   * (`() => dataSource.manager`). It is called before each lock, also outside transactions. A call can then use a lock
+   * that this transaction still holds. Unrelated work, such as an event listener, can inherit the same manager. So a
+   * call counts as part of the transaction only once it has sent a statement in it. Start unrelated work after COMMIT.
    */
   readonly currentManager?: () => EntityManager | QueryRunner | undefined;
 }

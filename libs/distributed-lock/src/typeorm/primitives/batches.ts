@@ -111,7 +111,10 @@ export function freeRows<E extends ObjectLiteral>(
 
 /** Which rows {@link leaseBatch} takes, and for how long. */
 export interface LeaseBatchOptions<E extends ObjectLiteral> extends BatchChoice<E>, DataSourceChoice {
-  /** How long the rows are leased, unless you call `extend()`. */
+  /**
+   * How long no other worker gets the rows. The lease is not renewed automatically, so call `extend()` on a row that
+   * takes longer.
+   */
   readonly ttlMs: number;
 }
 

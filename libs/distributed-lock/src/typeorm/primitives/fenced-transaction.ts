@@ -23,7 +23,10 @@ const PASS_LEASES = 'To use another lock than the innermost one, pass its lease:
 
 /** Options of {@link fencedTransaction}. */
 export interface FencedTransactionOptions {
-  /** Default: that of `manager`, or the only guarded DataSource whose rows the lock protects. */
+  /**
+   * The DataSource in which the transaction runs. Default: that of `manager`, or the only guarded DataSource whose rows
+   * the lock protects.
+   */
   readonly dataSource?: DataSource;
   /**
    * The isolation level. With `manager`, it must match that transaction. Default: that of the DataSource or
@@ -32,7 +35,7 @@ export interface FencedTransactionOptions {
   readonly isolation?: Isolation;
   /** The locks that must be held until the commit. Default: the innermost held lock. */
   readonly leases?: readonly Lease[];
-  /** An open transaction to join. It requires the lock from then on. */
+  /** An open transaction to join. From then on, that transaction needs the lock in order to commit. */
   readonly manager?: EntityManager;
 }
 

@@ -16,7 +16,10 @@ import { type DataSourceGuard, guardOf, guardsOfLease } from '../guard/index.js'
 
 /** Options of {@link readAndFence}. */
 export interface ReadAndFenceOptions {
-  /** Default: that of `manager`, or the guarded DataSource in which the lock protects the entity. */
+  /**
+   * The DataSource to read from. Default: that of `manager`, or the guarded DataSource in which the lock protects the
+   * entity.
+   */
   readonly dataSource?: DataSource;
   /** The transaction to read in. */
   readonly manager?: EntityManager;

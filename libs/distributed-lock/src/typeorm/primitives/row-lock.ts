@@ -29,8 +29,8 @@ export interface RowLockOptions extends TimeoutOption, DataSourceChoice {
    */
   readonly onBusy?: 'throw' | 'skip';
   /**
-   * On PostgreSQL, `no-key-update` (default) allows inserts that reference the row. `update` blocks them, as
-   * MySQL and MariaDB always do. Use it to delete the row or change its key.
+   * On PostgreSQL, `no-key-update` (default) allows inserts that reference the row. `update` blocks them, as MySQL and
+   * MariaDB always do. Use `update` to delete the row or change its key.
    */
   readonly mode?: 'no-key-update' | 'update';
 }

@@ -16,7 +16,10 @@ export type RowsOf<E extends ObjectLiteral> = EntityTarget<E> | Repository<E>;
 
 /** Selects the database, if several have the entity. */
 export interface DataSourceChoice {
-  /** For an entity without a repository. Default: the guarded DataSource that has the entity. */
+  /**
+   * The DataSource to use if you pass an entity class instead of a repository. Default: the guarded DataSource that has
+   * the entity.
+   */
   readonly dataSource?: DataSource;
 }
 

@@ -17,7 +17,7 @@ interface RedlockSettings {
    * `redlock:`.
    */
   readonly keyPrefix?: string;
-  /** Accepts servers that may evict locks under memory pressure. */
+  /** Accepts servers that may evict locks under memory pressure. By default such a server fails the boot. */
   readonly allowEviction?: boolean;
   /** Enables TLS to all `urls`, with these `node:tls` options. */
   readonly tls?: ConnectionOptions;

@@ -47,18 +47,21 @@ type RedisTopology =
       readonly cluster?: undefined;
     }
   | {
-      /** The Sentinel addresses. The store follows failovers. */
+      /** The Sentinel addresses, each as `{ host, port }`. Also set `name`. The store follows failovers. */
       readonly sentinels: readonly RedisAddress[];
       /** The master name configured in Sentinel. */
       readonly name: string;
-      /** User, password and TLS. */
+      /**
+       * The login and TLS for `sentinels` or `cluster`: `{ username, password, tls }`. With Sentinel, it also takes
+       * `db`, `sentinelUsername`, `sentinelPassword` and `sentinelTls`.
+       */
       readonly access?: RedisAccess;
       readonly client?: undefined;
       readonly url?: undefined;
       readonly cluster?: undefined;
     }
   | {
-      /** Seed nodes of a Redis Cluster. */
+      /** Seed nodes of a Redis Cluster, each as `{ host, port }`. */
       readonly cluster: readonly RedisAddress[];
       readonly access?: RedisAccess;
       readonly client?: undefined;
