@@ -25,9 +25,13 @@ export class PaymentCellError extends Error {
   }
 }
 
+const NAMES_PAID =
+  /(?<!un|not|tobe)(paid|settled|[bg]ezahlt)|payments?(date|made|received)|datepayment|payé|réglé|paga[dt]o|betaald|入金|支払済/;
+
 /**
  * The first pattern that matches a normalized header decides. Only `paid` and `rest` change an amount. The others are
- * guesses, so they can only stop the import.
+ * guesses, so they can only stop the import. `other` exempts headers such as "Payment terms" from the guesses, but never
+ * one that says "paid".
  */
 const KINDS = [
   [
@@ -40,16 +44,13 @@ const KINDS = [
   ],
   [
     'other',
-    /terms?$|method|type$|limit|card|days|duedate|paymentdue|link|url|(?<!pa)id$|ref(erence)?$|number|no$/,
+    /terms?$|method|type$|limit|^creditcard($|last|exp)|days|duedate|paymentdue|(?<!pa)id$|ref(erence)?$|number|(?<!yes|yesor)no$/,
   ],
   [
     'maybe-rest',
-    /balance|outstanding|remaining|unpaid|owed|owing|amountdue|^due$|offen|restbetrag|saldo|solde|残高/,
+    /balance|outstanding|remaining|(un|not|tobe)(paid|settled|[bg]ezahlt)|owed|owing|amountdue|^due$|offen|restbetrag|saldo|solde|残高/,
   ],
-  [
-    'maybe-paid',
-    /paid|settled|payments?(date|made|received)|datepayment|[bg]ezahlt|payé|réglé|paga[dt]o|betaald|入金|支払済/,
-  ],
+  ['maybe-paid', NAMES_PAID],
   [
     'maybe-amount',
     /payment|received|collected|credit|refund|deposit|advance|applied|writ(e|ten)off|zahlung(en)?$|acompte/,
@@ -71,20 +72,28 @@ export function extraColumns(
 ): ExtraColumn[] {
   return headers.flatMap((header, index) => {
     if (isOfInvoice(header) || statusReaderFor(header)) return [];
-    const kind = KINDS.find(([, pattern]) => pattern.test(normalized(header)))?.[0] ?? 'other';
+    const kind = kindOf(normalized(header));
     return { header: header.trim() || `column ${index + 1}`, index, kind };
   });
+}
+
+function kindOf(header: string): ExtraColumn['kind'] {
+  const kinds = KINDS.filter(([kind]) => kind !== 'other' || !NAMES_PAID.test(header));
+  return kinds.find(([, pattern]) => pattern.test(header))?.[0] ?? 'other';
 }
 
 /** The cells of a row that say something about its payment, or may. */
 export function paymentCells(columns: readonly ExtraColumn[], fields: readonly string[]): ExtraCell[] {
   return columns
     .map((column) => ({ column, text: (fields[column.index] ?? '').normalize('NFKC').trim() }))
-    .filter(({ column: { kind }, text }) => {
+    .filter(({ column: { kind, header }, text }) => {
       if (kind === 'rest' || SAYS_PAID.test(normalized(text))) return true;
-      if (kind === 'maybe-rest') return AMOUNT.test(text) || ZERO.test(text) || /^(no|false)$/i.test(text);
+      if (kind === 'maybe-rest') {
+        if (AMOUNT.test(text) || ZERO.test(text) || /^(no?|false|nein|non)$/i.test(text)) return true;
+        if (!NAMES_PAID.test(normalized(header))) return false;
+      }
       if (kind === 'other' || ZERO.test(text) || SAYS_NOTHING.test(normalized(text))) return false;
-      return kind !== 'maybe-amount' || AMOUNT.test(text);
+      return kind !== 'maybe-amount' || AMOUNT.test(text) || /^(y|yes|true)$/i.test(text);
     });
 }
 
@@ -132,7 +141,9 @@ export function amountLeft(
     [left, source] = [rest, cell.column];
   }
   for (const cell of left > 0n ? cells.filter(({ column }) => !hasAmounts(column)) : []) {
-    if (cell.column.kind === 'maybe-rest' && amountIn(cell) === left) continue;
+    const { kind, header } = cell.column;
+    const isRest = kind === 'maybe-rest' && !NAMES_PAID.test(normalized(header));
+    if (isRest && AMOUNT.test(cell.text) && amountIn(cell) === left) continue;
     throw new PaymentCellError(
       cell,
       'may mean that the invoice is paid, or a part of it; name the column "Amount paid", "Amount due", "Paid at" or "Status", or delete it',
