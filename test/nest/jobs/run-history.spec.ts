@@ -63,6 +63,17 @@ it('shows failures after later successes, until they are repeated, handled or to
   expect([await unresolved(app), (await app.jobs.history('report')).runs.length]).toEqual([[], 10]);
 });
 
+it('does not count a handled tick as a success for the ticks before it', async () => {
+  const { jobs } = await cluster.boot(report('* * * * *', { work: fail }));
+  await until('03-01T06:02:30');
+  const left = [];
+  for (const time of ['03-01T06:02', '03-01T06:00', '03-01T06:01']) {
+    await settled(jobs.markHandled('report', utc(time)));
+    left.push((await jobs.list())[0]?.unsuccessfulTicks.length);
+  }
+  expect(left).toEqual([2, 1, 0]);
+});
+
 it('shows a missed tick after later successes', async () => {
   await cluster.boot(report('*/5 * * * *'));
   await advance(2_000);

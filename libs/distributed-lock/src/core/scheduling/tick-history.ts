@@ -164,7 +164,7 @@ export class TickReader {
     this.#nowMs = locks.clock.wallMs();
   }
 
-  /** The last tick, and the ticks that need action since the last success. */
+  /** The last tick, and the ticks that need action since the last success. A handled tick is no success. */
   async sinceLastSuccess(): Promise<{ lastTick: TickStatus | null; unsuccessfulTicks: TickStatus[] }> {
     const unsuccessfulTicks: TickStatus[] = [];
     let lastTick: TickStatus | null = null;
@@ -181,6 +181,7 @@ export class TickReader {
       endedInARow = state === 'ended' ? endedInARow + 1 : 0;
       if (state === 'ended') this.#settle(tick, state);
       else if (await this.#needsAction(tick, state)) unsuccessfulTicks.push({ plannedAt, state });
+      else if (state === 'done' && (await new TickMarkers(this.locks, tick).wasHandled())) continue;
       else if (state !== 'running') break;
     }
     return { lastTick, unsuccessfulTicks };

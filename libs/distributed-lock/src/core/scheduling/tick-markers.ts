@@ -101,6 +101,7 @@ type Marker =
   | 'done'
   | 'split'
   | 'missed'
+  | 'handled'
   | 'caught up'
   | TickResult
   | `recovery ${number}`
@@ -239,6 +240,15 @@ export class TickMarkers {
         return () => this.#set(this.#key, `repeat ${count} kept`, this.historyMs);
       if (!(await this.#has(this.#key, `repeat ${count} kept`))) return undefined;
     }
+  }
+
+  /** Records that the `succeeded` marker, which must follow, comes from an operator and not from a run. */
+  async markHandled(): Promise<void> {
+    await this.#set(this.#key, 'handled', this.historyMs);
+  }
+
+  wasHandled(): Promise<boolean> {
+    return this.#has(this.#key, 'handled');
   }
 
   isCatchUp(): Promise<boolean> {

@@ -164,9 +164,10 @@ export class Job {
     };
   }
 
-  /** Ends a tick that needs action as a success, without running the job. */
+  /** Ends a tick that needs action, without running the job. */
   async markHandled(planned: PlannedRun, cronTime: CronTime | undefined): Promise<void> {
     const tick = await this.#requireUnresolved(planned, cronTime, true);
+    await new TickMarkers(this.locks, tick).markHandled();
     const onRunEnded = (): Promise<void> =>
       new RunLog(this.locks, tick).addRun({ result: 'handled', durationMs: 0 });
     await repeatTick(this.locks, { ...tick, origin: 'repeat', isConfirmed: true, onRunEnded }, () =>
