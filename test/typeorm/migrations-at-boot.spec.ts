@@ -8,7 +8,7 @@ import {
   FencedBy,
   LockTokenColumn,
 } from 'nestjs-distributed-lock/typeorm';
-import { Column, DataSource, Entity, PrimaryColumn, type QueryRunner } from 'typeorm';
+import { Column, DataSource, Entity, MoreThan, PrimaryColumn, type QueryRunner } from 'typeorm';
 
 import { describeOnDatabases, type TestDatabase } from '../support/databases.js';
 import { Opened } from '../support/opened.js';
@@ -93,6 +93,29 @@ describeOnDatabases(['postgres', 'mariadb'], 'migrations at boot', (start) => {
     });
     await dataSource.undoLastMigration();
     expect(await accounts.count()).toBe(0);
+  });
+
+  it('stay fenced by a row lock around them, and may write other rows', async () => {
+    const { dataSource, locks, accounts } = await startReplica(opened.server(await start()));
+    let write = async ({ manager }: QueryRunner): Promise<unknown> => {
+      await manager.save(Account, { id: 2, balance: 2 });
+      await manager.save(Account, { id: 2, balance: 3 });
+      return manager.increment(Account, { balance: MoreThan(0) }, 'balance', 1);
+    };
+    const run = (runner: QueryRunner) => write(runner);
+    dataSource.migrations.push({ name: 'Current1767225600002', up: run, down: run });
+    const migrating = locks.withLock('account:1', async () => {
+      await dataSource.runMigrations();
+      await dataSource.query('UPDATE lock_fence SET token = token + 1'); // as a newer owner does
+      dataSource.migrations.push({ name: 'Stale1767225600003', up: run, down: run });
+      write = (runner) => runner.query('UPDATE account SET balance = 0');
+      await expect(dataSource.runMigrations()).rejects.toMatchObject({ code: 'UNFENCED_WRITE' });
+      write = ({ manager }) => manager.update(Account, { id: 1 }, { balance: 0 });
+      await expect(dataSource.undoLastMigration()).rejects.toMatchObject({ code: 'FENCED_OUT' });
+      await dataSource.runMigrations();
+    });
+    await expect(migrating).rejects.toMatchObject({ code: expect.stringMatching(/FENCED_OUT|LEASE_LOST/) });
+    expect(await accounts.find({ order: { id: 'ASC' } })).toMatchObject([{ balance: 201 }, { balance: 4 }]);
   });
 
   it('are named by the error about a missing table', async () => {

@@ -279,7 +279,6 @@ function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options
   guards.set(dataSource, guard);
   noteGuarded(dataSource);
   guardedNow.add(dataSource);
-  exemptMigrations(dataSource);
   const removeFence = locks.fences.add(guard.fence);
   locks.fences.keyChecks.add(guard.checkKey);
   const removeEntities = knownClassesOf(locks).add({
@@ -410,6 +409,7 @@ function install(
   if (policy.observing) tolerateFailedRaises(fence);
   const { stamps, builders, check } = putGuardsIntoWrites(shared, singleSaves);
   new EntityManagers(shared, sqlite?.turns ?? noTurns, singleSaves).intercept();
+  exemptMigrations(dataSource, entities);
   guardStatements(
     shared,
     new RunnerGuard(shared, { check, builders, idleLimits, staleSessions, prepared, sqlite }),

@@ -75,7 +75,7 @@ export function demandsToken({ unfencedWrites }: FencedEntity): boolean {
   return unfencedWrites === 'refuse' && !isUnfenced();
 }
 
-function heldHere(): readonly (Lease | HandedOverToken)[] {
+export function heldHere(): readonly (Lease | HandedOverToken)[] {
   return [...contextLeases(), ...receivedTokens()];
 }
 

@@ -2,16 +2,35 @@
 
 import type { DataSource } from 'typeorm';
 
+import { matchKey } from '../../../core/index.js';
 import { override } from '../../database/index.js';
-import { unfenced } from './call-context.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { ContextSlot } from '../hooks/context-slot.js';
+import { heldHere, unfenced } from './call-context.js';
+
+/** Set in migrations that run under the lock of a fenced row. `unfenced()` would waive that lock too. */
+const lockedMigrations = new ContextSlot<true>();
 
 /**
  * With `migrationsRun` and with TypeORM's command line, migrations run before there is a guard. The same migrations must
- * pass when the application runs them later. A lock that a migration takes itself still guards its writes.
+ * pass when the application runs them later. A lock still guards the writes to its rows, whether it is taken in a
+ * migration or around it.
  */
-export function exemptMigrations(dataSource: DataSource): void {
+export function exemptMigrations(dataSource: DataSource, entities: readonly FencedEntity[]): void {
+  const exempt = <T>(work: () => T): T =>
+    entities.some(hasLock) ? lockedMigrations.run(true, work) : unfenced('a migration', work);
   const run = dataSource.runMigrations.bind(dataSource);
   const undo = dataSource.undoLastMigration.bind(dataSource);
-  override(dataSource, 'runMigrations', (options) => unfenced('a migration', () => run(options)));
-  override(dataSource, 'undoLastMigration', (options) => unfenced('a migration', () => undo(options)));
+  override(dataSource, 'runMigrations', (options) => exempt(() => run(options)));
+  override(dataSource, 'undoLastMigration', (options) => exempt(() => undo(options)));
+}
+
+/** True if a migration may make this write, because no lock here can be that of its rows. */
+export function isExemptInMigration(kind: string, entity: FencedEntity): boolean {
+  if (!lockedMigrations.getStore()) return false;
+  return kind === 'no-lock' || (kind === 'unguardable' && !hasLock(entity));
+}
+
+function hasLock({ template }: FencedEntity): boolean {
+  return heldHere().some(({ key }) => matchKey(template, key));
 }

@@ -3,6 +3,7 @@
 
 import { warn, type LockEvent, type LockEventHub, type WarningCode } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
+import { isExemptInMigration } from '../calls/migration-calls.js';
 import { currentWriteCall } from '../calls/write-call.js';
 import { CallSite } from '../hooks/call-site.js';
 import { completesTransfer } from './multi-key-writes.js';
@@ -118,6 +119,7 @@ export class GuardPolicy {
   }
 
   #configured({ kind, entity }: Pick<Violation, 'kind' | 'entity'>): FencedEntity['unfencedWrites'] {
+    if (typeof entity !== 'string' && isExemptInMigration(kind, entity)) return 'allow';
     const unfencedWrites = typeof entity === 'string' ? 'refuse' : entity.unfencedWrites;
     switch (kind) {
       case 'stale-write':
