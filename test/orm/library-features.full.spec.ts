@@ -7,6 +7,7 @@ import { PostgresJSDialect } from 'kysely-postgres-js';
 import { knexAdapter, kyselyAdapter, mikroOrmAdapter, sequelizeAdapter } from 'nestjs-distributed-lock/orm';
 import { Sequelize, type Transaction } from 'sequelize';
 
+import { afterCommitRules } from './after-commit.js';
 import { type Bank, deposit, gate } from './bank.js';
 import { adapterContract } from './contract.js';
 import { type Account, knex, kyselyOnPostgresJs, postgresJs, sequelize } from './libraries.js';
@@ -81,6 +82,8 @@ function knexBuilders(bank: Bank): void {
 }
 
 function sequelizeFeatures(bank: Bank): void {
+  afterCommitRules(bank, (tx, hook) => (tx as Transaction).afterCommit(hook));
+
   it('keeps the record of a committed call if an afterCommit hook fails', async () => {
     const { db, idempotency, client, id, key, add, balance } = await setUp(bank);
     const order = async (tx: unknown) => {

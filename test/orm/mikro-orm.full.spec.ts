@@ -3,6 +3,7 @@ import type { EntityManager } from '@mikro-orm/postgresql';
 import { IdempotencyService, Locked, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 import { FencedDatabase } from 'nestjs-distributed-lock/orm';
 
+import { afterCommitRules, countWarnings } from './after-commit.js';
 import type { Bank } from './bank.js';
 import { adapterContract } from './contract.js';
 import { mikroOrm, type MikroOrmClient, mikroOrmPackage } from './libraries.js';
@@ -166,6 +167,22 @@ function unitOfWork(bank: Bank, version: 6 | 7): void {
     await twenty(() => db.transaction(advised, OUTER));
     expect(await balance()).toBe(40);
   });
+
+  it('warns of a lock outside keys that is newer than the identity map, and books all with its advice', async () => {
+    const { db, locks, em, id, load, add, balance } = await setUp();
+    const warnings = countWarnings(bank, 'loaded before the lock');
+    const afterLoad = (work: () => Promise<unknown>) => db.transaction(() => load().then(work), OUTER);
+    const locked = () => locks.withLock(`other:${id}`, add);
+    await twenty(() => afterLoad(() => em.flush().then(() => (em.clear(), locked()))));
+    await afterLoad(() => locks.withLock('mail', { permits: 2 }, () => undefined));
+    expect([await balance(), warnings()]).toEqual([20, 0]);
+    await afterLoad(() => locked().then(locked));
+    expect([await balance(), warnings()]).toEqual([22, 1]);
+  });
+
+  afterCommitRules(bank, (tx, hook) =>
+    (tx as EntityManager).getEventManager().registerSubscriber({ afterTransactionCommit: hook }),
+  );
 
   it('fences the flush of an inner lock under which no statement ran', async () => {
     const [{ db, locks, em, Account, id, key }, next] = [await setUp(), await bank.replica()];

@@ -132,6 +132,7 @@ export {
   sha256,
   sha256OfChunks,
   types,
+  emitProcessWarning,
 } from './runtime/platform.js';
 export {
   applyRules,

@@ -71,6 +71,7 @@ export class AdapterFence extends DatabaseFence {
       runIdempotent: (key, work) => nesting.runIdempotent(key, work),
       outerTransactions: () => nesting.outerOfCall(),
       isInTransaction: () => nesting.enclosing().some((scope) => !scope.isClosed),
+      noteUnfenced: (lease) => nesting.noteUnfenced(lease),
       resumeRules: nesting,
     };
     this.#tenantKeys = tenantKeys;

@@ -29,6 +29,7 @@ import type { SqlSession } from '../sql/index.js';
 import { isSessionError, type WatchedConnection } from '../sql/transaction/index.js';
 import type { AdapterOptions, AdapterQuery, TransactionAdapter } from './adapter.js';
 import type { AdapterFence } from './adapter-fence.js';
+import { runAfterCommit } from './after-commit.js';
 import { Branches } from './branches.js';
 import { InnerCalls, retainedElsewhere } from './inner-calls.js';
 import type { Nesting } from './nesting.js';
@@ -290,7 +291,7 @@ export class AdapterTransactions<Tx> {
     // The rollback does not wait for the work, but the caller does: it must not release anything that the work still uses.
     await scope.unlessSessionEnds(Promise.allSettled([result]));
     if (!scope.failure) {
-      for (const hook of afterCommit) await hook();
+      if (afterCommit.length > 0) await runAfterCommit(afterCommit, request);
       return result;
     }
     const { error } = scope.failure;

@@ -14,6 +14,8 @@ import {
   type ResumeRules,
   type RetainedLocks,
   type Strictness,
+  warn,
+  WarnOnce,
   warningOf,
 } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
@@ -39,6 +41,14 @@ const OR_JOIN =
 const RETAINED =
   'An open transaction of this process retains the lock until it ends. If this call belongs to it, pass its tx: as an argument of the ' +
   'locked method, or as withLock(key, { transaction: tx }, …). Inside an object, tx does not count.';
+const OLD_ENTITIES = {
+  problem:
+    "may lose another writer's update, because its transaction has entities that were loaded before the lock",
+  fix:
+    'Take the lock before the transaction. Or call await em.flush() and em.clear() before the lock, and load the entities ' +
+    'again under it. If the work uses no entity, start it after COMMIT.',
+};
+const MOST_WARNINGS = 100;
 
 export class Nesting<Tx> implements ResumeRules {
   /** True if a library such as nestjs-cls gives each call the transaction of its async context. */
@@ -49,6 +59,7 @@ export class Nesting<Tx> implements ResumeRules {
   readonly #scopes = new WeakMap<object, TransactionScope>();
   readonly #inheritedLocks = new WeakMap<TransactionScope, RetainedLocks>();
   readonly #calls = new WeakSet<object>();
+  readonly #warned = new WarnOnce(MOST_WARNINGS);
 
   /** @param joinAdvice what else a nested call can do if it may not join */
   constructor(
@@ -101,6 +112,12 @@ export class Nesting<Tx> implements ResumeRules {
       );
     scope.retain(lease, fencedAt);
     scope.deferredLeases.push(lease);
+  }
+
+  /** A lock outside `keys` may protect no entity at all, so an older identity map is only a reason to warn. */
+  noteUnfenced({ template }: Lease): void {
+    if (this.#deferring()?.unitOfWork?.hasEntities() && this.#warned.isFirst(template))
+      warn('WRITE_IN_OUTER_TRANSACTION', { template, ...OLD_ENTITIES });
   }
 
   /** The idempotent calls that this code runs in, and that began after `scope`. Innermost first. */

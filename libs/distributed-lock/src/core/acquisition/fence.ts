@@ -273,7 +273,10 @@ export class Fences {
     allowedDelayMs = (): number => 0,
   ): Promise<void> {
     for (const fence of this.#fences.keys()) {
-      if (!(fence.concerns?.(lease) ?? true)) continue;
+      if (!(fence.concerns?.(lease) ?? true)) {
+        fence.tracker?.noteUnfenced?.(lease);
+        continue;
+      }
       try {
         const preparing = fence.prepare?.(lease);
         if (preparing) await withinTime(this.clock, PREPARE_TIMEOUT_MS, () => preparing, { signals });

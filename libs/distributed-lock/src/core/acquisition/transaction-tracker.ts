@@ -1,6 +1,7 @@
 // What the core needs to know about the open transactions of a database. A fence whose database has transactions
 // provides a `TransactionTracker`. `LockService` and `IdempotencyService` ask all of them through `TransactionTrackers`.
 
+import type { Lease } from '../leases/lease.js';
 import type { ResumeRules, RunInContext } from './retained-locks.js';
 
 /** Tracks the transactions of one database. */
@@ -14,6 +15,8 @@ export interface TransactionTracker {
   outerTransactions(): readonly OuterTransaction[];
   /** Whether the async context shows an open transaction. Absent if the tracker cannot tell. */
   isInTransaction?(): boolean;
+  /** Called for each new exclusive lock that the fence of this database does not protect. */
+  noteUnfenced?(lease: Lease): void;
   /** Present if the transactions can retain locks. */
   readonly resumeRules?: ResumeRules;
 }
