@@ -13,7 +13,7 @@ import type { Plugin } from 'esbuild';
  * metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|last-attempts|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue))\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue))\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
@@ -50,7 +50,7 @@ export const withoutUnused: Plugin = {
 const PROSE = /Error$|^warnDeprecated$|^note$|^expect$|^KEEP_CONTEXT_ADVICE$|^PASS_(?:INNER_)?LEASE$/;
 
 /**
- * The methods that the page never calls, by class. They are listed here because a bundler does not remove unused
+ * The methods and fields that the page never uses, by class. They are listed here because a bundler does not remove unused
  * methods. They serve operators, requests, transactions, warnings, permits, several keys, shared raises, waiting,
  * failover, shutdown and the system clock.
  */
@@ -72,13 +72,13 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   LeaseMonitor: 'extend',
   Lifecycle:
     'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime noteEffects notePending',
-  LocalKey: 'lookUpHolder responseWithoutSending',
+  LocalKey: 'lookUpHolder responseWithoutSending nextResponse',
   LockServer: 'failOver repeatTo watch',
   LockService:
     'open acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
     'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join ' +
     'allStores storeNamed kindOf hasTenants contextFor checkTransaction',
-  MemoryStore: 'look',
+  MemoryStore: 'look board',
   NodeTimer: 'arm',
   NumberRule: 'named expected',
   Releases: 'close',
@@ -104,6 +104,8 @@ export function withoutProse(code: string): string {
     if (isProse && isText(one)) return void texts.push(one);
     if (one.type === 'MethodDefinition' && 'name' in one.key && isUnused(className, one.key.name))
       return void texts.push({ start: one.value.body.start + 1, end: one.value.body.end - 1 });
+    if (one.type === 'PropertyDefinition' && one.value && isUnused(className, nameOf(one.key)))
+      return void texts.push(one.value);
     if (one.type === 'VariableDeclarator') className = nameOf(one.id); // esbuild writes `var Name = class`
     const isCall = one.type === 'NewExpression' || one.type === 'CallExpression';
     const owner = isCall ? one.callee : one.type === 'VariableDeclarator' ? one.id : undefined;
