@@ -11,7 +11,7 @@ const REPOSITORY = dirname(dirname(import.meta.dirname));
  */
 const SECTIONS = {
   '`DistributedLockModule.forRoot()`': ['DistributedLockOptions', 'StaticLockOptions'],
-  '`forRoot({ store: { url } })`': ['StoreUrlOptions'],
+  '`forRoot({ store: { url } })`': ['StoreUrl'],
   '`forRoot({ defaults })`': ['LockDefaults'],
   '`forRoot({ idempotency })`': ['IdempotencyModuleOptions'],
   '`forRoot({ idempotency: { defaults } })`': ['IdempotencyDefaults'],

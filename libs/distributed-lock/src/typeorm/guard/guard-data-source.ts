@@ -107,7 +107,10 @@ export interface GuardOptions {
    * - `'allow'`: it passes without a report.
    */
   readonly unfencedWrites?: UnfencedWrites;
-  /** `count` is another spelling of `mode: 'observe'`. Each stale write then emits `stale-write-passed`. Default `refuse`. */
+  /**
+   * `count` is another spelling of `mode: 'observe'`. If you set both options, `mode` wins. With either spelling, a write
+   * whose lock has a newer owner passes, and also emits `stale-write-passed`. Default `refuse`.
+   */
   readonly staleWrites?: 'refuse' | 'count';
   /**
    * When the new fencing token is stored in the database, which from then on rejects writes of the lock's previous
