@@ -59,7 +59,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   AmbientTransactions: 'add track requireOutside onRelease untrackedOf watchRecord report isInTransaction',
   Attempts: 'leaveToNext responseWithin',
   Bank: 'requireFence',
-  BaseHold: 'extend abandon requestStop terminate',
+  BaseHold: 'extend knownLoss abandon requestStop terminate',
   ChainWarnings: 'beforeTaking beforeJoining ownChain once',
   ConcurrencyLimit: 'inTurn wait',
   Execution: 'unlessTerminated onTerminate terminate afterFirstTtl',
@@ -68,12 +68,12 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
     'probe outerTransaction resetForTest observedBy beforeClaim requireOutside isInTransaction',
   Hold: 'resume',
   KeySpace: 'withinVerbatim qualify owns',
-  Lease: 'extend join resume tokenOf isInside release run',
-  LeaseMonitor: 'extend',
+  Lease: 'extend storeId join resume tokenOf isInside release run',
+  LeaseMonitor: 'extend stopRenewing',
   Lifecycle:
     'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime noteEffects notePending',
   LocalKey: 'lookUpHolder responseWithoutSending nextResponse',
-  LockServer: 'failOver repeatTo watch',
+  LockServer: 'failOver keepFor hasSuccessor repeatTo watch',
   LockService:
     'open acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
     'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join ' +
@@ -82,6 +82,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   NodeTimer: 'arm',
   NumberRule: 'named expected',
   Releases: 'close',
+  Renewals: 'renewAfresh',
   ReplicaClock: 'goBack',
   SharedTimer: 'add remove arm fire',
   StoreLocks:
@@ -90,8 +91,8 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   Terminations: 'terminateIfForced',
   TransactionTrackers: 'runIdempotent outerTransaction contextFor isInTransaction resumeRules',
   TurnQueue: 'take',
-  Waiters: 'watch',
-  Witness: 'judge',
+  Waiters: 'watch wakeAll',
+  Witness: 'judge isCalm',
 };
 
 /** The code without the texts of errors and of notes, and without the bodies of unused methods. */
