@@ -18,6 +18,8 @@ export const PACKAGE_SETS = {
 export function installDependencies(...sets) {
   alone('installation', () => {
     install(REPOSITORY, 'the library and the demo');
+    // When npm removes the link to typescript-4.9, it also removes the root's `tsc`.
+    linkIntoRoot(REPOSITORY);
     for (const set of sets) {
       const folder = join(REPOSITORY, 'test/packages', set);
       install(folder, PACKAGE_SETS[set]);
@@ -29,7 +31,7 @@ export function installDependencies(...sets) {
 
 /** @param {string} folder @param {string} purpose */
 function install(folder, purpose) {
-  if (isInstalled(folder)) return;
+  if (isInstalled(folder) && isLinked(folder)) return;
   say(`Installing the packages of ${purpose}, with npm ci`);
   // No package needs its install script, and the root's would build the library for commands that do not use it.
   npm(['ci', '--include=dev', '--ignore-scripts', '--no-audit', '--no-fund', '--loglevel=error'], folder);
@@ -45,6 +47,16 @@ function removeCopiesOfRootPackages(folder) {
   for (const path of declaredIn(root))
     if (own[path]?.version === root[path]?.version)
       rmSync(join(folder, path), { recursive: true, force: true });
+}
+
+/**
+ * `npm install` in the root removes the links, and with them the nested dependencies of their targets. So a folder
+ * without its links must be installed again.
+ *
+ * @param {string} folder
+ */
+function isLinked(folder) {
+  return declaredIn(lockOf(folder)).every((path) => existsSync(join(REPOSITORY, path)));
 }
 
 /** @param {string} folder */

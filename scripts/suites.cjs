@@ -26,6 +26,7 @@ const MATRIX_ONLY = [
   'test/stores/sql/mysql-urls',
   // They are slow: they build, simulate, or wait for real timeouts.
   'simulation/',
+  'test/architecture/dependencies',
   'test/architecture/suites.spec',
   'test/demo/',
   'test/guarantees/across-services/',
