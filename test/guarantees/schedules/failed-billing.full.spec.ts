@@ -6,7 +6,12 @@ import type { Commands } from '../../compatibility/billing-job-process.js';
 import { Replica } from '../../compatibility/releases.js';
 import { eventually } from '../../support/eventually.js';
 import { startBrowser } from '../../support/servers/browser.js';
-import { describeWithServers, startRedis, type TestServer } from '../../support/servers/index.js';
+import {
+  describeWithServers,
+  startMongoDb,
+  startRedis,
+  type TestServer,
+} from '../../support/servers/index.js';
 import { lockServers } from '../../support/stores.js';
 
 const APPLICATION = 'test/compatibility/billing-job-process.ts';
@@ -91,6 +96,28 @@ describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb'].
     });
   },
 );
+
+describeWithServers(['mongodb'], 'On MongoDB', () => {
+  let server: TestServer;
+  beforeAll(async () => {
+    server = await startMongoDb();
+  });
+  afterAll(() => server.stop());
+
+  it('the dashboard shows the error after a restart, and a repeat bills each customer once', async () => {
+    const place = placeOn(server.url);
+    await present.do('boot', place, TICK - HOUR);
+    await present.do('fire', TICK, 'b');
+    const billedBefore = await present.do('bills');
+    await present.do('stop');
+
+    const url = await present.do('boot', place, TICK + 2 * DAY);
+    expect(JSON.stringify(await viewAt(url))).toContain('Bad Gateway');
+    await present.do('repeat', TICK, TICK + 2 * DAY);
+    expect([billedBefore, await present.do('bills')]).toEqual(['run a', 'run b c']);
+    expect((await present.do('history')).runs).toMatchObject([{ result: 'succeeded' }, { result: 'failed' }]);
+  });
+});
 
 describeWithServers(['redis', 'chromium'], 'Two days later, in the dashboard', () => {
   let browser: Browser;
