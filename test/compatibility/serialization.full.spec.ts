@@ -92,6 +92,27 @@ describe('the serializer, beside that of release 0.7', () => {
     expect(accepted).toEqual([isAccepted, isAccepted]);
   });
 
+  it('keeps the properties of an array subclass, whose items 0.7 reads and fingerprints as before', () => {
+    const random = seededRandom('array properties');
+    class Rows extends Array<unknown> {}
+    const options = { classes, known, toReturn: true };
+    let stored = 0;
+    for (let count = 0; count < VALUES / 10; count += 1) {
+      const rows = Object.defineProperty(Rows.of(randomValue(random)), 'count', { value: count });
+      if (random() < 0.2) rows.push(rows);
+      const value = [rows, rows, random() < 0.5 && new Entity()];
+      compare('fingerprint', value, `value ${count}`);
+      const before = outcomeOf(() => USES['replay, stored again']!(released, value)).returned;
+      const text = outcomeOf(() => present.toTypedJson(value, options)).returned;
+      if (!before || !text) continue;
+      stored += 1;
+      expect(released.toTypedJson(released.fromTypedJson(text, classes, known), options)).toBe(before);
+      const [first, second] = present.fromTypedJson(text, classes, known) as { count: number }[];
+      expect([first?.count, second?.count]).toEqual([count, count]);
+    }
+    expect(stored).toBeGreaterThan(VALUES / 50);
+  });
+
   it('escapes each UTF-16 code unit alike, in a key and in a value', () => {
     const units = Array.from({ length: 0x10000 }, (_, unit) => String.fromCharCode(unit));
     const value = Object.fromEntries(units.map((unit) => [unit, unit]));

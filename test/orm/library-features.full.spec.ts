@@ -4,13 +4,21 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import type { Knex } from 'knex';
 import { CompiledQuery, Kysely } from 'kysely';
 import { PostgresJSDialect } from 'kysely-postgres-js';
+import { IdempotencyService, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 import { knexAdapter, kyselyAdapter, mikroOrmAdapter, sequelizeAdapter } from 'nestjs-distributed-lock/orm';
 import { Sequelize, type Transaction } from 'sequelize';
 
 import { afterCommitRules } from './after-commit.js';
 import { type Bank, deposit, gate } from './bank.js';
 import { adapterContract } from './contract.js';
-import { type Account, knex, kyselyOnPostgresJs, postgresJs, sequelize } from './libraries.js';
+import {
+  type Account,
+  drizzleOnPostgresJs,
+  knex,
+  kyselyOnPostgresJs,
+  postgresJs,
+  sequelize,
+} from './libraries.js';
 
 const DECLINED = new Error('declined');
 
@@ -18,6 +26,7 @@ adapterContract('Knex', knex, ['postgres', 'mariadb'], [manualEnds]);
 adapterContract('Knex', knex, ['mariadb'], [knexBuilders]);
 adapterContract('Sequelize', sequelize, ['postgres', 'mariadb'], [manualEnds, sequelizeFeatures]);
 adapterContract('Kysely over postgres.js', kyselyOnPostgresJs, ['postgres'], [dialectFeatures]);
+adapterContract('Drizzle over postgres.js', drizzleOnPostgresJs, ['postgres'], [rowCounts]);
 
 it.each<(client: never) => unknown>([knexAdapter, sequelizeAdapter, mikroOrmAdapter])(
   '%p rejects another client',
@@ -157,5 +166,28 @@ function dialectFeatures(bank: Bank): void {
   it('fails to open with another instance than that of the dialect', async () => {
     const adapter = kyselyAdapter((await dialect()).db, (await dialect()).postgres);
     await expect(bank.replica({ adapter })).rejects.toThrow('the postgres.js instance that its dialect uses');
+  });
+}
+
+function rowCounts(bank: Bank): void {
+  it('gives a rerun and a replay the count of an update', async () => {
+    const { client, locks, id, key, add, balance } = await setUp(bank);
+    const calls = new IdempotencyService({ store: memoryIdempotencyStore(), locks, namespace: 'bank' });
+    const notify = jest.fn(() => Promise.resolve()).mockRejectedValueOnce(new Error('down'));
+    const reserve = (tx: unknown) => client.write(tx, id, 10) as Promise<{ count: number }>;
+    const pay = () =>
+      calls.runOnce<{ count: number }>(
+        key,
+        { around: (run) => locks.withLock(key, run) },
+        async ({ transaction }) => {
+          const reserved = await transaction('reserve', reserve);
+          await notify();
+          if (reserved.count > 0) await transaction('book', add);
+          return reserved;
+        },
+      );
+    await expect(pay()).rejects.toThrow();
+    const [rerun, replay] = [await pay(), await pay()];
+    expect([rerun.count, replay.count, await balance()]).toEqual([1, 1, 11]);
   });
 }

@@ -2,6 +2,7 @@
 
 import type { ClassFinder } from '../result-classes/known-class.js';
 import type { ResultClasses } from '../result-classes/registered-classes.js';
+import { withArrayProperties, type ArrayProperty } from './array-properties.js';
 import { decodeBinary } from './binary-values.js';
 import { Branch, foldTree } from './fold-tree.js';
 import { UnstorableError } from './serialization-errors.js';
@@ -48,7 +49,7 @@ export class Reader {
     return Object.hasOwn(object, MARK) ? this.#marked(object, onCreate) : plainFrom(object, onCreate);
   }
 
-  #marked({ [MARK]: kind, name, id, v = null }: JsonObject, onCreate: OnCreate): unknown {
+  #marked({ [MARK]: kind, name, id, properties, v = null }: JsonObject, onCreate: OnCreate): unknown {
     switch (kind) {
       case 'undefined':
         return undefined;
@@ -72,6 +73,7 @@ export class Reader {
       case 'class':
         return this.#instance(name as string, v, onCreate);
       case 'shared':
+        if (properties) return arrayFrom(v, properties);
         return this.#visit(v, (created) => this.#shared.set(id, created));
       case 'ref':
         if (this.#shared.has(v)) return this.#shared.get(v);
@@ -118,6 +120,12 @@ function plainFrom(object: JsonObject, onCreate: OnCreate): Branch<Json, unknown
     const properties = objectOf(Object.keys(object), values);
     return shared ? withProperties(shared, properties) : properties;
   });
+}
+
+function arrayFrom(items: Json, properties: Json): Branch<Json, unknown> {
+  return new Branch<Json, unknown>([items, properties], ([array, revived]) =>
+    withArrayProperties(array as unknown[], revived as ArrayProperty[]),
+  );
 }
 
 function filled<Collection>(

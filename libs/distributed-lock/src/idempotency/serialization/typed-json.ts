@@ -6,6 +6,7 @@ import { adviceFor, classNameOf, consistsOfProperties } from '../result-classes/
 import { hasPrivateFields, mayHideState } from '../result-classes/hidden-state.js';
 import type { ClassFinder } from '../result-classes/known-class.js';
 import type { ResultClass, ResultClasses } from '../result-classes/registered-classes.js';
+import { arrayPropertiesOf } from './array-properties.js';
 import { encodeBinary } from './binary-values.js';
 import { ArrayText, ObjectLayout, stringText, stringValueText } from './json-text.js';
 import { Reader, type Json } from './reader.js';
@@ -335,7 +336,17 @@ class Writer {
     if (tag) text = this.#isCanonical && text === UNDEFINED ? `${tag}}` : enclose(`${tag},"v":`, text, '}');
     if (id !== undefined) text = enclose(`${tagOf('shared')},"id":${id},"v":`, text, '}');
     else if (!this.findsRepeats && visit.depth > SEARCHED_DEPTH) this.#remembered?.delete(value);
+    if (form instanceof ArrayText && !this.#isCanonical) text = this.#withProperties(value, text);
     return this.#length > LARGE_LENGTH ? this.#retain(visit, text) : text;
+  }
+
+  /** Uses the kind `shared`, because releases 0.4 to 0.7 then ignore the properties and still read the items. */
+  #withProperties(array: object, items: Text): Text {
+    const properties = arrayPropertiesOf(array);
+    if (!properties) return items;
+    const text = toTypedJson(properties, this.options);
+    this.#count(text.length);
+    return enclose(`${tagOf('shared')},"properties":${text},"v":`, items, '}');
   }
 
   /** Keeps no more of a finished object than the rest of a large value needs. Returns the text to use. */
