@@ -2,6 +2,7 @@
 import { NEWEST_STRICT, STRICT_SETS } from '../../libs/distributed-lock/src/core/validation/strict.js';
 import { WARNING_GROUPS } from '../../libs/distributed-lock/src/core/warnings/catalogue.js';
 import type { WarningEntry } from '../../libs/distributed-lock/src/core/warnings/entry.js';
+import { WARNING_SUMMARIES } from './warning-summaries.js';
 
 const HEAD = `# Warnings
 
@@ -17,16 +18,17 @@ A warning is a process warning of Node in these cases:
 
 Node prints a process warning to stderr, with its code in brackets. To hide it, pass that code: \`node --disable-warning=UNFENCED_WRITE\`.
 
-The warnings with the log level \`error\` have a summary below. "Strict" marks the mistakes that [strict mode](strict.md) rejects.
+Alert on the codes with the log level \`error\`. "Strict" marks the mistakes that [strict mode](strict.md) rejects.
 `;
 
 export function warningsPage(): string {
   const chapters = Object.entries(WARNING_GROUPS).map(([heading, entries]) => {
     const sorted = Object.entries<WarningEntry>(entries).sort(([a], [b]) => (a < b ? -1 : 1));
-    const errors = sorted.filter(([, { level }]) => level === 'error');
-    const lines = errors.map(([code, { title }]) => `- ${nameOf(code)}: ${title}.\n`);
-    const others = sorted.filter((entry) => !errors.includes(entry)).map(([code]) => nameOf(code));
-    return `\n## ${heading}\n\n${lines.join('')}- Warnings: ${others.join(', ')}.\n`;
+    const rows = sorted.map(
+      ([code, { level = 'warn' }]) =>
+        `| ${nameOf(code)} | ${level} | ${WARNING_SUMMARIES[code as keyof typeof WARNING_SUMMARIES]} |\n`,
+    );
+    return `\n## ${heading}\n\n| Code | Level | Meaning |\n| --- | --- | --- |\n${rows.join('')}`;
   });
   return HEAD + chapters.join('');
 }

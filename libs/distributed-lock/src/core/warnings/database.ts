@@ -17,18 +17,16 @@ const VIOLATION = {
 };
 
 export const DATABASE_WARNINGS = {
-  CASCADE_UNGUARDED: { title: 'A foreign key rule writes a fenced table', ...VIOLATION },
+  CASCADE_UNGUARDED: VIOLATION,
   COMMIT_UNCHECKED: {
-    title: 'The guard cannot see the response to COMMIT',
     message:
       'The guard cannot see what PostgreSQL responds to COMMIT. If work catches a database error in its transaction, PostgreSQL ' +
       'rolls back, but the call succeeds and is recorded as done.',
     fix: 'Install pg 8 with TypeORM 0.3.31 or 1.1, and give TypeORM no other driver.',
     level: 'error',
   },
-  DATABASE_UNPROTECTED: { title: 'Observing mode found a setting that defeats the guard', ...VIOLATION },
+  DATABASE_UNPROTECTED: VIOLATION,
   GUARD_MISSING: {
-    title: 'A fenced entity has no guard',
     message: ({ entities }: Values<'entities'>) =>
       `Fencing is off for ${entities}: @FencedBy needs a guard on the DataSource, so stale writes are not rejected.`,
     fix:
@@ -60,9 +58,7 @@ export const DATABASE_WARNINGS = {
       'node_modules/nestjs-distributed-lock/docs/deploying.md#merging-namespaces. If each row belongs to one namespace, as with a ' +
       "namespace per tenant, write forRoot({ otherNamespaces: 'ignore' }).",
   },
-  READ_BEFORE_LOCK: {
-    ...VIOLATION,
-  },
+  READ_BEFORE_LOCK: VIOLATION,
   REPLICA_MODE_IGNORED: {
     message:
       'This version of TypeORM ignores replication.defaultMode, so a new lock owner may read stale rows from a replica.',
@@ -84,7 +80,7 @@ export const DATABASE_WARNINGS = {
       "resume: 'explicit' }).",
     process: { type: 'GuessedResume', code: 'LOCK_RESUME_GUESSED' },
   },
-  STALE_WRITE_PASSED: { title: 'Observing mode let a stale write pass', ...VIOLATION },
+  STALE_WRITE_PASSED: VIOLATION,
   TRANSACTION_UNPROTECTED: {
     message: ({ subject, library }: Values<'subject' | 'library'>) =>
       `${subject} ended inside a transaction of ${library} that is still open. So the next owner of a lock can read old rows, ` +
@@ -100,7 +96,6 @@ export const DATABASE_WARNINGS = {
       `${advice} Only if ${exception}, set its option outerTransaction: 'ignore'.`,
   },
   TYPEORM_HOOK_MISSING: {
-    title: 'TypeORM does not call a hook of the guard',
     message: ({ hooks, consequence }: Values<'hooks' | 'consequence'>) =>
       `In the self-test, this version of TypeORM did not call ${hooks}. So ${consequence}.`,
     fix: 'Install TypeORM 0.3.31 or 1.1.',
@@ -119,9 +114,7 @@ export const DATABASE_WARNINGS = {
     fix: ({ fix }: Values<'fix'>) => `Fix: ${fix}`,
     process: AS_UNFENCED_WRITE,
   },
-  WRITE_IN_WRONG_TRANSACTION: {
-    ...VIOLATION,
-  },
-  WRITE_UNGUARDABLE: { title: 'A write to a fenced entity could not be guarded', ...VIOLATION },
-  WRITE_WITHOUT_LOCK: { title: 'A write to a fenced entity did not hold its lock', ...VIOLATION },
+  WRITE_IN_WRONG_TRANSACTION: VIOLATION,
+  WRITE_UNGUARDABLE: VIOLATION,
+  WRITE_WITHOUT_LOCK: VIOLATION,
 } satisfies WarningEntries;

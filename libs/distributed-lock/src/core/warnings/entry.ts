@@ -7,11 +7,6 @@ export type Values<Name extends string> = Readonly<Record<Name, string | number>
 export type WarningText = string | ((values: never) => string);
 
 export interface WarningEntry {
-  /**
-   * Only for warnings that are logged at the level `error`: the hazard in one short sentence, for the documentation's
-   * list of warnings.
-   */
-  readonly title?: string;
   readonly message: WarningText;
   readonly fix: WarningText;
   /** The log level. Default `warn`. */

@@ -66,7 +66,6 @@ export const IDEMPOTENCY_WARNINGS = {
     fix: 'Set onlyDelegates: true if it has no effect of its own, and false otherwise.',
   },
   RECORDS_LOST: {
-    title: 'The idempotency store has lost its records',
     message: ({ seconds }: Values<'seconds'>) =>
       `The idempotency store has lost its records within the last ${seconds} s. It was flushed, or restarted without ` +
       'persistence. A retry of a call that completed before then runs again, so check for duplicates.',
@@ -95,7 +94,6 @@ export const IDEMPOTENCY_WARNINGS = {
     fix: 'Return a value that can be stored.',
   },
   RESULT_UNCONFIRMED: {
-    title: 'The application stopped before the store had confirmed a result',
     message: ({ label, key }: Values<'label' | 'key'>) =>
       `The call "${key}" (${label}) is done, but the application stopped before the store had confirmed its result. A retry ` +
       'may treat the call as crashed, and run it again.',

@@ -4,7 +4,6 @@ import type { Values, WarningEntries } from './entry.js';
 
 export const SCHEDULING_WARNINGS = {
   CRON_JOB_UNREADABLE: {
-    title: 'The version of the cron package is not supported',
     message:
       'This version of the package "cron" stores its callbacks in an unknown way. Its jobs are not listed, recovered or caught up, and raise no alert.',
     fix: 'Use version 2 to 4.',
@@ -16,7 +15,6 @@ export const SCHEDULING_WARNINGS = {
     fix: 'To run it once per tick, create its callback with ScheduledJobs.oncePerTick().',
   },
   JOB_ARGUMENTS_DROPPED: {
-    title: 'A decorator hides the planned run from a scheduled method',
     message: ({ method }: Values<'method'>) =>
       `The decorators above @Locked on ${method} returned before they had called it with all arguments. If they drop an ` +
       'argument, every process runs the job. If they skip the call, none does. If they only defer it, it still runs once per tick.',
@@ -29,13 +27,11 @@ export const SCHEDULING_WARNINGS = {
     fix: 'To run it once per tick, replace @Idempotent with @Locked.',
   },
   JOB_INTERVAL_LONG: {
-    title: 'A long interval may never run',
     message: ({ name }: Values<'name'>) =>
       `"${name}" has an interval of an hour or more. Each boot restarts its timer, so it never runs if you deploy more often, and no alert fires.`,
     fix: "Use a cron expression, such as @Cron('0 */6 * * *'), with catchUpMs.",
   },
   JOB_NAME_SHARED: {
-    title: 'Several dynamic jobs have the same name',
     message: ({ name }: Values<'name'>) =>
       `Several jobs of this process are named "${name}". They share their ticks, so only one of them runs each time.`,
     fix: 'Give each its own name in oncePerTick(), such as `report:${shop.id}`. Stop a job before you replace it.',
@@ -63,7 +59,6 @@ export const SCHEDULING_WARNINGS = {
       `It should run until lease.signal aborts. The next campaign begins in ${pause}.`,
   },
   LEADER_FAILED: {
-    title: 'The work of a leader has thrown',
     message: ({ role, duration, pause }: Values<'role' | 'duration' | 'pause'>) =>
       `The leader of "${role}" has failed after ${duration}. The next campaign begins in ${pause}.`,
     fix: 'Handle the error in the work of the leader.',
@@ -75,7 +70,6 @@ export const SCHEDULING_WARNINGS = {
     fix: 'If this repeats, check the store, or raise ttlMs.',
   },
   LEADER_OVERDUE: {
-    title: 'The work of a former leader is still running',
     message: ({ role }: Values<'role'>) =>
       `The term of this process as leader of "${role}" has ended, and its work is still running. Others lead now. This ` +
       'process does not campaign before the work has ended.',
@@ -83,7 +77,6 @@ export const SCHEDULING_WARNINGS = {
     level: 'error',
   },
   RUN_FAILED: {
-    title: 'A scheduled run has failed',
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
       `The run of "${job}" planned for ${plannedAt} has failed: ${reason}.`,
     fix: 'Repeat it or mark it as handled, in the dashboard or with ScheduledJobs.',
@@ -100,7 +93,6 @@ export const SCHEDULING_WARNINGS = {
     fix: 'Make the job safe to repeat. If it has blocked the event loop for longer than ttlMs, raise ttlMs.',
   },
   RUN_MISSED: {
-    title: 'A scheduled run was missed',
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
       `The run of "${job}" planned for ${plannedAt} was missed. ${reason}`,
     fix: 'If its work is still needed, repeat it in the dashboard, or with ScheduledJobs.repeat().',
@@ -127,14 +119,12 @@ export const SCHEDULING_WARNINGS = {
     fix: 'If these are two jobs, name them: @Cron(time, { name }).',
   },
   SCHEDULER_UNKNOWN: {
-    title: 'The version of the schedule package is not supported',
     message:
       'This version of @nestjs/schedule is not known, so each process runs all @Cron() methods, one after the other.',
     fix: 'Use version 3 to 12.',
     level: 'error',
   },
   SCHEDULE_UNREADABLE: {
-    title: 'The schedule of a locked job cannot be read',
     message: ({ method }: Values<'method'>) =>
       `This version of @nestjs/schedule stores the schedule of ${method} in an unknown way. So each process runs it on each tick.`,
     fix: 'Install version 3 to 12.',

@@ -17,7 +17,6 @@ export const SETUP_WARNINGS = {
     process: { type: 'DeprecationWarning', code: 'LOCK_DEPRECATED' },
   },
   MESSAGE_ACKNOWLEDGED_TWICE: {
-    title: 'A RabbitMQ message was acknowledged twice',
     message: ({ reason }: Values<'reason'>) => `${reason}. A message was acknowledged twice.`,
     fix:
       'Set noAck: false in the options of the transport, since Nest acknowledges by default, and leave ack() and nack() to ' +
@@ -42,13 +41,11 @@ export const SETUP_WARNINGS = {
       `Check that it calls the original method with all arguments. If so, keep the order: a retry or a timeout is safe only above ${decorator}.`,
   },
   METRICS_INCOMPLETE: {
-    title: 'A metric could not be recorded',
     message: 'Metrics are incomplete; locks are not affected.',
     fix: 'Check the registry or meter that LockMetricsModule was given.',
     level: 'error',
   },
   NEST_METADATA_UNKNOWN: {
-    title: 'The metadata of a Nest decorator cannot be read',
     message: ({ decorators, consequence }: Values<'decorators' | 'consequence'>) =>
       `This version of Nest stores ${decorators} in an unknown way. So ${consequence}.`,
     fix: 'Install version 10, 11 or 12 of @nestjs/common.',
@@ -67,14 +64,12 @@ export const SETUP_WARNINGS = {
     process: AS_INVALID_CONFIG,
   },
   PACKAGE_TOO_OLD: {
-    title: 'A feature uses a package whose version is not supported',
     message: ({ name, installed, oldest }: Values<'name' | 'installed' | 'oldest'>) =>
       `${name} ${installed} is installed, and a feature that this application uses needs ${oldest} or newer.`,
     fix: ({ name, oldest }: Values<'name' | 'oldest'>) => `Run: npm install "${name}@^${oldest}"`,
     level: 'error',
   },
   QUEUE_HOOK_MISSING: {
-    title: 'A queue library lacks a member that the shutdown needs',
     message: ({ library, member }: Values<'library' | 'member'>) =>
       `This version of ${library} has no ${member}, which the shutdown needs. So its workers keep fetching jobs during a ` +
       'shutdown, and those that need a lock fail.',

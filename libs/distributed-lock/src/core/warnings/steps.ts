@@ -32,7 +32,6 @@ export const STEP_WARNINGS = {
     fix: 'If the method has an effect outside a step, and its receiver ignores the idempotency key, check for a duplicate.',
   },
   CALL_UNFINISHED: {
-    title: 'A call is unfinished, and needs an operator or a retry. A warning repeats this every hour',
     message: ({ key, method, state, why }: Values<'key' | 'method' | 'state' | 'why'>) =>
       `"${key}" of ${method} ${state}. ${why}`,
     fix: ({ command }: Values<'command'>) => `Settle it in the dashboard, or begin with: ${command}`,
