@@ -6,32 +6,58 @@ type Code = Exclude<library.LockErrorCode, 'SELF_DEADLOCK' | 'IDEMPOTENCY_REENTR
 /** In the order of the table. */
 const ADVICE: Readonly<Record<Code, string>> = {
   LOCK_TIMEOUT: 'The lock stayed busy for `waitMs`. Retry.',
-  IDEMPOTENCY_IN_PROGRESS: 'A call with this key is running, or has crashed within `leaseMs`. Retry.',
-  STORE_UNAVAILABLE: 'The store or a guarded database did not respond. Retry if the outcome allows it.',
+  IDEMPOTENCY_IN_PROGRESS:
+    'A call with this key is running, or crashed less than `leaseMs` ago. Retry with the same key.',
+  STORE_UNAVAILABLE:
+    'The store or a guarded database did not respond. Retry if the outcome is `not-started`.',
   SHUTTING_DOWN: 'This replica accepts no new work. Retry.',
   LEASE_LOST:
-    'The call lost its lock. Check its effects outside fenced tables. If the work finished, its result is `error.value`.',
-  LEASE_UNCERTAIN: 'The store has not confirmed the lock recently, so a write was not sent.',
+    'The call [lost its lock](operations.md#lost-locks), so another owner may have run at the same time. Check its ' +
+    'effects outside fenced tables. If the work finished, its result is `error.value`.',
+  LEASE_UNCERTAIN:
+    'The store has not confirmed the lock recently, so a write was not sent. Earlier writes of the call may have ' +
+    'committed, so check them before you retry.',
   FENCED_OUT:
-    'A stale write or token was rejected: the lock has a newer owner, or the row was loaded under an earlier lock.',
-  IDEMPOTENCY_LEASE_LOST: 'This attempt lost its record. Retry with the same key.',
+    'A stale write or token was rejected: the lock has a newer owner, or the row was loaded under an earlier lock. ' +
+    'Take the lock again, and load the row again before you write.',
+  IDEMPOTENCY_LEASE_LOST:
+    'This attempt lost its claim on the record, for example in a pause longer than `leaseMs`. Another attempt may ' +
+    'be running. Retry with the same key.',
   IDEMPOTENCY_UNFINISHED:
-    'The call failed after a [step](steps.md) had begun. Tell the customer that it is pending.',
+    'The call failed after a [step](steps.md) had begun. Tell the customer that the operation is pending. A retry ' +
+    'with the same key and arguments continues it.',
   IDEMPOTENCY_OUTCOME_UNKNOWN:
-    'An earlier attempt may not be repeated. [An operator](operations.md) must decide.',
+    'An earlier attempt may have had effects, and the library will not run it again. Retries fail until [an ' +
+    'operator settles the call](operations.md#unknown-outcomes).',
   IDEMPOTENCY_RESULT_OMITTED: 'The work is done, but its result was not stored. Read it from your own data.',
   IDEMPOTENCY_KEY_INVALID:
-    'The key is missing, repeated or malformed, or the data is beyond a [limit](idempotency.md#limits-of-a-fingerprint). With status 500, the data cannot be compared: set `fingerprint`.',
-  IDEMPOTENCY_KEY_REUSED: 'The key was first used with other data, or by another caller.',
-  LOCK_KEY_INVALID: 'A value of the key is missing or unusable, or there is no tenant.',
-  FENCING_TOKEN_REQUIRED: 'A route with `@AcceptFencingToken` got no token.',
-  FENCING_TOKEN_INVALID: "The token is malformed, repeated, or ahead of the database's clock.",
-  UNFENCED_WRITE: 'A fenced row was written without its lock, after a stale read, or with raw SQL.',
+    "With status 400: the client's key is missing, malformed or sent twice in one request, or the data is beyond a " +
+    '[limit](idempotency.md#limits-of-a-fingerprint). With status 500: the data cannot be compared, so select a ' +
+    'part of it with the option `fingerprint`.',
+  IDEMPOTENCY_KEY_REUSED:
+    'The key was first used with other data, or by another caller. To retry that request, send its original data. ' +
+    'Use a new key only for a different operation.',
+  LOCK_KEY_INVALID:
+    'A value in the key, such as `<id>`, is missing or [unusable](locking.md#choose-a-key), or `forRoot({ tenant ' +
+    '})` returned no tenant.',
+  FENCING_TOKEN_REQUIRED:
+    'A route with `@AcceptFencingToken` got no token. Let the caller [send it](across-services.md).',
+  FENCING_TOKEN_INVALID:
+    'The received token is malformed, was sent twice in one request, or is a timestamp more than a minute ahead of ' +
+    "the database's clock. Check the sender and the clocks.",
+  UNFENCED_WRITE:
+    'A write of a fenced row was rejected: it had no lock, followed a stale read, or was raw SQL. [Lock, then read ' +
+    'and write through TypeORM](fencing-tokens.md#which-writes-are-guarded).',
   LOCK_INSIDE_TRANSACTION:
-    'A transaction began before the lock, and is [untracked](transactions.md#untracked-transactions) or may have read old data. Lock first. In the second case, READ COMMITTED also helps.',
+    'A transaction began before the lock. Either it is [untracked](transactions.md#untracked-transactions), or its ' +
+    'snapshot may have old data. Take the lock before you begin the transaction. For an old snapshot, READ ' +
+    'COMMITTED is a fix too.',
   OUTSIDE_TRANSACTION:
-    'A statement bypassed its transaction, or would have ended it. Use its manager or `tx`.',
-  LOCK_NOT_HELD: 'A lock was used after its release. Await all work inside the method.',
+    'A statement was not sent, because it bypassed the open transaction, or would have ended it early. Send ' +
+    "statements through the transaction's manager or `tx`, and leave COMMIT to the library.",
+  LOCK_NOT_HELD:
+    'Code needs a lock that was never taken or is already released. Run it inside the locked method, and await it ' +
+    'there.',
   LOCK_CONFIG_INVALID: 'An option, a key template or the setup is wrong. Follow the message.',
 };
 
