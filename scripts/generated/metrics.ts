@@ -12,8 +12,9 @@ const HEAD = `# Metrics
 
 [Monitoring](monitoring.md) shows how to turn the metrics on. These are the names in Prometheus. In OpenTelemetry, they have dots, and no \`_seconds\` or \`_total\`: \`distributed_lock.acquire.duration\`.
 
-The label \`template\` is the key as you write it in the code, such as \`invoice:<id>\`. There are at most 200 different ones, and all others are
-counted as \`other\`. Methods with \`@Locked\` are in the metrics from the start, with 0.
+The label \`template\` is the key as you write it in the code, such as \`invoice:<id>\`. A key that you pass as a plain string is cut at its first colon: \`invoice:…\`. Each process reports about 200 different templates, and counts further ones as \`other\`. So put ids after the first colon.
+
+The main series of each \`@Locked\` method exist from the boot on, with the value 0. Other series appear with their first event, which \`increase()\` misses. The [supplied alert rules](public/alerts.yml) show how to catch that event.
 `;
 
 export function metricsPage(): string {

@@ -122,7 +122,9 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'gauge',
     unit: 's',
     labels: LOCK,
-    help: 'How long the oldest lock has been held. A lock that hangs shows here. That of a scheduled run counts only with maxHoldMs: Infinity.',
+    help:
+      'How long this process has held its oldest lock. A value that keeps rising means that work hangs. The locks of ' +
+      'scheduled runs are omitted, unless the job has maxHoldMs: Infinity.',
     joined: 'max',
     now: ({ held, jobKeys }) =>
       held
@@ -144,7 +146,9 @@ export const SIGNALS: readonly Signal[] = [
     name: 'distributed_lock.waiting',
     kind: 'gauge',
     labels: LOCK,
-    help: 'Calls of this process that wait for a lock now. Waits for the lock of a job are omitted while this process holds one of its ticks.',
+    help:
+      'Calls of this process that wait for a lock now. While this process holds a tick of a scheduled job, its waits ' +
+      'for the lock of that job are not counted, because a queued run is normal.',
     joined: 'sum',
     now: ({ waiting }) =>
       waiting.map(({ store, template, calls }) => ({ value: calls, labels: { store, template } })),
@@ -154,7 +158,7 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'gauge',
     unit: 's',
     labels: LOCK,
-    help: 'How long the first of the waiting calls has waited.',
+    help: 'How long the longest-waiting call of this process has waited for its lock.',
     joined: 'max',
     now: ({ waiting }) =>
       waiting.map(({ store, template, waitedMs }) => ({
@@ -167,7 +171,10 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'counter',
     unit: 's',
     labels: LOCK,
-    help: 'Seconds in which any call waited, summed over the keys. If it is high, the key may be too wide.',
+    help:
+      'Seconds in which at least one call waited for a key, summed over the keys. If it grows by about one per ' +
+      'second, calls queue all the time. Check whether a narrower key would do, such as one per invoice instead of ' +
+      'one for all invoices.',
     from: { awaited: ({ awaitedMs }) => lasted(awaitedMs) },
     known: [{}],
   },
@@ -182,7 +189,11 @@ export const SIGNALS: readonly Signal[] = [
     name: 'distributed_lock.ticks_missed',
     kind: 'counter',
     labels: [...LOCK, 'reason'],
-    help: 'Scheduled runs that this replica gave up on, or found that no replica was up for. The template is the name of the job.',
+    help:
+      'Scheduled runs that did not happen here. Repeat one in the dashboard if its work is still needed. The template ' +
+      'is the name of the job. The reason is "no-replica" (none was up), "not-started" (an error or a busy lock kept ' +
+      'it from starting), "backlog" (100 runs were already queued), "expired" (it was found too late to start) or ' +
+      '"recovery-limit" (it was interrupted too often).',
     from: {
       'tick-missed': ({ reason, earlier = [] }) => ({ value: 1 + earlier.length, labels: { reason } }),
     },
@@ -191,7 +202,9 @@ export const SIGNALS: readonly Signal[] = [
     name: 'distributed_lock.ticks_since_success',
     kind: 'gauge',
     labels: ['scheduled_job'],
-    help: 'Ticks of a job that failed, were missed or left no record since its last success, up to 10. Each replica reports the same number.',
+    help:
+      'How many ticks of a job have failed, were missed or have no recorded result since its last success, up to 10. ' +
+      'Alert if it stays above 0. Each replica reports the same number, so aggregate with max.',
     joined: 'max',
     now: async ({ jobs }) =>
       (await jobs()).map(({ name, unsuccessfulTicks }) => ({
@@ -215,7 +228,10 @@ export const SIGNALS: readonly Signal[] = [
     name: 'distributed_lock.leases_lost',
     kind: 'counter',
     labels: [...LOCK, 'reason'],
-    help: 'Locks that were lost while work ran under them. After "expired" and "taken-over" there may have been two owners.',
+    help:
+      'Locks that were lost while work ran under them. The reason is that of LEASE_LOST. After "expired" (not renewed ' +
+      'in time) and "taken-over" (the store no longer has this owner), two owners may have run at once, so check the ' +
+      'effects of the work outside fenced tables.',
     from: { 'lease-lost': ({ reason }) => once({ reason }) },
     known: [{ reason: 'expired' }, { reason: 'taken-over' }],
   },
@@ -223,7 +239,10 @@ export const SIGNALS: readonly Signal[] = [
     name: 'distributed_lock.leases_uncertain',
     kind: 'counter',
     labels: [...LOCK, 'doubt'],
-    help: 'How often a lock became uncertain. Nothing is lost yet. The doubt is "unanswered" (no response from the store) or "clocks".',
+    help:
+      'How often a holder could not tell whether it still had its lock. The lock is not lost yet. If the doubt is ' +
+      '"unanswered", a renewal got no response, so check the store. If it is "clocks", the system clock has jumped or ' +
+      'the machine was suspended.',
     from: { 'lease-uncertain': ({ doubt }) => once({ doubt }) },
     known: [{ doubt: 'unanswered' }],
   },
@@ -232,7 +251,9 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'histogram',
     unit: 's',
     labels: ['store'],
-    help: 'Delay of lease renewals. It grows when the event loop is blocked.',
+    help:
+      'How much later than planned locks were renewed. It grows when the event loop is blocked. If it nears two ' +
+      'thirds of ttlMs, locks are lost, so shorten the blocking work or raise ttlMs.',
     buckets: WAIT_BUCKETS,
     from: { renewed: ({ lateMs }) => lasted(lateMs) },
   },
@@ -259,7 +280,10 @@ export const SIGNALS: readonly Signal[] = [
     name: 'distributed_lock.order_inversions',
     kind: 'counter',
     labels: ['template', 'held_template'],
-    help: 'Calls that took two locks in the opposite order of earlier calls. Such calls can block each other.',
+    help:
+      'Calls that asked for a lock (template) while they held another (held_template), although earlier calls took ' +
+      'the two in the opposite order. Such calls can block each other until they time out, so acquire both keys in ' +
+      'one call.',
     from: { 'order-inversion': ({ heldTemplate }) => once({ held_template: heldTemplate }) },
   },
   {
@@ -275,7 +299,7 @@ export const SIGNALS: readonly Signal[] = [
     name: 'leader_election.term',
     kind: 'gauge',
     labels: ['role'],
-    help: 'The fencing token of the current leader. Each new leader has a higher one.',
+    help: 'The fencing token of the current leader. Each new leader has a higher one, so a change shows a new election.',
     joined: 'max',
     now: ({ roles }) =>
       roles.flatMap(({ role, term }) => (term === null ? [] : [{ value: term, labels: { role } }])),
@@ -301,14 +325,18 @@ export const SIGNALS: readonly Signal[] = [
     name: 'fence.stale_writes_passed',
     kind: 'counter',
     labels: ['entity', 'template'],
-    help: 'Stale writes that observing mode let pass. Each may be a lost update.',
+    help:
+      'Stale writes that passed because the guard has mode: "observe". Each may have overwritten the change of a ' +
+      'newer owner.',
     from: { 'stale-write-passed': ({ entity }) => once({ entity }) },
   },
   {
     name: 'fence.unfenced_writes',
     kind: 'counter',
     labels: ['entity', 'path', 'refused'],
-    help: 'Writes to a fenced entity without its lock.',
+    help:
+      'Writes to a fenced entity without its lock. Add the lock to the code that makes them. The path is the kind of ' +
+      'write, such as "save()". The label refused is "true" if the write was rejected.',
     from: {
       'unfenced-write': ({ entity, path, refused }) => once({ entity, path, refused: String(refused) }),
     },
@@ -317,7 +345,10 @@ export const SIGNALS: readonly Signal[] = [
     name: 'fence.sessions_terminated',
     kind: 'counter',
     labels: ['template', 'store'],
-    help: 'Database sessions of stale owners that were terminated.',
+    help:
+      'Database sessions that were ended because their transaction was idle for too long, or blocked the next owner ' +
+      'of its lock. Those transactions were rolled back. Look for paused processes, and for slow calls inside ' +
+      'transactions.',
     from: { 'session-terminated': () => once() },
   },
   {
@@ -374,14 +405,18 @@ export const SIGNALS: readonly Signal[] = [
     name: 'idempotency.leases_lost',
     kind: 'counter',
     labels: ['template', 'reason'],
-    help: 'Idempotent calls that lost their record while their work ran.',
+    help:
+      'Idempotent calls that lost their claim on the record while their work ran, for example after a pause longer ' +
+      'than leaseMs. A retry may have run the work at the same time, so check for duplicate effects.',
     from: { 'idempotency-lease-lost': ({ reason }) => once({ reason }) },
   },
   {
     name: 'idempotency.store_errors',
     kind: 'counter',
     labels: ['template', 'step'],
-    help: 'Idempotency store commands that failed or timed out. The step is "claim", "renew", "settle" or "journal".',
+    help:
+      'Idempotency store commands that failed or timed out. The label step names the command: "claim" (before the ' +
+      'work), "renew" (during it), "settle" (storing its outcome) or "journal" (the stored steps of a call).',
     from: { 'idempotency-store-unanswered': ({ step }) => once({ step }) },
   },
   {
@@ -395,14 +430,19 @@ export const SIGNALS: readonly Signal[] = [
     name: 'idempotency.repairs',
     kind: 'counter',
     labels: ['template', 'by'],
-    help: 'Calls that were changed from code or in the dashboard. The label by is "resolveStep", "recoverNow", "resolve" or "forget".',
+    help:
+      'Idempotent calls that an operator has settled or restarted, from code or in the dashboard. Changes on the ' +
+      'command line are not counted. The label by names the method: "resolveStep", "recoverNow", "resolve" or ' +
+      '"forget".',
     from: { 'idempotency-repaired': ({ by }) => once({ by }) },
   },
   {
     name: 'idempotency.unfinished_calls',
     kind: 'gauge',
     labels: ['store'],
-    help: 'Calls of all replicas whose first step began more than the default leaseMs ago, and that have not ended. Each replica reports the same number.',
+    help:
+      'Calls with steps that are still unfinished after the default leaseMs, 30 seconds unless you change it. The ' +
+      'command "calls" lists them. Each replica reports the number for the whole application, so aggregate with max.',
     joined: 'max',
     now: async ({ overdueCalls }) =>
       (await overdueCalls()).map(({ store, count }) => ({ value: count, labels: { store } })),
@@ -412,7 +452,9 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'gauge',
     unit: 's',
     labels: ['store'],
-    help: 'The age of the oldest of those calls. A payment that waits for an operator shows here.',
+    help:
+      'The age of the oldest call that idempotency_unfinished_calls counts, or 0. Alert on it, because a payment that ' +
+      'waits for an operator shows here.',
     joined: 'max',
     now: async ({ overdueCalls }) =>
       (await overdueCalls()).map(({ store, oldestMs }) => ({ value: oldestMs / 1_000, labels: { store } })),
