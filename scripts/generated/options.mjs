@@ -73,7 +73,7 @@ const SHORTER_TYPES = /** @type {const} */ ([
 
 const HEAD = `# Options
 
-Generated from the docstrings. An option that ends in \`Ms\` is a number of milliseconds. Options also accept text from the environment, such as \`5000\`, \`30s\`, \`7d\`, \`true\` or \`off\`. An empty number or URL counts as unset.
+Generated from the docstrings. An option that ends in \`Ms\` is a number of milliseconds. You can pass an environment variable without parsing it, because options also accept text such as \`5000\`, \`30s\`, \`7d\`, \`true\` or \`off\`. For a number or a URL, an empty string counts as unset.
 `;
 
 /** @returns {string} the page: a heading for each function, and a paragraph for each of its options */

@@ -57,7 +57,10 @@ export interface ServerReport {
 
 /** Store options that can accompany a URL. */
 export interface StoreUrlOptions {
-  /** Enables TLS regardless of the URL, with these `node:tls` options. `{}` trusts Node's default CAs. */
+  /**
+   * Enables TLS regardless of the URL, with these options of `node:tls`: `{ ca }` for a private CA, and `{ cert, key }`
+   * for a client certificate. The values are PEM text, not paths. `{}` trusts Node's default CAs.
+   */
   readonly tls?: ConnectionOptions;
   /** Redis, Redlock, etcd, Consul: replaces the default key prefix. Idempotency records go under `<keyPrefix>idempotency:`. */
   readonly keyPrefix?: string;
@@ -67,12 +70,14 @@ export interface StoreUrlOptions {
    */
   readonly allowEviction?: boolean;
   /**
-   * Redis: how many replicas of the Redis server must acknowledge each acquisition and renewal.
+   * Redis: how many replicas of the Redis server must acknowledge each acquisition and renewal. If fewer acknowledge an
+   * acquisition, the call fails with `STORE_UNAVAILABLE`. Default 0.
    */
   readonly minReplicas?: number;
   /**
    * etcd, ZooKeeper, Consul: added to every fencing token. After a move from another store or a restore, set it above
-   * the highest earlier token, so that tokens keep increasing.
+   * the highest earlier token, or your database rejects the writes of new owners as stale. With fenced tables,
+   * `SELECT max(token) FROM lock_fence` shows that token.
    */
   readonly tokenOffset?: number;
   /**
@@ -84,11 +89,12 @@ export interface StoreUrlOptions {
 
 /** A store URL with options. */
 export interface StoreUrl extends StoreUrlOptions {
-  /** Undefined or blank means the same as no store at all. */
+  /** The store's URL, such as `redis://localhost:6379`. Undefined or blank is the same as omitting `store`. */
   readonly url: string | undefined;
   /**
-   * SQL: creates the store's missing tables at boot, so that your migrations can run under a lock. SQLite always creates
-   * them. Default: true, unless `NODE_ENV` is `production`.
+   * SQL: creates the store's missing tables at boot, so that your migrations can run under a lock. With `false`, create
+   * them in a migration, or the boot fails. SQLite always creates them. Default: true, unless `NODE_ENV` is
+   * `production`.
    */
   readonly createTables?: boolean;
 }
@@ -96,10 +102,12 @@ export interface StoreUrl extends StoreUrlOptions {
 /** Options of {@link storesAt}. */
 export interface StoresAtOptions extends StoreUrlOptions {
   /**
-   * Creates missing tables. Otherwise opening the store fails, and the error names the migration call. SQLite
-   * always creates them.
+   * SQL: `true` creates missing tables when the store opens. By default, a missing table makes `open()` fail, with an
+   * error that names the migration to run. SQLite always creates its tables.
    */
   readonly createTables?: boolean;
-  /** How long to wait for a concurrent migration to create missing tables. Default 10 000. */
+  /**
+   * SQL: how long `open()` waits for a migration that is still creating the tables, before it fails. Default 10 000.
+   */
   readonly migrationMs?: number;
 }

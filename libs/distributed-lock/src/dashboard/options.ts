@@ -8,13 +8,16 @@ import { type OptionRules, type Settings, STORE_RULE, valueRule, type StoreName 
 export interface LockDashboardOptions {
   /** The route, after the global prefix. Default `locks`. */
   readonly path?: string;
-  /** Guards, as in `@UseGuards()`. Required with `strict` or `NODE_ENV=production`. */
+  /**
+   * The Nest guards that protect the dashboard, as in `@UseGuards()`. With `strict` or `NODE_ENV=production`, the boot
+   * fails without one.
+   */
   readonly guards?: readonly (Type<CanActivate> | CanActivate)[];
   /** The modules that provide the guards' dependencies. */
   readonly imports?: ModuleMetadata['imports'];
   /**
    * Lets every dashboard user force-release locks, settle idempotent calls, and repeat scheduled runs or mark them as
-   * handled. Default false: the dashboard shows the CLI command.
+   * handled. Default false: the dashboard is read-only, and shows the command line for each action.
    */
   readonly allowRelease?: boolean;
   /** The name of the store to show. Default `default`. */

@@ -22,15 +22,21 @@ import { globalTracer, traceWith, type OpenTelemetryTracer } from './traces.js';
 
 /** Where the metrics go. Without options: to the default registry of `prom-client`. */
 export interface LockMetricsOptions {
-  /** The Prometheus registry. Default: the global one of `prom-client`. */
+  /** The `Registry` of `prom-client` that gets the metrics. Default: its global `register`. */
   readonly registry?: PrometheusRegistry;
-  /** Sends metrics to OpenTelemetry instead of Prometheus. `'global'` uses the provider registered before boot. */
+  /**
+   * Sends metrics to OpenTelemetry instead of Prometheus. Pass a meter from `metrics.getMeter(name)`, or `'global'` for
+   * the global provider. Start the OpenTelemetry SDK before Nest.
+   */
   readonly meter?: OpenTelemetryMeter | 'global';
-  /** Creates spans for waits, holds and steps. `'global'` uses the global tracer provider of OpenTelemetry. */
+  /**
+   * Creates OpenTelemetry spans for lock waits, lock holds and steps. Pass a tracer from `trace.getTracer(name)`, or
+   * `'global'` for the global provider. Default: no spans.
+   */
   readonly tracer?: OpenTelemetryTracer | 'global';
   /**
-   * Adds a `tenant` label to metrics with a `template` label, for up to 200 tenants. Each tenant adds time
-   * series.
+   * Adds a `tenant` label to the counters and histograms that have a `template` label. Each tenant adds time series, so
+   * tenants beyond about 200 share the value `other`. Default false.
    */
   readonly tenants?: boolean;
 }

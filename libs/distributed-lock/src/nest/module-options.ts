@@ -23,15 +23,17 @@ import type { IdempotencyModuleOptions } from './methods/app-services.js';
 /** Options of `forRoot()`. */
 export interface DistributedLockOptions {
   /**
-   * The lock store: a URL such as `redis://localhost:6379`, a URL with options, or a store object. Redis, SQL databases
-   * and MongoDB also store idempotency records. Default: the memory of this process. With `strict` or
-   * `NODE_ENV=production`, the boot fails without a store, so write `'memory:'` if you want the in-memory store.
+   * The lock store: a URL such as `redis://localhost:6379`, an object `{ url, ...options }`, or a store such as
+   * `redisStore({ client })`. Redis, SQL databases and MongoDB also store idempotency records. Default: the memory of
+   * this process. With `strict` or `NODE_ENV=production`, the boot fails without a store, so write `'memory:'` if you
+   * want the in-memory store.
    */
   readonly store?: StoreSource | undefined;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. Each value names a fixed list of
-   * checks, and includes those of the lower values. An explicit option, such as `readBeforeLock: 'warn'`, overrides its
-   * check. Default: none, so that existing programs keep working.
+   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'0.8'` in a new application. Each
+   * value names a fixed list of checks, and includes those of the lower values. An explicit option, such as
+   * `readBeforeLock: 'warn'`, overrides the check of the same mistake. Default: none, so that existing programs keep
+   * working.
    */
   readonly strict?: '0.5' | '0.6' | '0.7' | '0.8' | false | undefined; // not `StrictVersion`, so that a compiler error lists the sets
   /**
@@ -50,26 +52,31 @@ export interface DistributedLockOptions {
    */
   readonly namespace?: string;
   /**
-   * `'ignore'` turns off the warning that another namespace fences the same table. Set it only if each row belongs to
-   * one namespace, as with a namespace per tenant. Default: it warns.
+   * `'ignore'` turns off the warning `NAMESPACES_DIFFER`, which says that a program with another namespace writes the
+   * same fenced table. Set it only if each row belongs to one namespace, as with a namespace per tenant. Default: it
+   * warns.
    */
   readonly otherNamespaces?: 'ignore' | undefined;
   /**
    * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in
-   * one transaction. That check reports a call inside a transaction that this library does not track. Outside tests,
-   * set `outerTransaction` on a single `@Locked` or `@Idempotent` instead. Default: calls are checked.
+   * one transaction. That check reports a call inside a transaction whose COMMIT this library cannot see, so that a
+   * lock would be released too early. Outside tests, set `outerTransaction` on a single `@Locked` or `@Idempotent`
+   * instead. Default: calls are checked.
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /**
-   * Returns the current tenant, which becomes part of every key. If it returns undefined, the call is rejected. For a
-   * method that has no tenant, set `tenant: null` in its decorator.
+   * Returns the current tenant, which becomes part of every key. If it returns undefined, the call fails with
+   * `LOCK_KEY_INVALID`. For a method that has no tenant, set `tenant: null` in its decorator.
    */
   readonly tenant?: () => string | undefined;
   /** @deprecated Use `tenant`. */
   readonly scope?: () => string | undefined;
-  /** Default options for all locks. */
+  /** The default `{ ttlMs, waitMs, maxHoldMs }` of all locks. An option of a single call overrides its default. */
   readonly defaults?: LockDefaults;
-  /** Where and how `@Idempotent` stores results. */
+  /**
+   * Where and how `@Idempotent` stores results, such as `{ store: process.env.DATABASE_URL }`. See
+   * `forRoot({ idempotency })`.
+   */
   readonly idempotency?: IdempotencyModuleOptions;
   /**
    * With `false`, this process runs no `@Leading` method, and leaves the unfinished calls of
@@ -82,13 +89,16 @@ export interface DistributedLockOptions {
    */
   readonly script?: boolean;
   /**
-   * How long the boot waits for a store that is unavailable. A wrong password or certificate fails at once.
-   * Default 30 000.
+   * How long the boot waits for a store that is unavailable. After that, the boot fails. A wrong password or
+   * certificate fails at once. Default 30 000.
    */
   readonly bootWaitMs?: number;
-  /** How long running work may continue at shutdown before its locks are released. Default 10 000. */
+  /**
+   * How long running work may continue at shutdown. Work that takes longer loses its locks, as in a crash, so set this
+   * above your slowest call. It needs `app.enableShutdownHooks()`. Default 10 000.
+   */
   readonly shutdownGraceMs?: number;
-  /** Replaces clocks and timers in tests, for example with a `ManualClock`. */
+  /** Replaces clocks and timers in tests, for example with a `ManualClock` from `nestjs-distributed-lock/testing`. */
   readonly clock?: Clock;
 }
 
@@ -105,11 +115,16 @@ export type StoreSource = string | StoreUrl | LockStore | (() => LockStore);
 /** The options that cannot come from a factory. */
 export interface StaticLockOptions {
   /**
-   * `false` leaves this library's errors to your own exception filter, which can convert them with `toHttpException()`.
-   * Default true.
+   * Whether the module registers a global exception filter that sends the responses for this library's errors. With
+   * `false`, your own filter must send them, and can get their status and body from `toHttpException(error)`. Default
+   * true.
    */
   readonly filter?: boolean;
-  /** `false` gives your catch-all filters this library's 4xx errors and busy locks as they are, instead of as an `HttpException`. Default true. */
+  /**
+   * Whether your catch-all exception filters get this library's 4xx errors and busy locks as an `HttpException`, so
+   * that they do not report them as server faults. With `false`, they get the library's own error classes. Default
+   * true.
+   */
   readonly convertErrors?: boolean;
 }
 

@@ -15,14 +15,14 @@ export interface FencedTransactionalAdapterOptions<Tx> {
    * The injection token of your database library's client or pool. Outside a transaction, `txHost.tx` is this client.
    */
   readonly clientToken: ProviderToken<unknown>;
-  /** The options of each transaction that does not set its own. */
+  /** The default options of `@Transactional()`, such as `{ isolationLevel: 'READ COMMITTED' }`. */
   readonly defaultTxOptions?: FencedTransactionalOptions;
 }
 
 /** Options of `@Transactional()` with {@link FencedTransactionalAdapter}. */
 export interface FencedTransactionalOptions {
   /**
-   * The isolation level. The spellings of Prisma, Drizzle and Kysely are accepted too. Default: that of the library or
+   * The isolation level. The spellings of Prisma, Drizzle and Kysely are accepted too. Default: that of your ORM or
    * database.
    */
   readonly isolationLevel?: IsolationLevel | Lowercase<IsolationLevel> | PrismaIsolationLevel | undefined;

@@ -40,49 +40,64 @@ import { MYSQL, POSTGRES } from './session-protocols.js';
 export interface FencedDatabaseOptions<Tx> {
   /** Begins the transactions, for example `prismaAdapter(prisma)`. */
   readonly adapter: TransactionAdapter<Tx>;
-  /** The adapter's database, as a URL, a pool or `sqlDatabase()`. The fence opens its own connections to it. */
+  /**
+   * The database that the adapter uses, as a URL, a pool of `pg` or `mysql2`, or the result of `sqlDatabase()`. The
+   * library opens its own connections to it, to store fencing tokens.
+   */
   readonly database: SqlSource | undefined;
   /**
    * The key templates of the locks that protect this database, such as `['account:<id>']`. Acquiring such a lock stores
    * its fencing token in the database, so that the previous owner's fenced transactions cannot commit.
    */
   readonly keys: readonly (string | LockKey)[];
-  /** The service that grants these locks. */
+  /** The application's `LockService`. Inject it, and pass it here. */
   readonly locks: LockService;
   /**
    * Pass the `IdempotencyService` to run `@Idempotent({ transactional: true })` calls through the adapter. The
-   * idempotency records must then be stored in this database. Default: none.
+   * idempotency records must then be stored in this database, so set `forRoot({ idempotency: { store } })` to its URL.
+   * Default: none.
    */
   readonly idempotency?: IdempotencyService;
-  /** The tenant that owns this database. Default: all tenants share it. */
+  /**
+   * With a database per tenant: the tenant that owns this database. Only that tenant's locks then store their tokens
+   * here. Default: the locks of all tenants do.
+   */
   readonly tenant?: string;
   /**
-   * The server ends a transaction after this long without a statement. With `false`, no session is limited or
-   * terminated, so a frozen owner blocks its successors. Default: two thirds of `ttlMs`.
+   * How long a transaction may send no statement before the server ends it, which rolls it back. Call slow services
+   * before the transaction, or raise this limit. With `false`, no session is ended, so a paused owner blocks the next
+   * ones. Default: two thirds of `ttlMs`.
    */
   readonly idleLimitMs?: number | false;
   /**
    * The connection limit of the separate pool that writes fencing tokens to the database. One connection is usually
-   * enough, but each lock that waits for the open transaction of its previous owner needs another. Default 10.
+   * enough. A new owner occupies a further one while it waits for an open transaction of the previous owner. Raise the
+   * limit only if many locks wait like that at once. Default 10.
    */
   readonly poolSize?: number;
 }
 
 /** Options of {@link FencedDatabase.transaction}. */
 export interface DatabaseTransactionOptions {
-  /** The isolation level. Default: that of the library or database. */
+  /** The isolation level. Default: that of your ORM or database. */
   readonly isolation?: IsolationLevel;
   /**
-   * The locks to check. Default: the current call's locks, and its tokens from `@AcceptFencingToken()`, that match
-   * `keys`.
+   * The locks that must be held until the commit. Default: the current call's locks that match the `keys` of the
+   * `FencedDatabase`. A token that the call has received through `@AcceptFencingToken()` counts as such a lock.
    */
   readonly leases?: readonly Lease[];
-  /** Inside another fenced transaction, begins a separate one on a second connection. Default false. */
+  /**
+   * Matters only inside another fenced transaction. `true` begins a separate transaction on a second connection, which
+   * commits even if the outer one rolls back. Default false: the work joins the outer transaction.
+   */
   readonly independent?: boolean;
   /**
-   * With `false`, the transaction may begin without a lock, and locked and idempotent calls inside may join it. Those
-   * calls keep their locks and idempotency records until the transaction ends. Locks that are held when the transaction
-   * begins also stay held until then. Default true.
+   * By default (`true`), `transaction()` throws unless the call holds a lock that matches `keys`. Set `false` if the
+   * transaction must begin before its locks, and also set `isolation: 'READ COMMITTED'`.
+   *
+   * - Pass `tx` as an argument to each locked or idempotent method that you call inside. Its lock then stays held, and
+   *   its idempotency record stays in progress, until the transaction ends.
+   * - A lock that is already held when the transaction begins also stays held until the transaction ends.
    */
   readonly requireLock?: boolean;
 }

@@ -56,8 +56,9 @@ export function typeormStore(given: TypeOrmStoreOptions): LockStore {
 /** Options of {@link typeormIdempotencyStore}. */
 export interface TypeOrmIdempotencyStoreOptions {
   /**
-   * Supplies the settings for the store's own connections, and is never closed. `transactional` calls run on it, so for
-   * them it must be initialised, and guarded by `DistributedLockTypeOrmModule` or `guardDataSource()`.
+   * The store copies the settings of this DataSource for its own connections, and never closes it. If you use
+   * `@Idempotent({ transactional: true })`, those calls run on the DataSource itself. It must then be initialised, and
+   * guarded by `DistributedLockTypeOrmModule` or `guardDataSource()`.
    */
   readonly dataSource: DataSource;
   /** The table created by `createIdempotencyTable(dataSource)`. Default `idempotency_record`. */

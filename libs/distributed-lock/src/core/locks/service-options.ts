@@ -19,20 +19,23 @@ export interface LockServiceOptions extends KeySpaceOptions {
   /** The stores by name. `default` is used when a call names none. */
   readonly stores: Readonly<Record<string, LockStore>>;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. Each value names a fixed list of
-   * checks, and includes those of the lower values. An explicit option, such as `readBeforeLock: 'warn'`, overrides its
-   * check. Default: none, so that existing programs keep working.
+   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'0.8'` in a new application. Each
+   * value names a fixed list of checks, and includes those of the lower values. An explicit option, such as
+   * `readBeforeLock: 'warn'`, overrides the check of the same mistake. Default: none, so that existing programs keep
+   * working.
    */
   readonly strict?: StrictVersion | false | undefined;
   /**
    * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in
-   * one transaction. That check reports a call inside a transaction that this library does not track. Outside tests,
-   * set `outerTransaction` on a single `@Locked` or `@Idempotent` instead. Default: calls are checked.
+   * one transaction. That check reports a call inside a transaction whose COMMIT this library cannot see, so that a
+   * lock would be released too early. Outside tests, set `outerTransaction` on a single `@Locked` or `@Idempotent`
+   * instead. Default: calls are checked.
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /**
-   * `'ignore'` turns off the warning that another namespace fences the same table. Set it only if each row belongs to
-   * one namespace, as with a namespace per tenant. Default: it warns.
+   * `'ignore'` turns off the warning `NAMESPACES_DIFFER`, which says that a program with another namespace writes the
+   * same fenced table. Set it only if each row belongs to one namespace, as with a namespace per tenant. Default: it
+   * warns.
    */
   readonly otherNamespaces?: 'ignore' | undefined;
   readonly defaults?: LockDefaults;
@@ -48,16 +51,22 @@ export type LockedWork<T> = (lease: Lease) => Promise<T> | T;
 /** The options of `withLock()`. */
 export interface WithLockOptions extends LockOptions {
   /**
-   * The caller's lease, for a reentrant call with the same lock and token. Calls that share a lease run one
-   * at a time. Each waits up to `waitMs` if given, otherwise one minute.
+   * Lets a nested call use the lock that its caller holds, instead of waiting for it:
+   * `withLock(key, (lease) => withLock(key, { lease }, work))`.
+   *
+   * - If you pass one lease to several calls at once, as in `Promise.all()`, they run one at a time. A call that does
+   *   not get its turn within a minute fails with `LOCK_TIMEOUT`, and has not run. Its `waitMs` can shorten that
+   *   minute, but not extend it.
+   * - The nested `work` gets a lease of its own. Pass that one to calls inside it. With the outer lease, such a call
+   *   would wait for its own caller, and time out.
    */
   readonly lease?: Lease | undefined;
   /**
-   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. Pass it if that transaction may
-   * already hold the lock from an earlier call. This call then uses the same lock, instead of waiting for COMMIT.
-   * `acquire()` takes this option too, and `@Locked` finds the manager among the method's arguments. Without a manager,
-   * `currentManager` and `resume` of `DistributedLockTypeOrmModule.forRoot()` decide whether the call may use that
-   * lock.
+   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. A transaction that began before a
+   * lock keeps that lock until COMMIT. Pass this option so that a second call for the same key in that transaction
+   * reuses the lock. Without it, the second call may wait for its own transaction, and fail with `LOCK_TIMEOUT`. See
+   * also `currentManager` and `resume` of `DistributedLockTypeOrmModule.forRoot()`. `acquire()` takes this option too.
+   * With `@Locked`, pass the manager as an argument of the method instead.
    */
   readonly transaction?: object | undefined;
 }

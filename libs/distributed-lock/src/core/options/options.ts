@@ -19,8 +19,8 @@ export interface LockDefaults {
    */
   readonly waitMs?: number;
   /**
-   * The maximum hold time. After it, the lock is lost with the reason `max-hold`, and `lease.signal` aborts. `Infinity`
-   * has no limit. Default one hour.
+   * The maximum hold time. After it, the lock is lost with the reason `max-hold`, and `lease.signal` aborts. Your code
+   * is not stopped, so set this above your longest call. `Infinity` has no limit. Default one hour.
    */
   readonly maxHoldMs?: number;
 }
@@ -33,9 +33,9 @@ export interface LockOptions extends LockDefaults {
    */
   readonly permits?: number;
   /**
-   * The minimum hold time, even if the work ends sooner. At most `ttlMs`. To run a method at most once a minute, set
-   * `{ minHoldMs: 60_000, ttlMs: 60_000, onBusy: 'skip' }`. `@Cron` does not need this option. Some stores reject it,
-   * such as etcd, ZooKeeper and Consul. Default 0.
+   * How long the lock stays taken from its acquisition, even if the work ends sooner. It must not exceed `ttlMs`. To
+   * run a method at most once a minute, set `{ minHoldMs: 60_000, ttlMs: 60_000, onBusy: 'skip' }`. `@Cron` does not
+   * need this option. On etcd, ZooKeeper and Consul, it causes `LOCK_CONFIG_INVALID`. Default 0.
    */
   readonly minHoldMs?: number;
   /** A name from `forRoot({ stores })`. Default `default`, which is `forRoot({ store })`. */
@@ -45,9 +45,9 @@ export interface LockOptions extends LockDefaults {
   /** @deprecated Use `tenant: null`. */
   readonly scope?: 'global';
   /**
-   * `'ignore'` allows the call inside a transaction that this library does not track. The lock is then released before
-   * COMMIT, so the next owner may not see this call's writes. Default: such a call is reported as
-   * `TRANSACTION_UNTRACKED`.
+   * `'ignore'` allows the call inside a transaction whose COMMIT this library cannot see. The lock is then released
+   * before COMMIT, so the next owner may not see this call's writes. Set it only if the lock does not protect that
+   * transaction's rows, as with a lock on a printer. Default: such a call is reported as `TRANSACTION_UNTRACKED`.
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /** Aborts the wait for the lock, but not the work. */

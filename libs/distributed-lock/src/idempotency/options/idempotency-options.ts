@@ -111,23 +111,27 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   /** @internal A fingerprint of another version is a mismatch, unless it is equivalent. It costs a replay one read. */
   readonly comparesAllVersions?: boolean;
   /**
-   * What to do if an earlier attempt has an unknown outcome: it crashed, lost its lock, or failed halfway with an error
-   * of this library. Any other error frees the record, so a retry runs the work again. That includes the timeout of a
-   * payment request that may have succeeded, so call external services in `attempt.step()`. Once a step has begun, its
-   * `onUnknown` decides instead.
+   * What a retry does if an earlier attempt has an unknown outcome: it crashed, lost its lock, or failed halfway with
+   * an error of this library. The option does not apply to your own errors, after which a retry runs the work again. So
+   * it does not protect a payment request that has timed out. Put such a request into `attempt.step()`. Once a step has
+   * begun, the step's `onUnknown` decides instead of this option.
    *
    * - `'rerun'` (default): run again. This is safe if you forward the idempotency key to every service that the work
    *   calls.
    * - `'reject'`: throw `IDEMPOTENCY_OUTCOME_UNKNOWN` until you call `resolve()` or `forget()` of `IdempotencyService`.
-   * - A function that finds out what that attempt did, and returns `'rerun'`, `'reject'` or `{ completed: result }`.
+   * - A function that gets the `{ idempotencyKey }` of that attempt, and finds out what it did. It returns `'rerun'`,
+   *   `'reject'`, or `{ completed: result }` if the work was done.
    */
   readonly onCrash?: 'rerun' | 'reject' | CrashHook<T>;
   /**
-   * `true` declares that the work has no effects of its own: it only reads, and makes locked or idempotent calls, one
-   * after another. The option matters when a nested lock stays busy before any of those calls has started. With `true`,
-   * the error has the outcome `not-started` (HTTP 423), and the key stays free for a retry. With `false`, the outcome
-   * is `unknown` (503). Default: false under `strict`. Without `strict`, true if the method's source code begins with
-   * the nested call.
+   * Set `true` if the work has no effects of its own: it only reads, and makes locked or idempotent calls, one after
+   * another. The library does not verify that. The option decides what the client gets if a nested lock stays busy
+   * before any of those calls has started.
+   *
+   * - `true`: the outcome `not-started` (HTTP 423). The client can retry with the same key.
+   * - `false`: the outcome `unknown` (503). The attempt counts as crashed, so `onCrash` decides what a retry does.
+   * - The default is false under `strict`. Without `strict`, it is true if the method's source code begins with the
+   *   nested call.
    */
   readonly onlyDelegates?: boolean;
   /**
@@ -138,32 +142,34 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly perTick?: boolean;
   /**
    * The errors that are stored and replayed, as `{ describe, revive }`. `describe(error)` returns the data to store,
-   * and `revive(data)` makes the error that a retry gets. If `describe` returns undefined, a retry runs the work
-   * again.
-   *
-   * Default: on an HTTP route, exceptions with status 402, 404, 409, 410 or 422; elsewhere none. Under a business key,
-   * a 404 is stored only with `onCrash: 'reject'`.
+   * and `revive(data)` makes the error that a retry gets. If `describe` returns undefined, a retry runs the work again.
+   * Default: on an HTTP route, exceptions with status 402, 404, 409, 410 or 422; elsewhere none. If the key is written
+   * in the decorator, such as `'order:<id>'`, a 404 is by default not stored, because the order may exist later. With
+   * `onCrash: 'reject'`, it is stored there too.
    */
   readonly finalErrors?: FinalErrors;
   /**
    * The classes allowed in the result, besides TypeORM entities, BSON values and the `Decimal` of Prisma or decimal.js.
    * List them by name: `{ Money: { type: Money } }`. A result with instances of other classes is not stored, so retries
-   * get `IDEMPOTENCY_RESULT_OMITTED`. Not needed over HTTP.
+   * get `IDEMPOTENCY_RESULT_OMITTED`. A route's response is stored as the bytes that were sent, so it needs no entry.
    */
   readonly classes?: ResultClasses;
   /**
-   * Wraps the work: `(work) => locks.withLock(key, work)`. If it never calls `work`, the attempt does not count
-   * towards `maxAttempts`.
+   * Wraps the work, usually in a lock: `(work) => locks.withLock(key, work)`. A replay does not call this function, so
+   * it does not wait for the lock. If the function never calls `work`, as when the lock stays busy, the attempt does
+   * not count towards `maxAttempts`.
    */
   readonly around?: (work: () => Promise<T>) => Promise<T>;
   /**
    * Commits the work and its result in one transaction, so its writes happen exactly once. Write through
-   * `@CurrentManager()` or `managerOf(attempt)`. `true` means `{ claim: 'first' }`. Default false.
+   * `@CurrentManager()` or `managerOf(attempt)`. The idempotency store must be the database that the work writes. Pass
+   * `true`, or `{ claim, isolation }` as described under `transactional`. Default false.
    */
   readonly transactional?: boolean | TransactionalOptions;
   /**
-   * `'ignore'` allows the call inside a transaction that this library does not track. The result is then replayed even
-   * after a rollback, so write nothing in that transaction. Default: such a call is reported as `TRANSACTION_UNTRACKED`.
+   * `'ignore'` allows the call inside a transaction whose COMMIT this library cannot see. The result is then replayed
+   * even after a rollback, so write nothing in that transaction. Default: such a call is reported as
+   * `TRANSACTION_UNTRACKED`.
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /** Aborts the wait for a concurrent call, but not the work. */
@@ -182,20 +188,27 @@ export interface IdempotencyDefaults {
    * hours.
    */
   readonly retentionMs?: number;
-  /** How long a record is retained if its outcome is unknown, as after a crash. Default 30 days. */
+  /**
+   * How long a record is retained if its outcome is unknown, as after a crash. After that, a call with the same key
+   * runs as a new call. Default 30 days.
+   */
   readonly unknownRetentionMs?: number;
   /**
-   * How long to wait for a concurrent call with the same key, or for an unavailable store. Default 10 000. A
-   * request with a client's key, such as `Idempotency-Key`, does not wait for a concurrent call unless its
-   * `@Idempotent` sets `waitMs`.
+   * How long a call waits for a concurrent call with the same key, or for an unavailable store. It then fails with
+   * `IDEMPOTENCY_IN_PROGRESS` or `STORE_UNAVAILABLE`. Default 10 000. Exception: a request with a client's key, such as
+   * `Idempotency-Key`, does not wait for a concurrent call, and waits one second for the store. To make such a request
+   * wait, set `waitMs` in its own `@Idempotent`.
    */
   readonly waitMs?: number;
   /**
    * After this many attempts, a crashed call is not run again and its outcome stays unknown. An operator must then
-   * check what the call did, and settle it. Default 5.
+   * check what the call did, and enter its outcome on the command line or in the dashboard. Default 5.
    */
   readonly maxAttempts?: number;
-  /** A larger result is not stored, and retries get `IDEMPOTENCY_RESULT_OMITTED`. Default 262 144. */
+  /**
+   * The size limit of a stored result. A larger result goes to the first caller, but is not stored. A retry then runs
+   * nothing, and gets `IDEMPOTENCY_RESULT_OMITTED`. Default 262 144.
+   */
   readonly maxResultBytes?: number;
 }
 

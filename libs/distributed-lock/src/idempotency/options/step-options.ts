@@ -29,15 +29,17 @@ export interface StepOptions<T> {
    */
   readonly onUnknown: 'rerun' | 'reject' | ((key: string) => StepVerdict<T> | Promise<StepVerdict<T>>);
   /**
-   * The classes of the errors that prove that this request had no effect, such as a decline or a rate limit. Such an
-   * error is called a refusal. A rerun gets it with its class, so `instanceof` works. The step's next request gets a
-   * new key. A refusal says nothing about earlier requests: if one times out and its repeat hits a rate limit, the step
-   * stays unknown. See `isStoredRefusal`.
+   * The classes of the errors that prove that this request had no effect, such as `[CardDeclined, RateLimited]`. Such
+   * an error is called a refusal. If the step is sent again after a refusal, it gets a new key. If a rerun replays the
+   * refusal, the error keeps its class, so `instanceof` works. A refusal says nothing about earlier requests: if one
+   * times out and its repeat hits a rate limit, the step stays unknown. To mark the errors that do cover earlier
+   * requests, set `isStoredRefusal`.
    */
   readonly refusals?: readonly ErrorClass[];
   /**
    * Returns true if the error proves that this request had no effect. Use it instead of `refusals` if declines and
-   * timeouts have the same class. A rerun gets the refusal as a plain `Error`, so do not test it with `instanceof`.
+   * timeouts have the same class. A rerun gets the refusal as a plain `Error`, so test a property such as `code`, and
+   * not `instanceof`.
    */
   readonly isRefusal?: (error: unknown) => boolean;
   /**
@@ -47,9 +49,10 @@ export interface StepOptions<T> {
    */
   readonly isStoredRefusal?: (error: unknown) => boolean;
   /**
-   * How long the provider remembers a key, or `Infinity` for an effect that may repeat. After this time,
-   * `onUnknown: 'rerun'` acts as `'reject'`, because the provider would not recognise the duplicate. From
-   * `strict: '0.6'` on, `'rerun'` requires this option. Default 23 hours.
+   * How long the provider remembers an idempotency key. Set it a little below the time that the provider documents, or
+   * to `Infinity` for an effect that may repeat, such as a mail. After this time, `onUnknown: 'rerun'` acts as
+   * `'reject'`, because the provider would not recognise the duplicate. With `strict: '0.6'` or higher, a step with
+   * `'rerun'` is not sent unless you set this option. Otherwise the default is 23 hours.
    */
   readonly keyTtlMs?: number;
   /**
@@ -60,7 +63,7 @@ export interface StepOptions<T> {
   readonly inFlightMs?: number;
   /**
    * The idempotency key that the step sends to the provider. After a refusal, the next request gets the suffix `#2`,
-   * then `#3`. Default `<idempotencyKey>:<name>`.
+   * then `#3`. Default: `attempt.idempotencyKey`, a colon and the step's name, such as `shop:payment:42:charge`.
    */
   readonly key?: string;
 }

@@ -48,8 +48,9 @@ export interface ScheduledJobOptions extends Pick<LockOptions, 'store' | 'tenant
   /** The period in milliseconds, if the callback is for `setInterval()`. Omit it for a `CronJob`. */
   readonly everyMs?: number;
   /**
-   * Makes up for a missed run, as `catchUpMs` of `@Locked` does. The `CronJob` must be started, and in the
-   * `SchedulerRegistry`.
+   * At boot, makes up for the latest run that was missed because no replica was up, if that run is at most this old.
+   * The maximum is 12 hours. It works only if you start the `CronJob`, and add it to the `SchedulerRegistry`. Default:
+   * a missed run is only reported.
    */
   readonly catchUpMs?: number;
 }

@@ -52,8 +52,12 @@ export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOp
    */
   readonly lease?: LeaseSource;
   /**
-   * The kind of return value. Set it for an Observable without return type metadata, or for an async iterable
-   * from a method that is not `async *`.
+   * What the method returns, so that the lock lasts until a stream has ended. Usually this is detected. Without
+   * detection, the call fails, and its error names this option. Set it in two cases:
+   *
+   * - `'observable'`: the method returns an Observable, but does not declare that return type, or imports `Observable`
+   *   with `import type`.
+   * - `'async-iterable'`: the method returns an async iterable, but is not declared `async *`.
    */
   readonly returns?: ResultKind;
 }

@@ -196,9 +196,15 @@ export const STRICTNESS = Symbol.for('nestjs-distributed-lock/strictness');
 
 /** Options of `forRoot({ idempotency })`. */
 export interface IdempotencyModuleOptions {
-  /** A URL, a URL with options, or a store such as `redisIdempotencyStore({ client })`. Default: the URL of the lock store. */
+  /**
+   * A URL, an object `{ url, ...options }`, or a store such as `redisIdempotencyStore({ client })`. Default: the URL of
+   * the lock store. Redlock, etcd, ZooKeeper and Consul store no records, so `@Idempotent` needs this option with them.
+   */
   readonly store?: string | StoreUrl | IdempotencyStore | (() => IdempotencyStore) | undefined;
-  /** Default options for all idempotent calls. */
+  /**
+   * Default options for all idempotent calls, such as `{ retentionMs: 3_600_000 }`. See
+   * `forRoot({ idempotency: { defaults } })`.
+   */
   readonly defaults?: IdempotencyDefaults;
   /**
    * Encrypts stored results with your functions `{ encrypt, decrypt }`. Each gets `(text, recordId)`, and returns a
@@ -206,10 +212,10 @@ export interface IdempotencyModuleOptions {
    */
   readonly encryption?: ResultEncryption;
   /**
-   * Returns the id of the user, so that two users who send the same key get separate records. A method's own `caller`
-   * overrides it. The function gets the HTTP request, also in GraphQL, or `{ headers, user, context, data }` on other
-   * transports. `'anybody'` is for an application without authentication: all requests that send the same key share one
-   * record.
+   * Returns the id of the user, so that two users who send the same key get separate records:
+   * `(request) => request.user.id`. A method's own `caller` overrides it. The function gets the HTTP request, also in
+   * GraphQL, or `{ headers, user, context, data }` on other transports. `'anybody'` is for an application without
+   * authentication: all requests that send the same key share one record.
    */
   readonly caller?: CallerFunction | 'anybody';
   /**
@@ -219,13 +225,19 @@ export interface IdempotencyModuleOptions {
    */
   readonly enterTenant?: (tenant: string, run: () => unknown) => unknown;
   /**
-   * Whether a call also looks for a record that an earlier release of this library has stored, or that dates from
-   * before `caller` was set. `false` saves some calls a round trip, so set it in a new application. In an existing one,
-   * first wait until those records have expired, 30 days by default, and their calls have finished. Otherwise a retry
-   * of such a call runs again. Default true.
+   * Whether a call also looks for its record under an older id: that of an earlier release of this library, or that
+   * from before you set `caller`. `false` saves some calls a round trip. Default true.
+   *
+   * - In a new application, set `false`.
+   * - In an existing one, set `false` only when the older records have expired, and their unfinished calls have ended.
+   *   By default, they expire 30 days after the upgrade or after you added `caller`. If you set it sooner, a retry
+   *   misses its record, and runs again.
    */
   readonly findLegacyRecords?: boolean;
-  /** Receives idempotency events, as `LockEvents` does. Errors that it throws are ignored. */
+  /**
+   * Receives each event of an idempotent call, for your own logs or metrics. An event has the call's `key`, and a
+   * `type` such as `'claimed'` or `'replayed'`. Errors that the function throws are ignored.
+   */
   readonly onEvent?: IdempotencyListener;
   /**
    * How often one process deletes expired records from a SQL store. It also deletes expired markers, the rows that

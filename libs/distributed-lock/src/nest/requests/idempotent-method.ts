@@ -38,30 +38,40 @@ export interface IdempotentOptions extends Omit<
    */
   readonly recover?: boolean;
   /**
-   * The operation name, which is part of the stored key. When you rename a method or route that has no business key,
-   * set the old name here, or retries run again. Do not add `name` to a method with a business key: its calls would no
-   * longer find their existing records. By default, a route with a header key is named like `POST /route/:id`, a method
-   * with a business key has no name, and any other is named `Class.method`.
+   * The operation's name, which is part of the stored key. A business key, below, is a key written in the decorator,
+   * such as `'order:<id>'`.
+   *
+   * - A route that reads its key from a header is by default named like `POST /route/:id`. Another method without a
+   *   business key is named `Class.method`. When you rename either, set `name` to the old name, or retries of earlier
+   *   calls run again.
+   * - A method with a business key has no name by default. Do not add one later, because its calls would no longer find
+   *   their records.
    */
   readonly name?: string;
   /**
-   * Returns the id of the user, a string or a number, so that each user has a separate record. On a route or resolver
-   * whose client sends the key, the function gets the request: `(request) => request.user.id`. Otherwise it gets the
-   * method's arguments. With `'anybody'`, all users share one record.
+   * A function that returns the id of the user, a string or a number, so that each user has a separate record. With
+   * `'anybody'`, all users share one record.
    *
-   * Default: a business key, such as `'order:<id>'`, has one record for all users. Other keys use the `caller` of
-   * `forRoot({ idempotency })`, or else the id of the current request's user.
+   * - If the client sends the key to a route or resolver, the function gets the request:
+   *   `(request) => request.user.id`. Otherwise it gets the method's arguments.
+   * - By default, a key written in the decorator, such as `'order:<id>'`, has one record for all users.
+   * - Any other key by default uses the `caller` of `forRoot({ idempotency })`, or else the id of the current request's
+   *   user.
    */
   readonly caller?: 'anybody' | UserFunction<string | number | undefined>;
   /**
-   * Declares that another method has the same business key on purpose, so that only one of them runs. Set it on both
-   * methods, or the boot reports `BUSINESS_KEY_SHARED`. Default false.
+   * Declares that another method has the same key template on purpose, such as `'order:<id>'`. For each key, only the
+   * method that is called first then runs. Set it on both methods. Otherwise the boot warns with `BUSINESS_KEY_SHARED`,
+   * or fails under `strict`. Default false.
    */
   readonly sharedKey?: boolean;
   /**
-   * What happens if the client sends no key. `true` rejects the request, and `false` runs it every time. Default: true
-   * for HTTP routes and GraphQL resolvers, and wherever you set `header`. Other handlers, such as those of messages,
-   * by default use the payload as the key, so two equal messages run only once.
+   * What happens if the client sends no key. `true` rejects the request with `IDEMPOTENCY_KEY_INVALID` (400). `false`
+   * runs the method, without protection from duplicates.
+   *
+   * - The default is true for HTTP routes, GraphQL resolvers, and wherever you set `header`.
+   * - If you leave it unset on another handler, such as that of a message, the payload serves as the key. Two equal
+   *   messages then run only once.
    */
   readonly required?: boolean;
   /**
@@ -69,16 +79,19 @@ export interface IdempotentOptions extends Omit<
    * message, `idempotencyKey`.
    */
   readonly header?: string;
-  /** Further response headers that a route stores and replays, such as `['X-Job-Id']`. Cookies are rejected. Default: none. */
+  /**
+   * Response headers to store and replay, such as `['X-Job-Id']`, in addition to standard ones such as `Location`,
+   * `ETag` and `Content-Type`. You cannot list `Set-Cookie`, because cookies are never stored. Default: none.
+   */
   readonly replayHeaders?: readonly string[];
   /** The tenant of the record, or null for none. Default: the result of `forRoot({ tenant })`. */
   readonly tenant?: string | null;
   /** @deprecated Use `caller`. For `'global'`, use `caller: 'anybody', tenant: null`. */
   readonly scope?: 'global' | ((...args: never[]) => string | undefined);
   /**
-   * Selects the arguments that a retry must match: `(job) => job.data`. A call with the same key and other values
-   * throws `IDEMPOTENCY_KEY_REUSED`. `false` compares nothing. Default: route parameters, query, body and files over
-   * HTTP, otherwise all arguments except Nest contexts.
+   * A function that gets the method's arguments, and returns the data that a retry must match: `(job) => job.data`. A
+   * call with the same key and other values throws `IDEMPOTENCY_KEY_REUSED`. `false` compares nothing. Default: route
+   * parameters, query, body and files over HTTP, otherwise all arguments except Nest contexts.
    */
   readonly fingerprint?: false | UserFunction<unknown>;
 }

@@ -17,16 +17,21 @@ import { MongoTransaction, type Surroundings } from './mongo-transaction.js';
 
 /** Options of {@link FencedMongoDatabase}. */
 export interface FencedMongoDatabaseOptions<Session> {
-  /** The Mongoose connection, `MongoClient` or `Db` that the work uses. The fence is stored in its database. */
+  /**
+   * The Mongoose connection, `MongoClient` or `Db` that the work uses. The fencing tokens are stored in its database.
+   */
   readonly database: MongoConnection<Session>;
   /**
    * The key templates of the locks that protect this database, such as `['account:<id>']`. Acquiring such a lock stores
    * its fencing token in the database, so that the previous owner's fenced transactions cannot commit.
    */
   readonly keys: readonly (string | LockKey)[];
-  /** The service that grants these locks. */
+  /** The application's `LockService`. Inject it, and pass it here. */
   readonly locks: LockService;
-  /** The tenant that owns this database. Default: all tenants share it. */
+  /**
+   * With a database per tenant: the tenant that owns this database. Only that tenant's locks then store their tokens
+   * here. Default: the locks of all tenants do.
+   */
   readonly tenant?: string;
 }
 

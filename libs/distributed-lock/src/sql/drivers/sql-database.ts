@@ -25,9 +25,16 @@ export type SqlSource =
 export interface SqlDatabaseOptions {
   /** PostgreSQL only: the schema of the tables. Default: `?schema=` in the URL, or else the `search_path`. */
   readonly schema?: string;
-  /** URLs only: enables TLS regardless of the URL, with these `node:tls` options. */
+  /**
+   * Enables TLS regardless of the URL, and applies only if you pass a URL. It takes the options of `node:tls`: `{ ca }`
+   * for a private CA, and `{ cert, key }` for a client certificate. The values are PEM text, not paths. `{}` trusts
+   * Node's default CAs.
+   */
   readonly tls?: ConnectionOptions;
-  /** Creates missing tables at boot. Default: only for a SQLite URL. */
+  /**
+   * Creates missing tables at boot. Default: true for a SQLite URL. Otherwise false, so create the tables in a
+   * migration.
+   */
   readonly createTables?: boolean;
 }
 

@@ -36,11 +36,15 @@ export interface EtcdStoreOptions {
   readonly keyPrefix?: string;
   /** The `{ username, password }` of a user with read and write access to `keyPrefix`. */
   readonly auth?: EtcdCredentials;
-  /** Enables TLS, also for `http://`: a private CA, a client certificate, or other `node:tls` options. */
+  /**
+   * Enables TLS, also for an `http://` URL. It takes the options of `node:tls`: `{ ca }` for a private CA, and
+   * `{ cert, key }` for a client certificate. The values are PEM text, not paths. `{}` trusts Node's default CAs.
+   */
   readonly tls?: TlsOptions;
   /**
-   * Added to every fencing token. When migrating, set the old store's highest token, so that tokens keep
-   * increasing. Default 0.
+   * Added to every fencing token. After a move from another store or a restore, set it above the highest earlier token,
+   * or your database rejects the writes of new owners as stale. With fenced tables, `SELECT max(token) FROM lock_fence`
+   * shows that token. Default 0.
    */
   readonly tokenOffset?: number;
 }

@@ -38,7 +38,7 @@ export interface MemoryIdempotencyStoreOptions {
    * 67 108 864.
    */
   readonly maxStoredCharacters?: number;
-  /** Replaces clocks and timers in tests, for example with a `ManualClock`. */
+  /** Replaces clocks and timers in tests, for example with a `ManualClock` from `nestjs-distributed-lock/testing`. */
   readonly clock?: Clock;
 }
 

@@ -29,7 +29,7 @@ interface Held {
 
 /** Options of {@link memoryStore}. */
 export interface MemoryStoreOptions {
-  /** Replaces clocks and timers in tests, for example with a `ManualClock`. */
+  /** Replaces clocks and timers in tests, for example with a `ManualClock` from `nestjs-distributed-lock/testing`. */
   readonly clock?: Clock;
 }
 

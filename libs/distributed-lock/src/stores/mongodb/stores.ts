@@ -10,7 +10,10 @@ import { MongoServer } from './server.js';
 
 /** Options of {@link mongodbStore} and {@link mongodbIdempotencyStore}. */
 export interface MongodbStoreOptions {
-  /** A URL, a Mongoose connection, a `MongoClient` or a `Db`. The store shares the pool of a connection, and never closes it. */
+  /**
+   * A URL, a Mongoose connection, a `MongoClient` or a `Db`. If you pass one of these objects, the store uses its pool,
+   * and you close it yourself.
+   */
   readonly database: string | MongoConnection | undefined;
 }
 

@@ -47,7 +47,10 @@ import {
 } from './server/index.js';
 
 interface RecordKeyPrefix {
-  /** The key prefix, after the client's own. Default `idempotency:`. */
+  /**
+   * The prefix of the store's Redis keys. If your `client` has a `keyPrefix` too, that one comes first. Default
+   * `idempotency:`.
+   */
   readonly keyPrefix?: string;
 }
 

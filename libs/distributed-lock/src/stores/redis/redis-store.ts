@@ -51,17 +51,20 @@ import {
 import { queueBeside, queueInMessage, updateWaitQueue } from './wait-queue.js';
 
 interface RedisStoreSettings {
-  /** The key prefix, after the client's own. Default `lock:`. */
+  /**
+   * The prefix of the store's Redis keys. If your `client` has a `keyPrefix` too, that one comes first. Default
+   * `lock:`.
+   */
   readonly keyPrefix?: string;
   /**
-   * Accepts a server that may evict keys under memory pressure. An evicted lock is lost, and an evicted
-   * idempotency record lets work run twice.
+   * Accepts a server that may evict keys under memory pressure. An evicted lock is lost, and an evicted idempotency
+   * record lets work run twice. By default such a server fails the boot: give it `maxmemory-policy noeviction`.
    */
   readonly allowEviction?: boolean;
   /**
-   * How many replicas must acknowledge each acquisition and renewal. If fewer do, the lock is released and
-   * the call throws `STORE_UNAVAILABLE`. A failover to a replica that has not acknowledged can still lose the
-   * lock. Default 0.
+   * How many replicas of the Redis server must acknowledge each acquisition and renewal. If fewer do, the lock is
+   * released and the call throws `STORE_UNAVAILABLE`. A failover to a replica that has not acknowledged can still lose
+   * the lock. Default 0.
    */
   readonly minReplicas?: number;
 }

@@ -47,15 +47,26 @@ export interface ZooKeeperStoreOptions {
   readonly hosts: string | readonly string[];
   /** The parent znode of all locks, created if missing. Default `/locks`. */
   readonly root?: string;
-  /** For example `{ scheme: 'digest', credentials: 'name:password' }`. Locks then belong to that user alone. */
+  /**
+   * The login, such as `{ scheme: 'digest', credentials: 'name:password' }`. The locks' znodes then belong to that user
+   * alone, so give all processes the same login.
+   */
   readonly auth?: ZkAuth;
-  /** Enables TLS, with these `node:tls` options. The hosts must name the `secureClientPort`. */
+  /**
+   * Enables TLS. Each entry of `hosts` must then have the server's `secureClientPort`. It takes the options of
+   * `node:tls`: `{ ca }` for a private CA, and `{ cert, key }` for a client certificate. The values are PEM text, not
+   * paths. `{}` trusts Node's default CAs.
+   */
   readonly tls?: ConnectionOptions;
-  /** The connection limit, at least 1. A server normally accepts 60 per host. Default 20. */
+  /**
+   * The connection limit of this process, at least 1. A ZooKeeper server normally accepts 60 connections from one host,
+   * so lower it if more than three processes share a host. Default 20.
+   */
   readonly maxConnections?: number;
   /**
-   * Added to every fencing token. When migrating, set the old store's highest token, so that tokens keep
-   * increasing. Default 0.
+   * Added to every fencing token. After a move from another store or a restore, set it above the highest earlier token,
+   * or your database rejects the writes of new owners as stale. With fenced tables, `SELECT max(token) FROM lock_fence`
+   * shows that token. Default 0.
    */
   readonly tokenOffset?: number;
 }

@@ -28,8 +28,9 @@ export interface FencedByOptions {
   /** Overrides `unfencedWrites` of `DistributedLockTypeOrmModule.forRoot()` for this entity. */
   readonly unfencedWrites?: UnfencedWrites;
   /**
-   * Your reason for letting `ON DELETE` or `ON UPDATE` rules change these rows without their lock. Otherwise
-   * such a rule fails the boot, unless parent and child share a lock.
+   * Allows a foreign key rule such as `ON DELETE CASCADE` to change these rows without their lock. The value is a text
+   * with your reason, such as `'orders are deleted only when archived'`. Without it, such a rule fails the boot, unless
+   * parent and child have the same lock.
    */
   readonly acceptCascades?: string;
 }

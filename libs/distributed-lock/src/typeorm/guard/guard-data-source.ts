@@ -92,9 +92,9 @@ import { tolerateFailedRaises } from './writes/write-probes.js';
 /** How writes are guarded. */
 export interface GuardOptions {
   /**
-   * `observe` rejects no write. It reports what `enforce` would reject in the log, on the dashboard and as
-   * `guard-violation` events. A write then costs up to two more reads, and `idleLimitMs` defaults to `false`.
-   * Default `enforce`.
+   * `'enforce'` (default) rejects unsafe writes of `@FencedBy` entities. `'observe'` lets them pass, and reports them
+   * in the log, on the dashboard and as `guard-violation` events. Use it to find the code that lacks a lock before you
+   * enforce. While you observe, a write costs up to two more reads, and `idleLimitMs` defaults to `false`.
    */
   readonly mode?: 'enforce' | 'observe';
   /**
@@ -102,65 +102,85 @@ export interface GuardOptions {
    * rejected with all three values.
    *
    * - `'refuse'` (default): it fails with `UNFENCED_WRITE`.
-   * - `'warn'`: it passes, and is reported. So does a write in a transaction that its lock does not protect. Use this
-   *   while you add the missing locks.
+   * - `'warn'`: it passes, and is logged. Use this while you add the missing locks. This value also lets a locked write
+   *   pass with a warning if it uses the wrong transaction, such as one that took its snapshot before the lock. The
+   *   other two values reject that write with `LOCK_INSIDE_TRANSACTION` or `OUTSIDE_TRANSACTION`.
    * - `'allow'`: it passes without a report.
    */
   readonly unfencedWrites?: UnfencedWrites;
   /**
-   * `count` is another spelling of `mode: 'observe'`. If you set both options, `mode` wins. With either spelling, a write
-   * whose lock has a newer owner passes, and also emits `stale-write-passed`. Default `refuse`.
+   * Use `mode` instead. `'count'` is the same as `mode: 'observe'`: even a write whose lock has a newer owner passes,
+   * and emits the event `stale-write-passed`. If you set both options, `mode` wins. Default `'refuse'`.
    */
   readonly staleWrites?: 'refuse' | 'count';
   /**
-   * When the new fencing token is stored in the database, which from then on rejects writes of the lock's previous
-   * owner. `true` (default): before your method runs, in every database with entities for the key. `false`: only before
-   * your method's first statement to this database, so a call that does not use it sends nothing there. For a database
-   * per tenant, use `tenant` instead.
+   * When a new owner's fencing token is stored in this database. From then on, the database rejects the writes of the
+   * lock's previous owner.
+   *
+   * - `true` (default): before your method runs. If this database has entities for the key and is unavailable, the call
+   *   fails with `STORE_UNAVAILABLE`, even if it would not have used the database.
+   * - `false`: before your method's first statement to this database. Set it if few calls use this database. For a
+   *   database per tenant, set `tenant` instead.
    */
   readonly fenceOnAcquire?: boolean;
   /**
-   * For a DataSource with TypeORM's `replication`. `refuse` (default) requires `defaultMode: 'master'` there, to
-   * prevent stale reads under a lock. `allow` permits replica reads. Writes and their checks always use the primary.
+   * For a DataSource with TypeORM's `replication`. With `'refuse'` (default), you must set
+   * `replication.defaultMode: 'master'` in the DataSource. `'allow'` drops that requirement. A new lock owner may then
+   * read an old row from a replica, and overwrite the previous owner's change, so read from the primary yourself under
+   * a lock. Writes and their checks always use the primary.
    */
   readonly replicaReads?: 'refuse' | 'allow';
   /**
    * What happens if you read a row before its lock is acquired, and then write that object or a copy of it. Such a
-   * write can overwrite a concurrent change. `warn` (default) logs once per call site. `refuse` rejects it. Under
-   * `strict`, the default rejects a write that sets a column that has changed since the read. No setting finds every
-   * lost update, so read inside the lock. An object loaded under an earlier lock is always rejected.
+   * write can overwrite a concurrent change. No setting finds every lost update, so read inside the lock. With every
+   * setting, the write of an object that was loaded under an earlier lock is rejected.
+   *
+   * - `'warn'` (the default without `strict`): the write passes, and is logged once per call site.
+   * - `'refuse'`: the write fails with `UNFENCED_WRITE`.
+   * - Unset under `strict`: the write fails if it sets a column that has changed since the read.
    */
   readonly readBeforeLock?: ReadBeforeLock;
   /**
-   * How long a transaction under a lock may send no statement before its session is ended. This keeps a paused process
-   * from blocking the next owner. Raise it if a transaction must wait for a slow service. With `false`, the guard does
-   * not tag, limit or terminate database sessions, so a paused owner can block the next one.
+   * How long a transaction under a lock may send no statement before its database session is ended, which rolls it
+   * back. This keeps a paused process from blocking the lock's next owner. Raise it if a transaction must wait for a
+   * slow service.
    *
-   * - On PostgreSQL, the next owner terminates the session of a previous owner that blocks it, by default after one
-   *   second.
-   * - On MariaDB and MySQL, behind a pooler, and in a fenced transaction, the server enforces the limit, by default two
-   *   thirds of `ttlMs`. MariaDB and MySQL count in whole seconds.
+   * - On PostgreSQL, the session is ended only if it blocks the next owner, by default after one second.
+   * - On MariaDB and MySQL, behind a pooler, and in `fencedTransaction()`, the server ends the session even if nobody
+   *   waits. The default there is two thirds of `ttlMs`. MariaDB and MySQL count in whole seconds.
+   * - If you leave the option unset, a running process keeps its plain transactions alive, so only a paused one reaches
+   *   the limit. That does not apply to `fencedTransaction()`, `attempt.transaction()` and `transactional` calls.
+   * - With `false`, no session is ended, so a paused owner can block the next one.
    */
   readonly idleLimitMs?: number | false;
   /**
    * The connection limit of the separate pool that writes fencing tokens to the database. One connection is usually
-   * enough, but each lock that waits for the open transaction of its previous owner needs another. Default 10.
+   * enough. A new owner occupies a further one while it waits for an open transaction of the previous owner. Raise the
+   * limit only if many locks wait like that at once. Default 10.
    */
   readonly poolSize?: number;
   /**
-   * The tenant that owns this database. An outage then affects only that tenant's locks. Default: the locks of all
-   * tenants depend on this database.
+   * With a database per tenant: the tenant that owns this database, as `forRoot({ tenant })` returns it. Only that
+   * tenant's locks then store their tokens here. Default: the locks of all tenants do, so an outage of this database
+   * stops them all.
    */
   readonly tenant?: string;
   /**
-   * Prepares guarded statements once per connection on PostgreSQL, which saves most of the guard's cost. After a
-   * migration changes the type of a column, one write in a transaction may fail. It has had no effect, so retry that
-   * transaction. Ignored behind a pooler, or if a fenced entity has a `real` column. Default false.
+   * `true` makes PostgreSQL plan each guarded write only once per connection, which saves most of the guard's cost. Set
+   * it if the database limits your throughput. It is ignored behind a pooler, or if a fenced entity has a `real`
+   * column. Default false.
+   *
+   * - Restart your replicas after a migration that changes the type of a column. Otherwise each prepared statement that
+   *   uses the column can fail on its next use in each replica, and is then prepared anew.
+   * - Outside a transaction, the library resends the failed statement itself. Inside one, you get TypeORM's
+   *   `QueryFailedError`, for example with the code `0A000` ("cached plan must not change result type"). The statement
+   *   has written nothing, so run the whole transaction again.
    */
   readonly preparedStatements?: boolean;
   /**
-   * Omits BEGIN and COMMIT when `save()` sends one guarded UPDATE and nothing else needs the transaction, on PostgreSQL, MariaDB and
-   * MySQL. The write then has the guarantees of `update()`. `false` keeps the transaction. Default true.
+   * Saves two round trips on PostgreSQL, MariaDB and MySQL: if a `save()` of a fenced entity needs only one UPDATE, it
+   * is sent without BEGIN and COMMIT, as `update()` is. The transaction stays if code of yours runs inside it after the
+   * UPDATE, such as an entity listener. Set `false` if you rely on each `save()` having a transaction. Default true.
    */
   readonly singleStatementSave?: boolean;
   /**
@@ -168,16 +188,22 @@ export interface GuardOptions {
    * option says which later calls may use the lock meanwhile. Prefer `'explicit'`.
    *
    * - `'explicit'` (the default under `strict`): only calls that pass the transaction's manager, or get it from
-   *   `currentManager`.
+   *   `currentManager`. Other calls wait until the transaction ends.
    * - `'guess'` (the default otherwise): also calls that seem to belong to the transaction, by their async context,
    *   request or timing. A wrong guess gives one lock to two callers.
    */
   readonly resume?: 'explicit' | 'guess';
   /**
-   * Returns the manager of the current transaction, for nestjs-cls (`() => host.tx`) and typeorm-transactional
-   * (`() => dataSource.manager`). It is called before each lock, also outside transactions. A call can then use a lock
-   * that this transaction still holds. Unrelated work, such as an event listener, can inherit the same manager. So a
-   * call counts as part of the transaction only once it has sent a statement in it. Start unrelated work after COMMIT.
+   * Set it if you use `@Transactional()`: `() => txHost.tx` for nestjs-cls, or `() => dataSource.manager` for
+   * typeorm-transactional. A transaction that began before a lock keeps that lock until COMMIT. With this option, a
+   * second locked call in that transaction reuses the lock, although you pass it no manager.
+   *
+   * - The function is called before each lock. Outside a transaction, it must return undefined or a plain manager, and
+   *   must not throw.
+   * - Emit events after COMMIT. A listener inherits the transaction's manager, so it would enter the lock too, instead
+   *   of waiting.
+   * - A call that reuses the lock in this way must send its first statement through that manager. Otherwise, with
+   *   `resume: 'explicit'`, the statement fails with `OUTSIDE_TRANSACTION`.
    */
   readonly currentManager?: () => EntityManager | QueryRunner | undefined;
 }

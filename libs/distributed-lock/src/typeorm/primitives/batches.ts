@@ -112,8 +112,8 @@ export function freeRows<E extends ObjectLiteral>(
 /** Which rows {@link leaseBatch} takes, and for how long. */
 export interface LeaseBatchOptions<E extends ObjectLiteral> extends BatchChoice<E>, DataSourceChoice {
   /**
-   * How long no other worker gets the rows. The lease is not renewed automatically, so call `extend()` on a row that
-   * takes longer.
+   * How long the returned rows are reserved for this worker. After that, another worker may take them. The time is not
+   * renewed automatically, so call `extend()` on each returned job that takes longer.
    */
   readonly ttlMs: number;
 }

@@ -18,8 +18,9 @@ import { guardOf } from '../guard/index.js';
 /** The lock wait timeout of a primitive, in milliseconds. */
 export interface TimeoutOption {
   /**
-   * The lock wait timeout. 0 tries once. MariaDB and MySQL round up to whole seconds, and MySQL waits at
-   * least one. It also limits the wait for a pool connection, to no less than a second. Default 5 000.
+   * How long to wait for a database lock before the call fails with `LOCK_TIMEOUT`. 0 tries once. MariaDB and MySQL
+   * round up to whole seconds, and MySQL waits at least one second. The wait for a pool connection has the same limit,
+   * but may always take one second. Default 5 000.
    */
   readonly timeoutMs?: number;
 }

@@ -24,8 +24,8 @@ const PASS_LEASES = 'To use another lock than the innermost one, pass its lease:
 /** Options of {@link fencedTransaction}. */
 export interface FencedTransactionOptions {
   /**
-   * The DataSource in which the transaction runs. Default: that of `manager`, or the only guarded DataSource whose rows
-   * the lock protects.
+   * The DataSource in which the transaction runs. Default: that of `manager`, or else the guarded DataSource whose rows
+   * the lock protects. Set it if there are several.
    */
   readonly dataSource?: DataSource;
   /**
@@ -35,7 +35,10 @@ export interface FencedTransactionOptions {
   readonly isolation?: Isolation;
   /** The locks that must be held until the commit. Default: the innermost held lock. */
   readonly leases?: readonly Lease[];
-  /** An open transaction to join. From then on, that transaction needs the lock in order to commit. */
+  /**
+   * The manager of an open transaction. The work then runs in that transaction instead of a new one, and that
+   * transaction can commit only while the lock is held.
+   */
   readonly manager?: EntityManager;
 }
 

@@ -11,7 +11,9 @@ import { type DataSourceChoice, repositoryOf, type RowsOf } from './rows.js';
 
 /** Options of {@link insertOnce}. */
 export interface InsertOnceOptions<E> extends TimeoutOption, DataSourceChoice {
-  /** The properties of the unique key. Default: the primary key. */
+  /**
+   * The properties of the unique constraint that identifies the row, such as `['orderId']`. Default: the primary key.
+   */
   readonly key?: readonly (keyof E & string)[];
 }
 

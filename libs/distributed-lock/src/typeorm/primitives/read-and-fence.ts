@@ -21,7 +21,7 @@ export interface ReadAndFenceOptions {
    * entity.
    */
   readonly dataSource?: DataSource;
-  /** The transaction to read in. */
+  /** The manager of an open transaction, to read the row in that transaction. */
   readonly manager?: EntityManager;
 }
 

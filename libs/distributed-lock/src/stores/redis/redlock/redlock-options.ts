@@ -13,13 +13,16 @@ import {
 
 interface RedlockSettings {
   /**
-   * The key prefix, after the clients' own. All processes must use the same servers and prefix. Default
-   * `redlock:`.
+   * The prefix of the store's Redis keys. If your `clients` have a `keyPrefix` too, that one comes first. All processes
+   * must use the same servers and prefix, or their locks do not exclude each other. Default `redlock:`.
    */
   readonly keyPrefix?: string;
   /** Accepts servers that may evict locks under memory pressure. By default such a server fails the boot. */
   readonly allowEviction?: boolean;
-  /** Enables TLS to all `urls`, with these `node:tls` options. */
+  /**
+   * Enables TLS to all `urls`, with these options of `node:tls`: `{ ca }` for a private CA, and `{ cert, key }` for a
+   * client certificate. The values are PEM text, not paths. `{}` trusts Node's default CAs.
+   */
   readonly tls?: ConnectionOptions;
 }
 

@@ -26,21 +26,31 @@ export interface RedisAddress {
 }
 
 export type RedisTarget = RedisTopology & {
-  /** Enables TLS on every connection, including those to sentinels, with these `node:tls` options. */
+  /**
+   * Enables TLS on every connection, including those to sentinels, with these options of `node:tls`: `{ ca }` for a
+   * private CA, and `{ cert, key }` for a client certificate. The values are PEM text, not paths. `{}` trusts Node's
+   * default CAs.
+   */
   readonly tls?: ConnectionOptions;
 };
 
 /** One of: the address of a server; sentinels and the name of their master; nodes of a cluster; an application's client. */
 type RedisTopology =
   | {
-      /** `redis://` or `rediss://`. The store manages the connection. */
+      /**
+       * A `redis://` or `rediss://` URL. The store opens and closes the connection. Set only one of `url`, `client`,
+       * `sentinels` and `cluster`.
+       */
       readonly url: string;
       readonly client?: undefined;
       readonly sentinels?: undefined;
       readonly cluster?: undefined;
     }
   | {
-      /** A `Redis` or `Cluster` of ioredis or iovalkey. The store neither configures nor closes it. */
+      /**
+       * A `Redis` or `Cluster` of ioredis or iovalkey. The store neither configures nor closes it. Close it in
+       * `onApplicationShutdown()`, because locked calls may run until then.
+       */
       readonly client: RedisClient;
       readonly url?: undefined;
       readonly sentinels?: undefined;

@@ -10,15 +10,19 @@ import { advisoryLockStore, namedLockStore } from '../session-locks/index.js';
 
 /** Options of {@link sqlStore}. */
 export interface SqlStoreOptions {
-  /** A URL, your pool, or `sqlDatabase()`. A pool only supplies settings, and is neither used nor closed. */
+  /**
+   * A URL, your pool of `pg` or `mysql2`, or the result of `sqlDatabase()`. The store copies the settings of a pool,
+   * and opens its own connections. It neither uses nor closes your pool.
+   */
   readonly database: SqlSource;
   /** The table of leases and tokens. Default `lock_lease`. */
   readonly table?: string;
   /** The connection limit per process. It does not apply to SQLite or session locks. Default 4. */
   readonly poolSize?: number;
   /**
-   * Also takes an advisory lock (PostgreSQL) or a named lock (MySQL) for each key. This needs a direct connection to the
-   * primary. Default: only for `postgres+advisory:` and `mysql+getlock:` URLs.
+   * Also takes an advisory lock (PostgreSQL) or a named lock (MySQL) for each key, so that the lock shows in the
+   * server's own views. This needs a direct connection to the primary, without a pooler. Default: true for
+   * `postgres+advisory:` and `mysql+getlock:` URLs, otherwise false.
    */
   readonly sessionLocks?: boolean;
 }
