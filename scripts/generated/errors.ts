@@ -10,7 +10,7 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'A call with this key is running, or crashed less than `leaseMs` ago. Retry with the same key.',
   STORE_UNAVAILABLE:
     'The store or a guarded database did not respond. Retry if the outcome is `not-started`.',
-  SHUTTING_DOWN: 'This replica accepts no new work. Retry.',
+  SHUTTING_DOWN: 'This replica is shutting down. Retry on another one.',
   LEASE_LOST:
     'The call [lost its lock](operations.md#lost-locks), so another owner may have run at the same time. Check its ' +
     'effects outside fenced tables. If the work finished, its result is `error.value`.',
@@ -39,7 +39,7 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'Use a new key only for a different operation.',
   LOCK_KEY_INVALID:
     'A value in the key, such as `<id>`, is missing or [unusable](locking.md#choose-a-key), or `forRoot({ tenant ' +
-    '})` returned no tenant.',
+    '})` returned no tenant. Pass a valid value, or set `tenant: null` on a method that has no tenant.',
   FENCING_TOKEN_REQUIRED:
     'A route with `@AcceptFencingToken` got no token. Let the caller [send it](across-services.md).',
   FENCING_TOKEN_INVALID:
@@ -50,14 +50,14 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'and write through TypeORM](fencing-tokens.md#which-writes-are-guarded).',
   LOCK_INSIDE_TRANSACTION:
     'A transaction began before the lock. Either it is [untracked](transactions.md#untracked-transactions), or its ' +
-    'snapshot may have old data. Take the lock before you begin the transaction. For an old snapshot, READ ' +
-    'COMMITTED is a fix too.',
+    'snapshot may have old data. Take the lock before you begin the transaction. For an old snapshot, you can ' +
+    'instead give the transaction the isolation level READ COMMITTED.',
   OUTSIDE_TRANSACTION:
     'A statement was not sent, because it bypassed the open transaction, or would have ended it early. Send ' +
     "statements through the transaction's manager or `tx`, and leave COMMIT to the library.",
   LOCK_NOT_HELD:
-    'Code needs a lock that was never taken or is already released. Run it inside the locked method, and await it ' +
-    'there.',
+    'Code needs a lock that was never taken or is already released. Call that code from a `@Locked` method, and ' +
+    'await it before the method returns.',
   LOCK_CONFIG_INVALID: 'An option, a key template or the setup is wrong. Follow the message.',
 };
 

@@ -14,7 +14,7 @@ const HEAD = `# Metrics
 
 The label \`template\` is the key as you write it in the code, such as \`invoice:<id>\`. A key that you pass as a plain string is cut at its first colon: \`invoice:…\`. Each process reports about 200 different templates, and counts further ones as \`other\`. So put ids after the first colon.
 
-The main series of each \`@Locked\` method exist from the boot on, with the value 0. Other series appear with their first event, which \`increase()\` misses. The [supplied alert rules](public/alerts.yml) show how to catch that event.
+Many series appear only with their first event, which \`increase()\` misses. To alert on a counter \`x\`, write \`increase(x[10m]) > 0 or x > 0 unless max_over_time(x[1d] offset 10m)\`, as the [supplied alert rules](public/alerts.yml) do.
 `;
 
 export function metricsPage(): string {

@@ -147,8 +147,8 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'gauge',
     labels: LOCK,
     help:
-      'Calls of this process that wait for a lock now. While this process holds a tick of a scheduled job, its waits ' +
-      'for the lock of that job are not counted, because a queued run is normal.',
+      'Calls of this process that wait for a lock now. If it stays high, look for the holder in the dashboard. A ' +
+      'scheduled run that waits for the previous run of its job is not counted.',
     joined: 'sum',
     now: ({ waiting }) =>
       waiting.map(({ store, template, calls }) => ({ value: calls, labels: { store, template } })),
@@ -282,8 +282,8 @@ export const SIGNALS: readonly Signal[] = [
     labels: ['template', 'held_template'],
     help:
       'Calls that asked for a lock (template) while they held another (held_template), although earlier calls took ' +
-      'the two in the opposite order. Such calls can block each other until they time out, so acquire both keys in ' +
-      'one call.',
+      'the two in the opposite order. Such calls can block each other until they time out, so acquire both keys ' +
+      'together: @Locked([keyA, keyB]).',
     from: { 'order-inversion': ({ heldTemplate }) => once({ held_template: heldTemplate }) },
   },
   {
@@ -363,8 +363,9 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'counter',
     labels: ['template', 'outcome'],
     help:
-      'Idempotent calls. The outcome is "first", "replayed" (a duplicate that was prevented), "taken-over" (after a crash), "in-progress", ' +
-      '"key-reused", or "outcome-unknown" (needs manual resolution).',
+      'Idempotent calls. The outcome is "first", "replayed" (a duplicate that was prevented), "taken-over" (a rerun ' +
+      'after a crash), "in-progress" (a duplicate of a running call), "key-reused" (the same key with other data), ' +
+      'or "outcome-unknown" (an operator must settle the call).',
     from: {
       'idempotency-claimed': ({ takenOver }) => once({ outcome: takenOver ? 'taken-over' : 'first' }),
       'idempotency-replayed': () => once({ outcome: 'replayed' }),
@@ -398,7 +399,9 @@ export const SIGNALS: readonly Signal[] = [
     name: 'idempotency.failures',
     kind: 'counter',
     labels: ['template', 'ending'],
-    help: 'Idempotent calls whose work threw an error. The ending is "freed" (the next call tries again), "lapsed" (unknown outcome) or "done" (retries get the same error).',
+    help:
+      'Idempotent calls whose work threw an error. The ending says what a retry does: it runs the work again ' +
+      '("freed"), treats the attempt as crashed ("lapsed"), or gets the same error ("done").',
     from: { 'idempotency-failed': ({ ending }) => once({ ending }) },
   },
   {
@@ -423,7 +426,9 @@ export const SIGNALS: readonly Signal[] = [
     name: 'idempotency.record_losses',
     kind: 'counter',
     labels: ['store'],
-    help: 'How often this process found that the store had lost its records, after a flush or a restart without persistence. Completed calls may then run again.',
+    help:
+      'How often this process found that the store had lost its records, after a flush or a restart without ' +
+      'persistence. Completed calls may then run again, so check for duplicate effects, and turn on persistence.',
     from: { 'idempotency-records-lost': () => once() },
   },
   {

@@ -64,9 +64,8 @@ export interface WithLockOptions extends LockOptions {
   /**
    * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. A transaction that began before a
    * lock keeps that lock until COMMIT. Pass this option so that a second call for the same key in that transaction
-   * reuses the lock. Without it, the second call may wait for its own transaction, and fail with `LOCK_TIMEOUT`. See
-   * also `currentManager` and `resume` of `DistributedLockTypeOrmModule.forRoot()`. `acquire()` takes this option too.
-   * With `@Locked`, pass the manager as an argument of the method instead.
+   * reuses the lock. Without it, the second call may wait for its own transaction, and fail with `LOCK_TIMEOUT`. With
+   * `@Locked`, pass the manager as an argument of the method instead.
    */
   readonly transaction?: object | undefined;
 }

@@ -50,7 +50,7 @@ export interface LockOptions extends LockDefaults {
    * transaction's rows, as with a lock on a printer. Default: such a call is reported as `TRANSACTION_UNTRACKED`.
    */
   readonly outerTransaction?: 'ignore' | undefined;
-  /** Aborts the wait for the lock, but not the work. */
+  /** Aborts the wait for the lock, and the call throws `signal.reason`. It does not stop work that has begun. */
   readonly signal?: AbortSignal;
 }
 

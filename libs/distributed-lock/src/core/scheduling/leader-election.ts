@@ -30,8 +30,8 @@ export type LeaderWork = (lease: Lease) => Promise<unknown>;
 /** Options of a leader election. Durations are milliseconds. */
 export interface LeaderOptions extends Pick<LockOptions, 'ttlMs' | 'store' | 'tenant'> {
   /**
-   * How long the work may take to stop after `lease.signal` aborts. Then another process may lead, even if the work
-   * still runs here. Default 10 000.
+   * How long the work may take to stop after `lease.signal` aborts. After this time, another process may lead even if
+   * the work still runs here, so set it above the time that your work needs to stop. Default 10 000.
    */
   readonly graceMs?: number;
 }

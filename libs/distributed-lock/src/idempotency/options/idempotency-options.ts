@@ -112,15 +112,18 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly comparesAllVersions?: boolean;
   /**
    * What a retry does if an earlier attempt has an unknown outcome: it crashed, lost its lock, or failed halfway with
-   * an error of this library. The option does not apply to your own errors, after which a retry runs the work again. So
-   * it does not protect a payment request that has timed out. Put such a request into `attempt.step()`. Once a step has
-   * begun, the step's `onUnknown` decides instead of this option.
+   * an error of this library. If your own code throws, as when a payment request times out, a retry runs the work again
+   * regardless of this option. So put such a request into `attempt.step()`. Once a step has begun, the step's
+   * `onUnknown` decides instead.
    *
-   * - `'rerun'` (default): run again. This is safe if you forward the idempotency key to every service that the work
-   *   calls.
-   * - `'reject'`: throw `IDEMPOTENCY_OUTCOME_UNKNOWN` until you call `resolve()` or `forget()` of `IdempotencyService`.
-   * - A function that gets the `{ idempotencyKey }` of that attempt, and finds out what it did. It returns `'rerun'`,
-   *   `'reject'`, or `{ completed: result }` if the work was done.
+   * - `'rerun'` (default): run again. This is safe if every service that the work calls deduplicates by a key that you
+   *   send. Send the value of an `@IdempotencyKey()` parameter, or `attempt.idempotencyKey`. It is the same in every
+   *   attempt.
+   * - `'reject'`: throw `IDEMPOTENCY_OUTCOME_UNKNOWN` until you settle the call with `IdempotencyService`. For the key
+   *   `order:42`, call `resolve('order:42', result)` if the work was done, and `forget('order:42')` if not.
+   * - A function `({ idempotencyKey }) => …` that asks the called service what the crashed attempt did.
+   *   `idempotencyKey` is the value that the work gets from `@IdempotencyKey()`. Return `{ completed: result }` if the
+   *   work was done, `'rerun'` if it was not, and `'reject'` if you cannot tell.
    */
   readonly onCrash?: 'rerun' | 'reject' | CrashHook<T>;
   /**
@@ -137,15 +140,16 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   /**
    * `true` adds the planned time of the current scheduled run to the key. The work then runs once for each planned time
    * (tick), even if another replica repeats that tick. The record is kept while the tick can be repeated, even if
-   * `retentionMs` is shorter. A call outside a scheduled run is rejected. Default false.
+   * `retentionMs` is shorter. A call outside a scheduled run fails with `IDEMPOTENCY_KEY_INVALID`. Default false.
    */
   readonly perTick?: boolean;
   /**
    * The errors that are stored and replayed, as `{ describe, revive }`. `describe(error)` returns the data to store,
    * and `revive(data)` makes the error that a retry gets. If `describe` returns undefined, a retry runs the work again.
-   * Default: on an HTTP route, exceptions with status 402, 404, 409, 410 or 422; elsewhere none. If the key is written
-   * in the decorator, such as `'order:<id>'`, a 404 is by default not stored, because the order may exist later. With
-   * `onCrash: 'reject'`, it is stored there too.
+   *
+   * - By default, an HTTP route stores exceptions with status 402, 404, 409, 410 or 422. Other methods store none.
+   * - A route with its key in the decorator, such as `'order:<id>'`, by default stores a 404 only if it has
+   *   `onCrash: 'reject'`. Without that, a retry runs again, because the order may exist by then.
    */
   readonly finalErrors?: FinalErrors;
   /**
@@ -202,7 +206,7 @@ export interface IdempotencyDefaults {
   readonly waitMs?: number;
   /**
    * After this many attempts, a crashed call is not run again and its outcome stays unknown. An operator must then
-   * check what the call did, and enter its outcome on the command line or in the dashboard. Default 5.
+   * check what the call did, and settle it. The command `show KEY` prints how. Default 5.
    */
   readonly maxAttempts?: number;
   /**

@@ -31,9 +31,10 @@ export interface StepOptions<T> {
   /**
    * The classes of the errors that prove that this request had no effect, such as `[CardDeclined, RateLimited]`. Such
    * an error is called a refusal. If the step is sent again after a refusal, it gets a new key. If a rerun replays the
-   * refusal, the error keeps its class, so `instanceof` works. A refusal says nothing about earlier requests: if one
-   * times out and its repeat hits a rate limit, the step stays unknown. To mark the errors that do cover earlier
-   * requests, set `isStoredRefusal`.
+   * refusal, the error keeps its class, so `instanceof` works.
+   *
+   * - If a request times out and its repeat is refused, the step stays unknown, because the first request may have
+   *   succeeded. Set `isStoredRefusal` for the errors that rule this out.
    */
   readonly refusals?: readonly ErrorClass[];
   /**
@@ -51,8 +52,8 @@ export interface StepOptions<T> {
   /**
    * How long the provider remembers an idempotency key. Set it a little below the time that the provider documents, or
    * to `Infinity` for an effect that may repeat, such as a mail. After this time, `onUnknown: 'rerun'` acts as
-   * `'reject'`, because the provider would not recognise the duplicate. With `strict: '0.6'` or higher, a step with
-   * `'rerun'` is not sent unless you set this option. Otherwise the default is 23 hours.
+   * `'reject'`, because the provider would not recognise the duplicate. Default 23 hours. With `strict: '0.6'` or
+   * higher, a step with `'rerun'` must set this option, or it fails with `LOCK_CONFIG_INVALID` before it is sent.
    */
   readonly keyTtlMs?: number;
   /**

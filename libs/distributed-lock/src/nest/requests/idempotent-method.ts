@@ -38,14 +38,14 @@ export interface IdempotentOptions extends Omit<
    */
   readonly recover?: boolean;
   /**
-   * The operation's name, which is part of the stored key. A business key, below, is a key written in the decorator,
-   * such as `'order:<id>'`.
+   * The operation's name, which is part of the stored key. A business key is a key written in the decorator, such as
+   * `'order:<id>'`.
    *
    * - A route that reads its key from a header is by default named like `POST /route/:id`. Another method without a
    *   business key is named `Class.method`. When you rename either, set `name` to the old name, or retries of earlier
    *   calls run again.
-   * - A method with a business key has no name by default. Do not add one later, because its calls would no longer find
-   *   their records.
+   * - A method with a business key has no name by default. Do not add one later, because retries of earlier calls would
+   *   miss their records, and run again.
    */
   readonly name?: string;
   /**
@@ -61,8 +61,8 @@ export interface IdempotentOptions extends Omit<
   readonly caller?: 'anybody' | UserFunction<string | number | undefined>;
   /**
    * Declares that another method has the same key template on purpose, such as `'order:<id>'`. For each key, only the
-   * method that is called first then runs. Set it on both methods. Otherwise the boot warns with `BUSINESS_KEY_SHARED`,
-   * or fails under `strict`. Default false.
+   * method that is called first then runs, and the other replays its result. Set it on both methods. Without it, the
+   * boot warns with `BUSINESS_KEY_SHARED`, or fails under `strict`. Default false.
    */
   readonly sharedKey?: boolean;
   /**

@@ -148,8 +148,9 @@ export interface GuardOptions {
    * - On PostgreSQL, the session is ended only if it blocks the next owner, by default after one second.
    * - On MariaDB and MySQL, behind a pooler, and in `fencedTransaction()`, the server ends the session even if nobody
    *   waits. The default there is two thirds of `ttlMs`. MariaDB and MySQL count in whole seconds.
-   * - If you leave the option unset, a running process keeps its plain transactions alive, so only a paused one reaches
-   *   the limit. That does not apply to `fencedTransaction()`, `attempt.transaction()` and `transactional` calls.
+   * - If you leave the option unset, a transaction that you begin with TypeORM reaches the limit only if its process is
+   *   paused. In `fencedTransaction()`, `attempt.transaction()` and `transactional` calls, a slow `await` reaches it
+   *   too, so call slow services before these transactions.
    * - With `false`, no session is ended, so a paused owner can block the next one.
    */
   readonly idleLimitMs?: number | false;
@@ -200,8 +201,8 @@ export interface GuardOptions {
    *
    * - The function is called before each lock. Outside a transaction, it must return undefined or a plain manager, and
    *   must not throw.
-   * - Emit events after COMMIT. A listener inherits the transaction's manager, so it would enter the lock too, instead
-   *   of waiting.
+   * - Emit your application's events only after COMMIT. Before that, a locked listener inherits the transaction's
+   *   manager, so it reuses the lock instead of waiting, and runs alongside your code.
    * - A call that reuses the lock in this way must send its first statement through that manager. Otherwise, with
    *   `resume: 'explicit'`, the statement fails with `OUTSIDE_TRANSACTION`.
    */

@@ -33,7 +33,10 @@ export interface FencedTransactionOptions {
    * database.
    */
   readonly isolation?: Isolation;
-  /** The locks that must be held until the commit. Default: the innermost held lock. */
+  /**
+   * The locks that must be held until the commit. Default: only the innermost held lock. If the transaction also relies
+   * on an outer lock, pass both leases: `[outer, inner]`.
+   */
   readonly leases?: readonly Lease[];
   /**
    * The manager of an open transaction. The work then runs in that transaction instead of a new one, and that
