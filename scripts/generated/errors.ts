@@ -33,7 +33,7 @@ const ADVICE: Readonly<Record<Code, string>> = {
   IDEMPOTENCY_KEY_INVALID:
     "With status 400: the client's key is missing, malformed or sent twice in one request, or the data is beyond a " +
     '[limit](idempotency.md#limits-of-a-fingerprint). With status 500: the data cannot be compared, so select a ' +
-    'part of it with the option `fingerprint`.',
+    'part of it with the option `fingerprint`. A `perTick` method also fails with this code outside a scheduled run.',
   IDEMPOTENCY_KEY_REUSED:
     'The key was first used with other data, or by another caller. To retry that request, send its original data. ' +
     'Use a new key only for a different operation.',

@@ -9,7 +9,8 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   MESSAGE_ACKNOWLEDGED_TWICE: 'A RabbitMQ message was acknowledged twice',
   MESSAGE_NOT_ACKNOWLEDGED: 'RabbitMQ got no acknowledgement for a message, and will deliver it again',
   METHOD_IN_SEVERAL_PROVIDERS: 'Several providers have one decorated method, and share its ticks or records',
-  METHOD_REPLACED: 'Another decorator has replaced the method. Ours works only if that one calls the original',
+  METHOD_REPLACED:
+    'Another decorator has replaced the method. Ours works only if that one calls the original',
   METRICS_INCOMPLETE: 'A metric could not be recorded. Locks are not affected',
   NEST_METADATA_UNKNOWN: 'This version of Nest stores the metadata of a decorator in an unknown way',
   OPTION_UNKNOWN: 'An option is unknown, and has no effect',
@@ -23,8 +24,10 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   TTL_TOO_SHORT: 'A TTL is so short that it may have been meant as seconds',
 
   // Locks
-  FETCH_WITHOUT_TIMEOUT: 'A locked method calls `fetch()` without a timeout, and could hold its lock for an hour',
-  KEY_DEFAULT_UNKNOWN: 'A key names a parameter whose default is computed. A call that omits the argument fails',
+  FETCH_WITHOUT_TIMEOUT:
+    'A locked method calls `fetch()` without a timeout, and could hold its lock for an hour',
+  KEY_DEFAULT_UNKNOWN:
+    'A key names a parameter whose default is computed. A call that omits the argument fails',
   KEY_NOT_CANONICAL: 'A key has an integer id such as `042`, so one row has several locks',
   KEY_NUMBER_UNSAFE: 'A key has a number beyond `Number.MAX_SAFE_INTEGER`, so two ids can share it',
   KEY_PLACEHOLDER_MISSED: 'A key has text such as `$id` instead of `<id>`, so all calls share one key',
@@ -40,14 +43,16 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   PERMITS_FOR_ROWS: 'A key with `permits` also protects fenced rows, so writes to those rows are rejected',
   QUEUE_LOSES_CONTEXT: "An in-process queue may run your function with another call's lock",
   SESSION_IDLE: 'The database has ended a session whose transaction was idle under a lock',
-  SESSION_TERMINATED: "The library has terminated a stale owner's session, and so rolled back its transaction",
+  SESSION_TERMINATED:
+    "The library has terminated a stale owner's session, and so rolled back its transaction",
 
   // Idempotent calls
   ARGUMENTS_TOO_LARGE: 'The arguments are so large that hashing them blocks the event loop',
   BUSINESS_KEY_SHARED: "Two methods have one key template, so one can get the other's result",
   BUSY_LOCK_IN_ROUTE: 'A route found a lock busy after it had started, and responded with 503',
   CALLER_MISSING: "A route has no `caller`, so one user can get another's response",
-  CALLER_UNIDENTIFIED: "A request's credentials name no user, so a retry with a new cookie or token is rejected",
+  CALLER_UNIDENTIFIED:
+    "A request's credentials name no user, so a retry with a new cookie or token is rejected",
   CALL_AFTER_NOT_STARTED: 'A call reported `not-started`, and then a parallel branch of it started work',
   ERROR_STORED: 'An error was stored, so each call with its key gets it until `retentionMs` has passed',
   FINGERPRINT_INCOMPLETE: "The data has `$: 'undefined'`, so calls with different data can get one result",
@@ -57,12 +62,15 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   RECORDS_NOT_WRITABLE: "The store's user may not write records, so idempotent calls will fail",
   RESPONSE_NOT_STORED: 'A response was sent but not stored, so a retry may get another one',
   RESULT_NOT_STORED: 'A result cannot be stored, so a retry gets `IDEMPOTENCY_RESULT_OMITTED`',
-  RESULT_UNCONFIRMED: 'The application stopped before the store had confirmed a result. A retry may run again',
+  RESULT_UNCONFIRMED:
+    'The application stopped before the store had confirmed a result. A retry may run again',
   ROUTE_NOT_IDEMPOTENT: 'A handler sends its own response through `@Res()`, so it is not idempotent',
   VALUE_TOO_DEEP: 'Arguments or results are nested more than 1,000 levels deep',
   WRITE_BYPASSED_TRANSACTION: "A write did not use the call's transaction, so a retry would repeat it",
-  WRITE_IN_OLDER_TRANSACTION: 'A transactional call may write in an outer transaction, whose rollback keeps the record',
-  WRITE_IN_OWN_TRANSACTION: 'A write inside the call has its own lock or transaction, so a retry would repeat it',
+  WRITE_IN_OLDER_TRANSACTION:
+    'A transactional call may write in an outer transaction, whose rollback keeps the record',
+  WRITE_IN_OWN_TRANSACTION:
+    'A write inside the call has its own lock or transaction, so a retry would repeat it',
 
   // Steps and unfinished calls
   ARGUMENT_UNSTORABLE: 'A method with `recover` has a parameter that cannot be stored',
@@ -71,14 +79,16 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   CALL_PENDING: 'A call is unfinished, and a retry or a recovery will continue it',
   CALL_SETTLED: 'An operator has changed the state of a call',
   CALL_TAKEN_OVER: 'A retry or a recovery continues a call whose earlier attempt was interrupted',
-  CALL_UNFINISHED: 'A call is unfinished, and needs an operator or a retry. A warning repeats this every hour',
+  CALL_UNFINISHED:
+    'A call is unfinished, and needs an operator or a retry. A warning repeats this every hour',
   ERROR_CLASS_UNKNOWN: "A method caught a transaction's error, whose class a rerun cannot restore",
   ERROR_FREES_RECORD: 'A method with `onCrash` has thrown, so a retry will run it again',
   MARKER_TABLE_UNUSABLE: '`attempt.transaction()` would fail, because it cannot use its table',
   RECOVERY_FAILED: 'The recovery of a call has failed, and is tried again later',
   RECOVERY_OVERDUE: 'The recovery of a call takes unusually long, and still holds its locks',
   REFUSAL_CLASS_UNKNOWN: "A method caught a step's refusal, whose class a rerun cannot restore",
-  REFUSAL_COUNT_UNREADABLE: "An encryption key is gone, so the next call reuses the provider's first idempotency key",
+  REFUSAL_COUNT_UNREADABLE:
+    "An encryption key is gone, so the next call reuses the provider's first idempotency key",
   REFUSAL_REPLACED: 'A method threw another error after a refusal, and may have left a reservation in place',
   REFUSAL_RETURNED: 'A method caught a refusal and returned, so the refusal is stored as its result',
   STEPS_NAMESPACE_MISSING: 'Steps have no `namespace`, so another environment could finish these payments',
@@ -86,7 +96,8 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   STEP_KEY_TTL_MISSING: "A step has `onUnknown: 'rerun'` without `keyTtlMs`, so a late rerun could pay twice",
   STEP_RESULT_OMITTED: "A step's result cannot be stored, so a rerun must ask the provider or an operator",
   STEP_SKIPPED: 'A rerun has skipped a step or transaction that was already done',
-  WRITE_BEFORE_STEP: 'A method writes outside `attempt.transaction()` before a step, so a rerun repeats the write',
+  WRITE_BEFORE_STEP:
+    'A method writes outside `attempt.transaction()` before a step, so a rerun repeats the write',
 
   // Databases and transactions
   CASCADE_UNGUARDED: 'A foreign key rule writes a fenced table without its lock',
@@ -98,22 +109,27 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   NAMESPACES_DIFFER: 'Programs with two namespaces fence one table, so their locks do not exclude each other',
   READ_BEFORE_LOCK: 'A write under a lock may use a value that was read before the lock',
   REPLICA_MODE_IGNORED: 'This TypeORM ignores `replication.defaultMode`, so a new owner may read old rows',
-  RESUME_BY_CONTEXT: "A call got a transaction's lock only because it runs in that transaction's async context",
+  RESUME_BY_CONTEXT:
+    "A call got a transaction's lock only because it runs in that transaction's async context",
   RESUME_GUESSED: "A call got a transaction's lock on a guess, and never used that transaction",
   STALE_WRITE_PASSED: 'Observing mode let a stale write pass',
   TRANSACTION_UNPROTECTED: 'A call ended inside `@Transactional()`, which lacks its setup for this library',
   TRANSACTION_UNTRACKED: 'A call began inside a transaction whose COMMIT the library cannot see',
   TYPEORM_HOOK_MISSING: 'This version of TypeORM does not call a hook of the guard',
   VIEW_UNCHECKED: 'The guard cannot verify that a view would reject a stale write',
-  WRITE_IN_OUTER_TRANSACTION: 'A locked call runs in an outer transaction, which may have read its rows before the lock',
-  WRITE_IN_WRONG_TRANSACTION: 'A write to a fenced entity ran in a transaction that its lock does not protect',
+  WRITE_IN_OUTER_TRANSACTION:
+    'A locked call runs in an outer transaction, which may have read its rows before the lock',
+  WRITE_IN_WRONG_TRANSACTION:
+    'A write to a fenced entity ran in a transaction that its lock does not protect',
   WRITE_UNGUARDABLE: 'A write to a fenced entity, such as raw SQL, could not be checked',
   WRITE_WITHOUT_LOCK: 'A write to a fenced entity did not hold its lock',
 
   // Scheduled jobs and leaders
-  CRON_JOB_UNREADABLE: 'This version of `cron` is not supported, so its jobs are not recovered, and raise no alert',
+  CRON_JOB_UNREADABLE:
+    'This version of `cron` is not supported, so its jobs are not recovered, and raise no alert',
   DYNAMIC_JOB_NOT_LOCKED: 'A dynamic job only calls a locked method, so each replica runs it in turn',
-  JOB_ARGUMENTS_DROPPED: 'A decorator above `@Locked` may drop arguments, and every replica would then run the job',
+  JOB_ARGUMENTS_DROPPED:
+    'A decorator above `@Locked` may drop arguments, and every replica would then run the job',
   JOB_IDEMPOTENT_NOT_LOCKED: 'A job has one `@Idempotent` key for all ticks, so later ticks do nothing',
   JOB_INTERVAL_LONG: 'An interval is an hour or more, so frequent deploys keep it from running',
   JOB_NAME_SHARED: 'Several dynamic jobs have one name, so only one of them runs each tick',
