@@ -176,3 +176,23 @@ describe('a call that waits for its own chain', () => {
     expect(warnings(bench).map(({ key }) => key)).toEqual(['invoice:1', 'order:1']);
   });
 });
+
+describe('a reentrant call that waits for a parallel one', () => {
+  it.each([
+    [800, 'raise the option waitMs'],
+    [120_000, 'Await them one after another'],
+  ])('with waitMs %d is advised: %s', async (waitMs, advice) => {
+    const { clock, locks } = lockBench();
+    const call = locks.withLock(KEY, async (lease) => {
+      let finish!: () => void;
+      const first = locks.withLock(KEY, { lease }, () => new Promise<void>((resolve) => (finish = resolve)));
+      const second = await outcomeOf(locks.withLock(KEY, { lease, waitMs }, () => undefined));
+      finish();
+      await first;
+      return second;
+    });
+    await settled();
+    await clock.advance(60_000);
+    expect(await call).toMatchObject({ code: 'LOCK_TIMEOUT', message: expect.stringContaining(advice) });
+  });
+});

@@ -11,6 +11,8 @@ import { whyEnded } from '../leases/passed-leases.js';
  * passed the wrong lease could wait for itself for ever.
  */
 const LONGEST_TURN_WAIT_MS = 60_000;
+const AT_LIMIT_ADVICE =
+  'Calls that share a lease wait for each other for at most a minute. Await them one after another.';
 
 interface ReentrantCall {
   readonly lease: Lease;
@@ -32,7 +34,10 @@ export async function runReentrant<T>(
   const waitMs = givenWaitMs ?? (advice ? request.timing.waitMs : LONGEST_TURN_WAIT_MS);
   const timeoutMs = Math.min(waitMs, LONGEST_TURN_WAIT_MS);
   const own = await lease.join({ timeoutMs, signals: signal ? [signal, lease.signal] : [lease.signal] });
-  if (own === 'timed-out') throw turnTookTooLong(request, timeoutMs, advice);
+  if (own === 'timed-out') {
+    const adviceAtLimit = timeoutMs === LONGEST_TURN_WAIT_MS ? AT_LIMIT_ADVICE : undefined;
+    throw turnTookTooLong(request, timeoutMs, advice ?? adviceAtLimit);
+  }
   if (own === 'aborted') {
     signal?.throwIfAborted();
     throw whyEnded(lease) ?? lease.signal.reason;
