@@ -61,6 +61,14 @@ const SECTIONS = {
   '`memoryIdempotencyStore()`': ['MemoryIdempotencyStoreOptions'],
 };
 
+/** An introduction for each section whose heading does not say when to use the function. */
+const INTRODUCTIONS = new Map([
+  [
+    '`storesAt()`',
+    '`storesAt(url, options)` creates the stores for [a lock outside Nest](patterns.md#a-lock-outside-nest).\n\n',
+  ],
+]);
+
 const HIDDEN_TAGS = ['deprecated', 'internal'];
 const TYPE_FORMAT = ts.TypeFormatFlags.NoTruncation | ts.TypeFormatFlags.UseSingleQuotesForStringLiteralType;
 const PRINTER = ts.createPrinter({ removeComments: true });
@@ -134,7 +142,7 @@ function section(heading, options, described) {
     }
   }
   for (const [earlier, names] of shared) entries.push(`- ${names.join(', ')}: see ${earlier}.`);
-  return `\n## ${heading}\n\n${entries.join('\n')}\n`;
+  return `\n## ${heading}\n\n${INTRODUCTIONS.get(heading) ?? ''}${entries.join('\n')}\n`;
 }
 
 /**

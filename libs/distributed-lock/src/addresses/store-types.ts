@@ -102,12 +102,13 @@ export interface StoreUrl extends StoreUrlOptions {
 /** Options of {@link storesAt}. */
 export interface StoresAtOptions extends StoreUrlOptions {
   /**
-   * SQL: `true` creates missing tables when the store opens. By default, a missing table makes `open()` fail, with an
-   * error that names the migration to run. SQLite always creates its tables.
+   * SQL: `true` creates missing tables when the store opens. By default, a missing table makes `LockService.open()`
+   * fail, with an error that names the migration to run. SQLite always creates its tables.
    */
   readonly createTables?: boolean;
   /**
-   * SQL: how long `open()` waits for a migration that is still creating the tables, before it fails. Default 10 000.
+   * SQL: how long `LockService.open()` waits for a migration that is still creating the tables, before it fails.
+   * Default 10 000.
    */
   readonly migrationMs?: number;
 }

@@ -133,8 +133,9 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    *
    * - `true`: the outcome `not-started` (HTTP 423). The client can retry with the same key.
    * - `false`: the outcome `unknown` (503). The attempt counts as crashed, so `onCrash` decides what a retry does.
-   * - The default is false under `strict`. Without `strict`, it is true if the method's source code begins with the
-   *   nested call.
+   * - The default is false under `strict`. Without `strict`, the library guesses from the method's source code: a body
+   *   such as `return this.orders.pay(id)` counts as true, and one that first assigns a property or calls another
+   *   service counts as false. Set the option instead of relying on the guess.
    */
   readonly onlyDelegates?: boolean;
   /**
@@ -154,8 +155,11 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly finalErrors?: FinalErrors;
   /**
    * The classes allowed in the result, besides TypeORM entities, BSON values and the `Decimal` of Prisma or decimal.js.
-   * List them by name: `{ Money: { type: Money } }`. A result with instances of other classes is not stored, so retries
-   * get `IDEMPOTENCY_RESULT_OMITTED`. A route's response is stored as the bytes that were sent, so it needs no entry.
+   * List them as `{ Money: { type: Money } }`. Records store the entry's name, so never change it. A replay restores
+   * the enumerable properties, without calling the constructor. If the class has private fields, add
+   * `store: (money) => (money as Money).cents` and `revive: (cents: number) => new Money(cents)` to its entry. A result
+   * with instances of unlisted classes is not stored, so retries get `IDEMPOTENCY_RESULT_OMITTED`. A route's response
+   * is stored as the bytes that were sent, so it needs no entry.
    */
   readonly classes?: ResultClasses;
   /**
@@ -206,7 +210,7 @@ export interface IdempotencyDefaults {
   readonly waitMs?: number;
   /**
    * After this many attempts, a crashed call is not run again and its outcome stays unknown. An operator must then
-   * check what the call did, and settle it. The command `show KEY` prints how. Default 5.
+   * check what the call did, and settle it. `npx nestjs-distributed-lock show KEY` prints how. Default 5.
    */
   readonly maxAttempts?: number;
   /**
@@ -223,8 +227,8 @@ export interface TransactionalOptions {
    *
    * - `'first'` (default): before the transaction. Duplicates see the claim at once and hold no connection. After a
    *   crash, retries are blocked for up to `leaseMs`.
-   * - `'inside'`: in the transaction. A crash rolls back everything at once. The claim is invisible until the commit,
-   *   so keep the work short.
+   * - `'inside'`: in the transaction. A crash rolls back everything at once. Keep the work short: a duplicate cannot
+   *   see the claim before the commit, so while it waits, it polls by beginning one transaction after another.
    */
   readonly claim?: 'first' | 'inside';
   /** The isolation level. Default: that of the DataSource or database. */

@@ -34,7 +34,8 @@ export interface StepOptions<T> {
    * refusal, the error keeps its class, so `instanceof` works.
    *
    * - If a request times out and its repeat is refused, the step stays unknown, because the first request may have
-   *   succeeded. Set `isStoredRefusal` for the errors that rule this out.
+   *   succeeded. If the provider stores an error under the key and replays it, as with a card decline, return true for
+   *   it from `isStoredRefusal`. The step then counts as refused.
    */
   readonly refusals?: readonly ErrorClass[];
   /**

@@ -55,8 +55,8 @@ export interface IdempotentOptions extends Omit<
    * - If the client sends the key to a route or resolver, the function gets the request:
    *   `(request) => request.user.id`. Otherwise it gets the method's arguments.
    * - By default, a key written in the decorator, such as `'order:<id>'`, has one record for all users.
-   * - Any other key by default uses the `caller` of `forRoot({ idempotency })`, or else the id of the current request's
-   *   user.
+   * - Any other key by default uses the `caller` of `forRoot({ idempotency })`, or else `request.user.id` or
+   *   `request.user.sub`. If your login keeps the id elsewhere, set `caller`, or users may get each other's results.
    */
   readonly caller?: 'anybody' | UserFunction<string | number | undefined>;
   /**

@@ -146,8 +146,9 @@ export interface GuardOptions {
    * slow service.
    *
    * - On PostgreSQL, the session is ended only if it blocks the next owner, by default after one second.
-   * - On MariaDB and MySQL, behind a pooler, and in `fencedTransaction()`, the server ends the session even if nobody
-   *   waits. The default there is two thirds of `ttlMs`. MariaDB and MySQL count in whole seconds.
+   * - The server ends the session even if nobody waits in each of three cases: on MariaDB or MySQL, behind a pooler
+   *   such as PgBouncer, and in `fencedTransaction()`. The default there is two thirds of `ttlMs`. MariaDB and MySQL
+   *   count in whole seconds.
    * - If you leave the option unset, a transaction that you begin with TypeORM reaches the limit only if its process is
    *   paused. In `fencedTransaction()`, `attempt.transaction()` and `transactional` calls, a slow `await` reaches it
    *   too, so call slow services before these transactions.
@@ -168,8 +169,8 @@ export interface GuardOptions {
   readonly tenant?: string;
   /**
    * `true` makes PostgreSQL plan each guarded write only once per connection, which saves most of the guard's cost. Set
-   * it if the database limits your throughput. It is ignored behind a pooler, or if a fenced entity has a `real`
-   * column. Default false.
+   * it if the database limits your throughput. It is ignored behind a pooler such as PgBouncer, or if a fenced entity
+   * has a column of type `real` or `float4`. Default false.
    *
    * - Restart your replicas after a migration that changes the type of a column. Otherwise each prepared statement that
    *   uses the column can fail on its next use in each replica, and is then prepared anew.
@@ -196,8 +197,9 @@ export interface GuardOptions {
   readonly resume?: 'explicit' | 'guess';
   /**
    * Set it if you use `@Transactional()`: `() => txHost.tx` for nestjs-cls, or `() => dataSource.manager` for
-   * typeorm-transactional. A transaction that began before a lock keeps that lock until COMMIT. With this option, a
-   * second locked call in that transaction reuses the lock, although you pass it no manager.
+   * typeorm-transactional. Inject the `TransactionHost` or the `DataSource` with
+   * `forRootAsync({ inject, useFactory })`. A transaction that began before a lock keeps that lock until COMMIT. With
+   * this option, a second locked call in that transaction reuses the lock, although you pass it no manager.
    *
    * - The function is called before each lock. Outside a transaction, it must return undefined or a plain manager, and
    *   must not throw.

@@ -21,8 +21,8 @@ export interface SqlStoreOptions {
   readonly poolSize?: number;
   /**
    * Also takes an advisory lock (PostgreSQL) or a named lock (MySQL) for each key, so that the lock shows in the
-   * server's own views. This needs a direct connection to the primary, without a pooler. Default: true for
-   * `postgres+advisory:` and `mysql+getlock:` URLs, otherwise false.
+   * server's own views. This needs a direct connection to the primary, without a pooler such as PgBouncer. Default:
+   * true for `postgres+advisory:` and `mysql+getlock:` URLs, otherwise false.
    */
   readonly sessionLocks?: boolean;
 }
