@@ -40,6 +40,10 @@ async function main(args: readonly string[]): Promise<number> {
       process.stderr.write(`invoices skipped as paid, void or otherwise not due: ${count}\n`),
     onPartlyPaid: (count) =>
       process.stderr.write(`partly paid invoices, of which only the rest is charged: ${count}\n`),
+    onIgnored: (headers) =>
+      process.stderr.write(
+        `columns not read: ${headers.join(', ')}; if one holds payments, name it "Amount paid" or "Amount due"\n`,
+      ),
   });
   const { servePort: port } = options;
   return port === null ? settle(options, invoices) : serve({ ...options, port }, invoices);

@@ -6,7 +6,7 @@ import { normalized, statusReaderFor } from './exported-status.js';
 export interface ExtraColumn {
   readonly header: string;
   readonly index: number;
-  readonly kind: (typeof KINDS)[number][0] | 'other';
+  readonly kind: (typeof KINDS)[number][0] | 'status';
 }
 
 export interface ExtraCell {
@@ -26,7 +26,7 @@ export class PaymentCellError extends Error {
 }
 
 const NAMES_PAID =
-  /(?<!un|not|tobe)(paid|settled|[bg]ezahlt)|payments?(date|made|received)|datepayment|payé|réglé|paga[dt]o|betaald|入金|支払済/;
+  /(?<!un|not|tobe)(paid|settled|[bg]ezahlt)|(amount|amt)pd|payments?(date|made|received)|datepayment|payé|réglé|paga[dt]o|(^|valor|total)pago$|betaald|betal[dt]|płacon|оплачен|入金|支払済|已支?付|已收/;
 
 /**
  * The first pattern that matches a normalized header decides. Only `paid` and `rest` change an amount. The others are
@@ -48,7 +48,7 @@ const KINDS = [
   ],
   [
     'maybe-rest',
-    /balance|outstanding|remaining|(un|not|tobe)(paid|settled|[bg]ezahlt)|owed|owing|amountdue|^due$|offen|restbetrag|saldo|solde|残高/,
+    /balance|outstanding|remaining|(un|not|tobe)(paid|settled|[bg]ezahlt)|owed|owing|amountdue|^(still|net)?due$|^(left)?topay$|^open$|offen|restbetrag|^rest(e|$)|restant|saldo|solde|(im|non)(payé|paga[dt]o)|pendiente|openstaand|onbetaald|^[ou]betal[dt]|nie(za|o)płacon|неоплачен|остаток|残高|未(入金|支?付|払|收)/,
   ],
   ['maybe-paid', NAMES_PAID],
   [
@@ -59,20 +59,21 @@ const KINDS = [
 
 const SAYS_NOTHING = /^(0*|no|n|false|none|null|na|unpaid|notpaid|nein|non)$/;
 const SAYS_PAID =
-  /^((already|fully|part|partly|partially|pre)?paid(infull|(on)?\d.*)?|settled|bezahlt|payée?|paga[dt][oa]|betaald|支払済み?)$/;
+  /^((already|fully|part|partly|partially|pre)?paid(infull|incash|(by|via|with|(on)?\d).*)?|settled|(teil(weise)?)?bezahlt|(partiellement)?payée?|paga[dt][oa]|pago|betaald|betal[dt]|(za|o)płacon[aoe]|оплачен[ао]?|支払済み?|已支?付款?)$/;
+const SAYS_PARTLY_PAID = /^(part|partly|partially)paid$/;
 /** A number with or without a currency, but no date. */
 const AMOUNT = /^(?!\d+\.\d\d?\.\d+$)\D{0,5}\d[\d\s.,'’]*\D{0,5}$/;
 /** Spreadsheets show zero as a dash in their accounting format. */
 const ZERO = /^(?:\p{Sc}|[A-Z]{3})?\s*(?:[-–—]|0+(?:[.,]0+)?)\s*(?:\p{Sc}|[A-Z]{3})?$/u;
 
-/** The columns that {@link amountLeft} must see: all but those of the invoice and its status. */
+/** The columns that {@link amountLeft} must see: all but those of the invoice. */
 export function extraColumns(
   headers: readonly string[],
   isOfInvoice: (header: string) => boolean,
 ): ExtraColumn[] {
   return headers.flatMap((header, index) => {
-    if (isOfInvoice(header) || statusReaderFor(header)) return [];
-    const kind = kindOf(normalized(header));
+    if (isOfInvoice(header)) return [];
+    const kind = statusReaderFor(header) ? 'status' : kindOf(normalized(header));
     return { header: header.trim() || `column ${index + 1}`, index, kind };
   });
 }
@@ -87,6 +88,7 @@ export function paymentCells(columns: readonly ExtraColumn[], fields: readonly s
   return columns
     .map((column) => ({ column, text: (fields[column.index] ?? '').normalize('NFKC').trim() }))
     .filter(({ column: { kind, header }, text }) => {
+      if (kind === 'status') return SAYS_PARTLY_PAID.test(normalized(text));
       if (kind === 'rest' || SAYS_PAID.test(normalized(text))) return true;
       if (kind === 'maybe-rest') {
         if (AMOUNT.test(text) || ZERO.test(text) || /^(no?|false|nein|non)$/i.test(text)) return true;
@@ -142,6 +144,13 @@ export function amountLeft(
   }
   for (const cell of left > 0n ? cells.filter(({ column }) => !hasAmounts(column)) : []) {
     const { kind, header } = cell.column;
+    if (SAYS_PARTLY_PAID.test(normalized(cell.text))) {
+      if (left < total.amountMinor) continue;
+      throw new PaymentCellError(
+        cell,
+        'does not say how much is left; enter that in a column "Amount due", or what is paid in "Amount paid"',
+      );
+    }
     const isRest = kind === 'maybe-rest' && !NAMES_PAID.test(normalized(header));
     if (isRest && AMOUNT.test(cell.text) && amountIn(cell) === left) continue;
     throw new PaymentCellError(

@@ -1,8 +1,8 @@
 // Reads the columns in which an exported CSV file says that an invoice is paid or void. Both importers skip such rows.
 
 /**
- * Reads one status cell. Returns true if the invoice is still due, and false if the cell says that it is paid or void.
- * Throws a {@link StatusError} if the cell could mean either.
+ * Reads one status cell. Returns true if the invoice or a part of it is still due, and false if the cell says that it
+ * is paid or void. Throws a {@link StatusError} if the cell could mean either. `amountLeft()` finds the part that is due.
  */
 export type StatusReader = (cell: string) => boolean;
 
@@ -21,9 +21,9 @@ interface ColumnKind {
 const COLUMN_KINDS: readonly ColumnKind[] = [
   {
     header: /^(invoice|payment)?status$/,
-    due: /^(|open|due|overdue|pastdue|unpaid|notpaid|outstanding|sent|ready|declined)$/,
+    due: /^(|open|due|overdue|pastdue|unpaid|notpaid|outstanding|sent|ready|declined|(part|partly|partially)paid)$/,
     closed: /^(paid|settled|void|voided|cancell?ed|refunded|draft|uncollectible)$/,
-    advice: 'open, paid or void',
+    advice: 'open, partly paid, paid or void',
   },
   {
     header: /^(is)?(paid|void|voided)$/,

@@ -58,8 +58,8 @@ describe('the invoice file', () => {
     });
 
     it('rejects a status that may mean either, a file with nothing due, and an id that is both paid and due', () => {
-      expect(errorFor(withColumn('Status', 'open', 'partially paid'))).toMatch(
-        /^file:3:24: Status "partially paid".*open, paid or void/,
+      expect(errorFor(withColumn('Status', 'open', 'partial'))).toMatch(
+        /^file:3:24: Status "partial".*open, partly paid, paid or void/,
       );
       expect(errorFor(withColumn('Paid', '0.50'))).toMatch(/^file:2:24: Paid "0.50".*yes or no/);
       expect(errorFor(withColumn('Status', 'paid'))).toContain('no invoice is due');
@@ -81,6 +81,8 @@ describe('the invoice file', () => {
       ['Balance', '600', '€ -', '1000'],
       ['InvoiceAmountDue', '600.00', '0.00', '1000.00'],
       ['Total paid;Amount remaining', '400;600', '1000;0', '0;1000'],
+      ['Status;Balance', 'Partially Paid;600', 'Paid;0', 'Open;1000'],
+      ['Financial status;Amount paid', 'partially_paid;400', 'paid;1000', 'pending;0'],
     ])('in %s charges only the rest', (headers, partly, fully, unpaid) => {
       const [onSkipped, onPartlyPaid] = [jest.fn(), jest.fn()];
       expect(read(withCells(headers, partly, fully, unpaid), { onSkipped, onPartlyPaid })).toMatchObject([
@@ -116,9 +118,28 @@ describe('the invoice file', () => {
       ['Credit applied', '(400.00)', 'may mean'],
       ['Payment date', '2025-01-02', 'may mean'],
       ['Offener Betrag', '0', 'may mean'],
-      ['State', 'Partially paid', 'may mean'],
+      ['Impayé', '0', 'may mean'],
+      ['未入金額', '0', 'may mean'],
+      ['Reste à payer', '600', 'may mean'],
+      ['Valor pago', '400', 'may mean'],
+      ['Zapłacono', '400', 'may mean'],
+      ['Оплачено', '400', 'may mean'],
+      ['已付金额', '400', 'may mean'],
+      ['Notes', 'paid by cheque', 'may mean'],
+      ['State', 'Partially paid', 'does not say how much'],
+      ['Status', 'partly paid', 'does not say how much'],
     ])('stops at %s "%s", and names the column', (header, cell, problem) => {
       expect(errorFor(withCells(header, cell))).toContain(`file:2:30: ${header} "${cell}" ${problem}`);
+    });
+
+    it.each(['0', ''])('stops at a partly paid invoice whose paid amount is "%s"', (paid) => {
+      expect(errorFor(withCells('Status;Amount paid', `partly paid;${paid}`))).toContain('how much is left');
+    });
+
+    it('names the columns that it has not read', () => {
+      const onIgnored = jest.fn();
+      read(withCells('Maksettu;Status;Amount paid;Note', '400;open;0;'), { onIgnored });
+      expect(onIgnored.mock.calls).toEqual([[['Maksettu', 'Note']]]);
     });
 
     it('stops if two columns disagree, or a comma splits the paid amount', () => {
@@ -143,6 +164,9 @@ describe('the invoice file', () => {
       ['Deposit', '0.00'],
       ['Saldo', '1000'],
       ['Note', 'to be paid soon'],
+      ['Forma de pago', 'tarjeta'],
+      ['Source', 'paid search'],
+      ['Reste à payer', '1000'],
     ])('charges in full beside %s "%s"', (header, cell) => {
       expect(read(withCells(header, cell))).toMatchObject([{ amountMinor: 100_000n }]);
     });

@@ -25,6 +25,8 @@ interface ReadOptions extends FileConventions {
   readonly onSkipped?: (count: number) => void;
   /** Called with the number of invoices of which only the rest is due, if there are any. */
   readonly onPartlyPaid?: (count: number) => void;
+  /** Called with the names of the columns that were not read, if there are any. One may hold payments. */
+  readonly onIgnored?: (headers: string[]) => void;
 }
 
 /**
@@ -44,7 +46,7 @@ export function readInvoiceFile(file: string, options: ReadOptions = {}): Invoic
 
 function parseInvoices(
   text: string,
-  { decimalMark, dateOrder, onSkipped, onPartlyPaid }: ReadOptions,
+  { decimalMark, dateOrder, onSkipped, onPartlyPaid, onIgnored }: ReadOptions,
 ): InvoiceLine[] {
   const table = readTable(text);
   const { rows } = table;
@@ -83,6 +85,8 @@ function parseInvoices(
     throw new ContentError(0, 'no invoice is due; each is paid, void or otherwise closed');
   if (invoices.length < rows.length) onSkipped?.(rows.length - invoices.length);
   if (partlyPaid > 0) onPartlyPaid?.(partlyPaid);
+  const ignored = table.extras.filter(({ kind }) => kind === 'other');
+  if (ignored.length > 0) onIgnored?.(ignored.map(({ header }) => oneLine(header)));
   return invoices;
 }
 

@@ -21,6 +21,7 @@ export type InvoiceRow = Readonly<Record<Column, string>> &
 export interface InvoiceTable {
   readonly delimiter: string;
   readonly rows: readonly InvoiceRow[];
+  readonly extras: readonly ExtraColumn[];
   /** Where a cell begins in the text. */
   offsetOf(row: InvoiceRow, column: Column | ExtraColumn): number;
 }
@@ -80,10 +81,11 @@ export function readTable(text: string): InvoiceTable {
   });
   if (!header || rows.length === 0)
     throw new ContentError(text.length, 'there are no invoices behind the header');
-  const { indexes } = header;
+  const { indexes, extras } = header;
   return {
     delimiter,
     rows,
+    extras,
     offsetOf: (row, column) =>
       offsetsOf(row)[typeof column === 'string' ? indexes[column] : column.index] as number,
   };
