@@ -1,4 +1,6 @@
+import { Cron } from '@nestjs/schedule';
 import { CronTime } from 'cron';
+import { Locked } from 'nestjs-distributed-lock';
 
 import {
   advance,
@@ -61,6 +63,29 @@ it('shows failures after later successes, until they are repeated, handled or to
   expect([(await unresolved(app)).at(-1), cluster.runs.length]).toEqual(['03-01T06:02 failed', 32]);
   await until('03-01T08:00:30');
   expect([await unresolved(app), (await app.jobs.history('report')).runs.length]).toEqual([[], 10]);
+});
+
+it('keeps one history for a job whose key has the planned time, and another for each region', async () => {
+  const reportFor = (region: string, work: () => unknown) => {
+    class Reports {
+      @Cron('* * * * *', { name: 'report' })
+      @Locked((plannedAt: Date) => `report:${region}:${plannedAt.getTime()}`)
+      async write(plannedAt: Date) {
+        if (plannedAt <= TICK) await work();
+      }
+    }
+    return Reports;
+  };
+  const eu = await cluster.boot(reportFor('eu', fail));
+  const us = await cluster.boot(reportFor('us', () => undefined));
+  await until('03-01T06:12:30');
+  const errorsOf = async ({ jobs }: JobReplica) =>
+    (await jobs.history('report')).runs.flatMap(({ error }) => error ?? []);
+  expect([await unresolved(eu), await errorsOf(eu), await errorsOf(us)]).toEqual([
+    ['03-01T06:00 failed'],
+    ['Error: no paper'],
+    [],
+  ]);
 });
 
 it('does not count a handled tick as a success for the ticks before it', async () => {

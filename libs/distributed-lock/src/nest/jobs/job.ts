@@ -24,6 +24,7 @@ import {
   type TickStatus,
 } from '../../core/index.js';
 import type { ScheduledFunction } from '../framework/nest-internals.js';
+import { unlessItThrows } from '../framework/unless-it-throws.js';
 import type { PlannedRun } from '../methods/scheduled-call.js';
 import { CronCalls, isCronJob, type CronJob } from './cron-job.js';
 import {
@@ -154,7 +155,7 @@ export class Job {
 
   /** @param next the job's next run, or any other */
   async history(next: PlannedRun, cronTime: CronTime | undefined): Promise<JobHistory> {
-    const { runs, openMs } = await new RunLog(this.locks, this.#tickOf(next, [])).read();
+    const { runs, openMs } = await this.#logOf(this.#tickOf(next, []), []).read();
     const open = openMs
       .map((ms) => (cronTime ? runAt(cronTime, ms) : { ...next, plannedAt: new Date(ms) }))
       .flatMap((planned) => (planned ? this.#scheduledTick(planned, [], cronTime) : []));
@@ -169,7 +170,7 @@ export class Job {
     const tick = await this.#requireUnresolved(planned, cronTime, true);
     await new TickMarkers(this.locks, tick).markHandled();
     const onRunEnded = (): Promise<void> =>
-      new RunLog(this.locks, tick).addRun({ result: 'handled', durationMs: 0 });
+      this.#logOf(tick, TIMER_ARGS).addRun({ result: 'handled', durationMs: 0 });
     await repeatTick(this.locks, { ...tick, origin: 'repeat', isConfirmed: true, onRunEnded }, () =>
       Promise.resolve(),
     );
@@ -362,10 +363,18 @@ export class Job {
       ...planned,
       ...definition.identify(planned, args),
       ...timesOf(planned, definition.everyMs !== undefined),
-      onRunEnded: (run) => new RunLog(this.locks, tick).addRun(run),
-      onMissed: () => new RunLog(this.locks, tick).addMissed(),
+      onRunEnded: (run) => this.#logOf(tick, args).addRun(run),
+      onMissed: () => this.#logOf(tick, args).addMissed(),
     };
     return tick;
+  }
+
+  /** A job's key may contain the planned time. Its ticks still share one log, which has their name at a fixed time. */
+  #logOf(tick: Tick, args: Args): RunLog {
+    const fixed = unlessItThrows(() =>
+      this.definition.identify({ plannedAt: new Date(0), everyMs: 0 }, args),
+    );
+    return new RunLog(this.locks, tick, (fixed ?? tick).name);
   }
 }
 

@@ -60,9 +60,11 @@ const MAX_HOLD_TEXT =
   'The run exceeded maxHoldMs and lost its lock. It may still be running, so check that before you repeat it. If the job needs that long, raise maxHoldMs';
 
 export class RunLog {
+  /** @param name identifies the note. It is the same for all ticks of a job */
   constructor(
     private readonly locks: LockService,
     private readonly tick: Tick,
+    private readonly name: string,
   ) {}
 
   /** The runs of the tick's job, and the planned times of the ticks that may need action. */
@@ -132,7 +134,7 @@ export class RunLog {
   }
 
   get #id(): string {
-    return sha256(this.locks.qualify(this.tick.name, this.tick.tenant));
+    return sha256(this.locks.qualify(this.name, this.tick.tenant));
   }
 
   #openTicks({ open }: StoredLog, includesOwn: boolean): StoredLog['open'] {
