@@ -6,7 +6,7 @@ import { join } from 'node:path';
 
 import type { Provider } from '@nestjs/common';
 import { Interval } from '@nestjs/schedule';
-import { Locked } from 'nestjs-distributed-lock';
+import { Locked, type DistributedLockOptions } from 'nestjs-distributed-lock';
 
 import { REPOSITORY } from '../../architecture/repository-files.js';
 import { locate } from '../../support/servers/binaries.mjs';
@@ -40,8 +40,8 @@ let scrapes: number;
 /** True if Prometheus keeps scraping a stopped replica, as with a static list of targets. */
 let keepsTargets: boolean;
 
-async function boot(jobs: Provider | Provider[], scrapeJob = 'workers') {
-  const replica = await cluster.boot(jobs);
+async function boot(jobs: Provider | Provider[], scrapeJob = 'workers', options?: DistributedLockOptions) {
+  const replica = await cluster.boot(jobs, options);
   targets.set(replica, `job="${scrapeJob}",instance="${targets.size}"`);
   await advance(2_000);
   return replica;
@@ -172,6 +172,11 @@ const CASES: [string, string[], () => Promise<unknown>][] = [
     DEAD,
     () => ((keepsTargets = true), killWorkers('workers')),
   ],
+  [
+    'has lost its workers, while a script is up',
+    DEAD,
+    () => boot(report(MONTHLY), 'scripts', { script: true }).then(() => killWorkers()),
+  ],
 
   ['succeeds on two replicas', [], () => boot(report(OFTEN)).then(() => boot(report(OFTEN)))],
   ['skips ticks with onBusy', [], () => boot(report(OFTEN, { ...SKIPS, work: slow }))],
@@ -221,10 +226,13 @@ const CASES: [string, string[], () => Promise<unknown>][] = [
   ],
 ];
 
-class LongInterval {
-  @Interval(6 * HOUR)
-  @Locked('report')
-  async write() {}
+function interval(everyMs: number) {
+  class Reports {
+    @Interval(everyMs)
+    @Locked(`every ${everyMs}`)
+    async write() {}
+  }
+  return Reports;
 }
 
 describeWithServers(['prometheus'], 'A job', () => {
@@ -244,7 +252,8 @@ describeWithServers(['prometheus'], 'A job', () => {
   );
 
   it.each([
-    ['JOB_INTERVAL_LONG', () => boot(LongInterval)],
+    ['JOB_INTERVAL_LONG', () => boot(interval(6 * HOUR))],
+    ['JOB_INTERVAL_LONG', () => boot(interval(7 * 24 * HOUR))],
     ['JOB_RUNS_ON_INIT', () => boot(report(MONTHLY, { cron: { runOnInit: true } }))],
     [
       'CRON_JOB_UNREADABLE',

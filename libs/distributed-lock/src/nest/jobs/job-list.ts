@@ -32,7 +32,7 @@ export interface JobStatus {
 
 /** A job, as the metrics and the dashboard of this process see it. */
 export interface LocalJobStatus extends JobStatus {
-  /** False if the job is disabled or stopped in this process. */
+  /** False if the job is disabled or stopped in this process, or if the process is a script. */
   readonly isEnabled: boolean;
 }
 
@@ -165,6 +165,7 @@ export class JobList {
     return found
       .map(({ names, ...one }) => ({
         ...one,
+        isEnabled: one.isEnabled && !this.locks.lifecycle.isScript,
         name: names.find((name) => counts.get(name) === 1) ?? (names.at(-1) as string),
       }))
       .sort((a, b) => a.name.localeCompare(b.name, 'en'));
