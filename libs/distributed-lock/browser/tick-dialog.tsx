@@ -53,9 +53,12 @@ export function TickDialog({
             : isRepeat
               ? [
                   <b>The job runs from its start.</b>,
-                  ' Only its completed idempotent calls are replayed. Everything else happens again.',
+                  ' Its completed perTick calls are replayed. Everything else may happen again.',
                 ]
-              : [<b>The job does not run.</b>, ' The tick counts as done, and can no longer be repeated.']}
+              : [
+                  <b>The job does not run.</b>,
+                  ' The tick counts as done, and can no longer be repeated. A payment that it has begun may still be made.',
+                ]}
         </p>
         <label>
           Reason, kept in the log
