@@ -14,7 +14,7 @@ A warning is a process warning of Node in these cases:
 
 - The library runs without Nest.
 - It is a deprecation.
-- It also has a more general code, such as \`UNFENCED_WRITE\`, and the log alone may not reach you. That is so before the boot, in tests, if your logger prints no warnings, and if you listen with \`process.on('warning')\`.
+- For a few warnings only: it is raised before the boot or in a test, your logger prints no warnings, or you listen with \`process.on('warning')\`. Such a process warning may have a more general code, such as \`UNFENCED_WRITE\`, and then names the code from this page after \`Warning code:\`. To get every warning, listen to \`LockEvents\` instead.
 
 Node prints a process warning to stderr, with its code in brackets. To hide it, pass that code: \`node --disable-warning=UNFENCED_WRITE\`.
 
