@@ -2,6 +2,7 @@
 import { type EntityManager, EntitySchema, MikroORM } from '@mikro-orm/postgresql';
 import { createNamespace, destroyNamespace } from 'cls-hooked';
 import { drizzle } from 'drizzle-orm/node-postgres';
+import { drizzle as drizzleOnPostgresJs } from 'drizzle-orm/postgres-js';
 import knex, { type Knex } from 'knex';
 import { Kysely, PostgresDialect, type Transaction as KyselyTransaction } from 'kysely';
 import {
@@ -82,6 +83,24 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
         root,
         begin: (work) => root.transaction(work),
         read: async (tx) => Number((await tx.execute(READ)).rows[0]?.['balance']),
+        write: (tx, balance) => tx.execute(writeSql(balance)),
+        derive: (tx, work) => tx.transaction(work),
+        adapter: () => drizzleAdapter(root),
+        close: () => root.$client.end(),
+      });
+    },
+  },
+  'Drizzle over postgres.js': {
+    library: 'Drizzle',
+    isProven: false,
+    hidesEnd: true,
+    tracker: 'drizzleAdapter',
+    async connect({ place }) {
+      const root = drizzleOnPostgresJs(postgres(place));
+      return typed<DrizzleTransaction<typeof root>>({
+        root,
+        begin: (work) => root.transaction(work),
+        read: async (tx) => Number((await tx.execute(READ))[0]?.['balance']),
         write: (tx, balance) => tx.execute(writeSql(balance)),
         derive: (tx, work) => tx.transaction(work),
         adapter: () => drizzleAdapter(root),

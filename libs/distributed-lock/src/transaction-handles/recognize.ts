@@ -119,7 +119,11 @@ function ofKysely(tx: Handle): Transaction | undefined {
 /** Nothing shows that a transaction of Drizzle has ended. */
 function ofDrizzle(tx: Handle): Transaction | undefined {
   const session = own(tx, 'session');
-  return isObject(session) ? { library: 'Drizzle', isProven: false, root: session } : undefined;
+  if (!isObject(session)) return undefined;
+  // On postgres.js each savepoint has its own session, and the client belongs to one transaction. Other clients are pooled.
+  const client = own(session, 'client');
+  const root = isObject(client) && own(client, 'savepoint') ? client : session;
+  return { library: 'Drizzle', isProven: false, root };
 }
 
 /** The status lags behind a failed COMMIT, and belongs to whoever has borrowed the client now. */
