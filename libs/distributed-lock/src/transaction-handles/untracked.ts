@@ -46,7 +46,7 @@ function propertiesOf(value: object): readonly string[] {
 }
 
 const throughAdapter = (adapter: string): string =>
-  `Or begin the transaction through a FencedDatabase with ${adapter}(): db.transaction(work, { requireLock: false }).`;
+  `Or begin the transaction through a FencedDatabase with ${adapter}(): db.transaction(work, { requireLock: false, isolation: 'READ COMMITTED' }).`;
 
 /** Follows the advice to begin the transaction inside the call. */
 const ADVICE: Readonly<Partial<Record<TransactionLibrary, string>>> = {

@@ -213,7 +213,10 @@ function testLibrary(row: Row, bank: ReturnType<typeof useAccount>): void {
     });
     cleanups.push(() => db.close());
     await db.open();
-    return { ...app, begin: (work) => db.transaction(work, { requireLock: false }) };
+    return {
+      ...app,
+      begin: (work) => db.transaction(work, { requireLock: false, isolation: 'READ COMMITTED' }),
+    };
   }
 
   if (!row.tracker) return;
