@@ -1,6 +1,9 @@
 /* Locks of two namespaces do not exclude each other, so a program warns if another namespace fences its table. */
+import { setTimeout as sleep } from 'node:timers/promises';
+
 import { LockService, type LockServiceOptions, memoryStore } from 'nestjs-distributed-lock';
 import { FencedDatabase, pgAdapter } from 'nestjs-distributed-lock/orm';
+import { sqlDatabase } from 'nestjs-distributed-lock/sql';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 import {
   createFenceTable,
@@ -159,11 +162,12 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
     expect(await admin.query('SELECT key FROM lock_fence')).toEqual([{ key: 'api:account:1' }]);
   });
 
-  async function bootAdapter(options: Partial<LockServiceOptions>) {
+  async function bootAdapter(options: Partial<LockServiceOptions>, connectMs = 0) {
+    const direct = sqlDatabase(database.place);
     const [locks, pool] = [locksOf(options), new pg.Pool({ connectionString: database.place })];
     const db = new FencedDatabase({
       adapter: pgAdapter(pool),
-      database: pool,
+      database: { ...direct, openPool: (size: number) => sleep(connectMs).then(() => direct.openPool(size)) },
       keys: ['account:<accountId>'],
       locks,
     });
@@ -171,6 +175,13 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
     await db.open();
     return locks;
   }
+
+  it('warn even if a new connection takes longer than a statement may', async () => {
+    const api = await bootAdapter({ namespace: 'api' });
+    await bootAdapter({ namespace: 'worker' }, 1_100);
+    await runFor2Minutes(api);
+    expect(warnings).toHaveLength(1);
+  });
 
   it.each([
     ['both have', bootAdapter, bootAdapter],

@@ -32,7 +32,13 @@ export class SignatureRows implements SignatureStore {
     const sql = `INSERT INTO ${fenceTable(this.database)} (${key}, store_id, token, owner_id) VALUES ${rows.join(', ')} ${replace}`;
     // The pool of the fence stays closed in a replica that never locks.
     const connection = new OwnConnections(this.database, 1);
-    await connection.run(TIMEOUT_MS, (session) => session.query(sql)).finally(() => connection.close());
+    try {
+      // Nothing repeats this write, so a slow login must not use up its time.
+      await connection.open();
+      await connection.run(TIMEOUT_MS, (session) => session.query(sql));
+    } finally {
+      await connection.close();
+    }
   }
 
   async read(subjects: readonly string[]): Promise<readonly Signature[]> {
