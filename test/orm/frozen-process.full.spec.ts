@@ -9,13 +9,11 @@ import type { FrozenOrder, Moment } from './frozen-process.js';
 import { driver, LIBRARIES, runsOn } from './libraries.js';
 
 const MOMENTS: readonly Moment[] = ['before', 'inside', 'at the end'];
+const KINDS = ['postgres', 'mariadb', 'mysql'] as const;
 
-describeOnDatabases(['postgres', 'mariadb'], 'two processes with each library', (_start, _dialect, kind) => {
+describeOnDatabases(KINDS, 'two processes with each library', (_start, _dialect, kind) => {
   const bank = new Bank(kind, driver);
-  // Only Jest loads the generated client of Prisma. contract.ts freezes its connection instead.
-  const names = ['the driver', ...Object.keys(LIBRARIES)].filter(
-    (name) => name !== 'Prisma' && runsOn(name, kind),
-  );
+  const names = ['the driver', ...Object.keys(LIBRARIES)].filter((name) => runsOn(name, kind));
 
   function start(libraries: FrozenOrder['libraries']) {
     const child = startStopping<string[]>(join(__dirname, 'frozen-process.ts'), {

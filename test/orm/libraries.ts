@@ -1,5 +1,3 @@
-import { join } from 'node:path';
-
 import type * as Mikro from '@mikro-orm/postgresql';
 import type { Dialect } from 'kysely';
 import { createPool } from 'mysql2/promise';
@@ -147,9 +145,7 @@ interface PrismaTx {
 
 export const prisma: Library = async (url, kind, size) => {
   const { generatedPrismaClient } = await import('./prisma-client.js');
-  const { PrismaClient } = await import(
-    join(generatedPrismaClient(kind === 'postgres' ? 'postgresql' : 'mysql'), 'client.ts')
-  );
+  const { PrismaClient } = await import(generatedPrismaClient(kind === 'postgres' ? 'postgresql' : 'mysql'));
   const adapter =
     kind === 'postgres'
       ? new (await import('@prisma/adapter-pg')).PrismaPg({ connectionString: url, max: size })

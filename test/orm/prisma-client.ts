@@ -2,6 +2,8 @@ import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
+import { buildSync } from 'esbuild';
+
 import { readJson, run } from '../packaging/packed-library.js';
 
 const REPOSITORY = join(import.meta.dirname, '../..');
@@ -26,7 +28,7 @@ export function prismaGenerate(schema: string, cwd: string): void {
   );
 }
 
-/** The folder of a generated client with the models `Account` and `Payment`. It is cached. */
+/** A generated client with the models `Account` and `Payment`, as one file that also loads outside Jest. It is cached. */
 export function generatedPrismaClient(provider: 'postgresql' | 'mysql'): string {
   const schema = `generator client {
     provider = "prisma-client"
@@ -55,20 +57,28 @@ export function generatedPrismaClient(provider: 'postgresql' | 'mysql'): string 
   }`;
   const { version } = readJson('node_modules/prisma/package.json');
   const cache = join(REPOSITORY, '.cache/prisma');
-  const folder = join(cache, createHash('sha256').update(`${version} ${schema}`).digest('hex').slice(0, 12));
-  if (existsSync(folder)) return folder;
+  const digest = createHash('sha256').update(`${version} ${schema}`).digest('hex').slice(0, 12);
+  const file = join(cache, `${digest}.cjs`);
+  if (existsSync(file)) return file;
   mkdirSync(cache, { recursive: true });
-  const draft = mkdtempSync(`${folder}-`);
+  const draft = mkdtempSync(`${file}-`);
   try {
     writeFileSync(join(draft, 'schema.prisma'), schema);
     prismaGenerate('schema.prisma', draft);
-    renameSync(join(draft, 'generated'), folder);
-  } catch (error) {
-    if (!existsSync(folder)) throw error; // otherwise another worker was faster
+    buildSync({
+      entryPoints: [join(draft, 'generated/client.ts')],
+      outfile: join(draft, 'client.cjs'),
+      bundle: true,
+      platform: 'node',
+      packages: 'external',
+      supported: { 'dynamic-import': false },
+      logLevel: 'error',
+    });
+    renameSync(join(draft, 'client.cjs'), file); // other workers may read it at any time
   } finally {
     rmSync(draft, { recursive: true });
   }
-  return folder;
+  return file;
 }
 
 /** The generated types exist only at run time. */
@@ -76,9 +86,7 @@ export function generatedPrismaClient(provider: 'postgresql' | 'mysql'): string 
 export type PrismaClient = any;
 
 export async function prismaClientAt(url: string, dialect: string): Promise<PrismaClient> {
-  const generated = await import(
-    join(generatedPrismaClient(dialect === 'postgres' ? 'postgresql' : 'mysql'), 'client.ts')
-  );
+  const generated = await import(generatedPrismaClient(dialect === 'postgres' ? 'postgresql' : 'mysql'));
   const adapter =
     dialect === 'postgres'
       ? new (await import('@prisma/adapter-pg')).PrismaPg({ connectionString: url })
