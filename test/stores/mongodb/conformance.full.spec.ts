@@ -28,6 +28,14 @@ describeWithServers(['mongodb'], 'MongoDB', () => {
     await set.stop();
   });
 
+  it.each([
+    'readPreference=secondary',
+    'readpreference=secondary&maxStalenessSeconds=90&readPreferenceTags=dc:a&readPreferenceTags=dc:b&w=1',
+  ])('connects without a secondary, although the URL has %s', async (parameters) => {
+    const store = mongodbStore({ database: set.url.replace('?', `?${parameters}&`) });
+    await expect(opened(store).finally(() => store.close())).resolves.toBe(store);
+  });
+
   describe("as an idempotency store, on the application's client", () => {
     itKeepsRecords(() => ({
       connect: () => opened(mongodbIdempotencyStore({ database: client })),

@@ -30,6 +30,7 @@ export const COMMANDS_AT_ONCE = 32;
 const CONNECT_TIMEOUT_MS = 5_000;
 /** A document is deleted this long after it has expired. Tokens rise unless the server's clock falls back by more. */
 const KEEP_EXPIRED_SECONDS = 3_600;
+const READ_PREFERENCE = /(?<=[?&])(?:readPreference(?:Tags)?|maxStalenessSeconds)=[^&]*&?/gi;
 
 export interface Hello {
   readonly setName?: string;
@@ -184,7 +185,10 @@ export class MongoServer {
     const timeouts = { connectTimeoutMS: CONNECT_TIMEOUT_MS, serverSelectionTimeoutMS: CONNECT_TIMEOUT_MS };
     let client: DriverClient | undefined;
     try {
-      client = new MongoClient(url, { ...timeouts, ...(this.tls && { tls: true, ...this.tls }) });
+      client = new MongoClient(withoutReadPreference(url), {
+        ...timeouts,
+        ...(this.tls && { tls: true, ...this.tls }),
+      });
       await client.connect();
       return client;
     } catch (error) {
@@ -196,6 +200,11 @@ export class MongoServer {
       throw connectionFailure(this.name, error, this.#secrets);
     }
   }
+}
+
+/** `connect()` waits for a member that matches the read preference, although each command goes to the primary. */
+function withoutReadPreference(url: string): string {
+  return url.replace(/\?.*/, (query) => query.replace(READ_PREFERENCE, ''));
 }
 
 function requireConnection(source: MongoConnection | undefined): MongoConnection {
