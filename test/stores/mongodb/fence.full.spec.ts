@@ -315,6 +315,28 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
     await expect(other.deposit(id, 1)).rejects.toThrow('Tokens of two stores');
   });
 
+  it.each([
+    ['commitTransaction', () => Promise.resolve(), 'did not confirm the commit'],
+    ['abortTransaction', () => Promise.reject(new Error('declined')), 'declined'],
+  ])('is ended by the next owner if its %s never arrives', async (command, end, message) => {
+    const owner = await openBank(set.url);
+    opened.atEnd(() => owner.close());
+    await failCommits('alwaysOn', { failCommands: [command], closeConnection: true });
+    const call = owner.transact(id, (session) => owner.add(id, 100, session).then(end));
+    await expect(call).rejects.toThrow(message);
+    await set.admin({ configureFailPoint: 'failCommand', mode: 'off' });
+    await other.locks.withLock(key, { waitMs: 20_000 }, () =>
+      other.db.transaction((session) => other.add(id, 1, session)),
+    );
+    expect(await other.balanceOf(id)).toBe(1);
+  });
+
+  it('leaves no session listed after a commit or a rollback', async () => {
+    await other.deposit(id, 1);
+    await expect(other.transact(id, () => Promise.reject(new Error('no')))).rejects.toThrow('no');
+    expect(await other.client.db().collection('lock_session').countDocuments({ 'owners.key': key })).toBe(0);
+  });
+
   it('checks every key of a lock on several keys', async () => {
     const call = other.locks.withLock(['account:0', key], async () => {
       await other.locks.acceptToken({ key, token: (Date.now() + 1_000) * 1_000 });

@@ -50,6 +50,8 @@ export interface Surroundings {
 
 export class MongoTransaction {
   readonly #scope = newScope();
+  /** The server has confirmed neither the commit nor the rollback, so a successor may have to end the transaction. */
+  #mayBeOpen = false;
 
   constructor(
     private readonly surroundings: Surroundings,
@@ -61,12 +63,12 @@ export class MongoTransaction {
     const { connection, fence } = this.surroundings;
     const guarded = guardedSession(this.session, this.#scope, () => this.#beforeCommand());
     fence.locks.fences.ambient.track(guarded);
-    let unregister: (() => Promise<void>) | undefined;
+    let unregister: ((mayBeOpen: boolean) => Promise<void>) | undefined;
     try {
       unregister = await fence.documents.register(this.session, this.held.owners, TIMEOUT_MS);
       return await throughMongoose(connection, guarded, () => this.#transact(guarded, work));
     } finally {
-      await unregister?.();
+      await unregister?.(this.#mayBeOpen);
       await this.session.endSession();
     }
   }
@@ -97,7 +99,7 @@ export class MongoTransaction {
       return await result;
     } catch (error) {
       scope.fail(error);
-      if (scope.isActive) await this.#abort();
+      if (scope.isActive) this.#mayBeOpen = !(await this.#rollBack());
       scope.finish();
       throw await this.#explain(error);
     } finally {
@@ -175,10 +177,25 @@ export class MongoTransaction {
           this.#scope.finish('rolled-back');
           throw Object.assign(new RolledBackAtCommitError(ROLLED_BACK), { cause });
         }
-        if (attempt === COMMIT_ATTEMPTS) throw markOutcomeUnknown(new Error(UNCONFIRMED, { cause }));
+        if (attempt === COMMIT_ATTEMPTS) {
+          this.#mayBeOpen = true;
+          throw markOutcomeUnknown(new Error(UNCONFIRMED, { cause }));
+        }
       }
       await pause(LONGEST_PAUSE_MS);
     }
+  }
+
+  /** True if the server has ended the transaction. The driver hides a failed abort, so a second one asks. */
+  async #rollBack(): Promise<boolean> {
+    await this.#abort();
+    const command = { abortTransaction: 1, writeConcern: { w: 1 } };
+    return this.surroundings.fence.server
+      .send(command, TIMEOUT_MS, { admin: true, session: this.session })
+      .then(
+        () => true,
+        (error: unknown) => mongoCodeOf(error) === MONGO_CODES.noSuchTransaction,
+      );
   }
 
   /** A failure is harmless, because no commit follows. */

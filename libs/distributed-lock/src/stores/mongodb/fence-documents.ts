@@ -94,14 +94,14 @@ export class FenceDocuments {
   }
 
   /**
-   * Lists a session, and resolves with the function that removes it again. The driver reuses sessions, so one that a
-   * successor may still kill is marked as dirty.
+   * Lists a session, and resolves with the function that removes it again. It stays listed if its transaction may still be
+   * open. The driver reuses sessions, so one that a successor may still kill is marked as dirty.
    */
   async register(
     session: DriverSession,
     owners: readonly Owner[],
     timeoutMs: number,
-  ): Promise<() => Promise<void>> {
+  ): Promise<(mayBeOpen: boolean) => Promise<void>> {
     const q = { _id: newOwnerId(), isDoomed: false };
     const $set = {
       session: session.id,
@@ -113,10 +113,10 @@ export class FenceDocuments {
       discard();
       throw error;
     });
-    return () =>
-      this.server.write({ delete: SESSIONS, deletes: [{ q, limit: 1 }] }, timeoutMs).then((removed) => {
-        if (removed === 0) discard();
-      }, discard);
+    return async (mayBeOpen) => {
+      const removal = { delete: SESSIONS, deletes: [{ q, limit: 1 }] };
+      if (mayBeOpen || (await this.server.write(removal, timeoutMs).catch(() => 0)) === 0) discard();
+    };
   }
 
   async #unblock(
