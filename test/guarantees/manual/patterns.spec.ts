@@ -1,6 +1,6 @@
 // Runs the code of docs/patterns.md, hand-made and ported, on two replicas.
 
-import { Logger, type INestApplicationContext, type Type } from '@nestjs/common';
+import { ConflictException, Logger, type INestApplicationContext, type Type } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import { Redis } from 'ioredis';
 import {
@@ -172,6 +172,16 @@ describeWithServers(['redis'], 'the patterns, on two replicas', () => {
     expect(work.runs).toBe(2);
   });
 
+  it.each(['OldEvents', 'Events'])('%s runs again after a failure, but not after a success', async (name) => {
+    const [a, b] = await twice(() => replica(name));
+    a.work = () => work.run().then(() => Promise.reject(new ConflictException()));
+    work.finish();
+    await expect(a.handle('42')).rejects.toThrow(ConflictException);
+    await b.handle('42');
+    await Promise.all([a.handle('42'), b.handle('42')]);
+    expect(work.runs).toBe(2);
+  });
+
   it.each(['OldRates', 'Rates'])('%s computes a missing value once', async (name) => {
     const [a, b] = await twice(() => replica(name));
     expect(
@@ -286,6 +296,16 @@ describeWithServers(['redis'], 'the patterns, on two replicas', () => {
       }
     });
 
+    it('completes a call whose lock cannot be released', async () => {
+      const mailboxes = (await boot({ store: url() }, [page.Mailboxes])).get(page.Mailboxes);
+      const call = mailboxes.sync('42');
+      await work.started();
+      proxy.cut();
+      work.finish();
+      await call;
+      expect([work.runs, await redis.exists('lock:{shop-test:sync:42}:owner')]).toEqual([1, 1]);
+    });
+
     it('throws instead of skipping', async () => {
       const mailboxes = (await boot({ store: url() }, [page.Mailboxes])).get(page.Mailboxes);
       proxy.cut();
@@ -312,6 +332,20 @@ describe('the patterns, as time passes', () => {
       await clock.advance(10_001);
     }
     expect(work.runs).toBe(6);
+  });
+
+  it('rejects a call in the last second of a cooldown, instead of waiting for its end', async () => {
+    const [a, b] = await replicas('LoginCodes');
+    work.finish();
+    await a.send('42');
+    await clock.advance(59_000);
+    const statuses = Promise.all(
+      [a, b].map((codes) => codes.send('42').catch((error: { status: number }) => error.status)),
+    );
+    await clock.advance(5_000);
+    expect([await statuses, work.runs]).toEqual([[429, 429], 1]);
+    await b.send('42');
+    expect(work.runs).toBe(2);
   });
 
   it.each([
