@@ -110,7 +110,9 @@ export const SCHEDULING_WARNINGS = {
   RUN_REPLAYED: {
     message: ({ call }: Values<'call'>) =>
       `A scheduled run called ${call}, which did nothing: it replayed a result from before this tick.`,
-    fix: 'If it should work in every tick, give it { perTick: true }, or put the period into its key.',
+    fix:
+      'If it should work in every tick, give it { perTick: true }. Or put the period into its key, and set retentionMs to ' +
+      'the time for which a tick can be repeated.',
   },
   RUN_SHARED: {
     message: ({ job, plannedAt }: Values<'job' | 'plannedAt'>) =>

@@ -44,7 +44,7 @@ export function keyedByTick(
     throw new IdempotencyKeyInvalidError(
       `${operation ?? `"${key}"`} has perTick, and was called outside a scheduled run. The work did not start. A direct call ` +
         'of a job is no scheduled run, and neither is a @Cron or @Interval method without @Locked. To allow direct calls, remove ' +
-        'perTick, and put the period into the key.',
+        'perTick, put the period into the key, and set retentionMs to the time for which a tick can be repeated.',
     );
   }
   return {
