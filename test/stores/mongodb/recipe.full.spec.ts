@@ -1,7 +1,7 @@
 import { getModelToken } from '@nestjs/mongoose';
 import { Test } from '@nestjs/testing';
 import type { ClientSession, Model } from 'mongoose';
-import { IdempotencyService, Idempotent, LockService } from 'nestjs-distributed-lock';
+import { hasCode, IdempotencyService, Idempotent, LockService } from 'nestjs-distributed-lock';
 import type { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
@@ -31,9 +31,16 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
     const id = String((await model.create({ balance: 0 }))._id);
     const balance = async () => (await model.findById(id))?.balance;
 
-    await Promise.all(
-      Array.from({ length: 20 }, (_, i) => (i % 2 ? one : other).get(Accounts).deposit(id, `d${i}`, 1)),
-    );
+    // On a busy machine, twenty deposits can take longer than the default waitMs.
+    const deposit = (i: number): Promise<void> =>
+      (i % 2 ? one : other)
+        .get(Accounts)
+        .deposit(id, `d${i}`, 1)
+        .catch((error: unknown) => {
+          if (!hasCode(error, 'LOCK_TIMEOUT')) throw error;
+          return deposit(i);
+        });
+    await Promise.all(Array.from({ length: 20 }, (_, i) => deposit(i)));
     expect(await balance()).toBe(20);
 
     // As after a crash between the commit and the record.
