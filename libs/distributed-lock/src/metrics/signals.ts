@@ -124,7 +124,8 @@ export const SIGNALS: readonly Signal[] = [
     labels: LOCK,
     help:
       'How long this process has held its oldest lock. A value that keeps rising means that work hangs. The locks of ' +
-      'scheduled runs are omitted, unless the job has maxHoldMs: Infinity.',
+      'leaders are omitted. So are those of scheduled runs, which fail by themselves if they hang, unless the job has ' +
+      'maxHoldMs: Infinity.',
     joined: 'max',
     now: ({ held, jobKeys }) =>
       held
@@ -190,10 +191,11 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'counter',
     labels: [...LOCK, 'reason'],
     help:
-      'Scheduled runs that did not happen here. Repeat one in the dashboard if its work is still needed. The template ' +
-      'is the name of the job. The reason is "no-replica" (none was up), "not-started" (an error or a busy lock kept ' +
-      'it from starting), "backlog" (100 runs were already queued), "expired" (it was found too late to start) or ' +
-      '"recovery-limit" (it was interrupted too often).',
+      'Scheduled runs that this replica gave up on, or found to be missed. If the dashboard shows one as missed and ' +
+      'its work is still needed, repeat it there. The template is the name of the job. The reason is "no-replica" ' +
+      '(none was up), "not-started" (an error or a busy lock kept it from starting), "backlog" (100 runs were already ' +
+      'queued), "expired" (it was found unfinished after half the lifetime of its marker) or "recovery-limit" (it was ' +
+      'interrupted again after five automatic repeats).',
     from: {
       'tick-missed': ({ reason, earlier = [] }) => ({ value: 1 + earlier.length, labels: { reason } }),
     },
@@ -290,7 +292,7 @@ export const SIGNALS: readonly Signal[] = [
     name: 'leader_election.is_leader',
     kind: 'gauge',
     labels: ['role'],
-    help: '1 if this process leads, 0 if it is a candidate. The sum over all processes should be 1.',
+    help: '1 if this process leads, 0 if it is a candidate. For each role, the sum over all processes should be 1.',
     joined: 'sum',
     now: ({ roles }) =>
       roles.map(({ role, state }) => ({ value: state === 'leading' ? 1 : 0, labels: { role } })),
