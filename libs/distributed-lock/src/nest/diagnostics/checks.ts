@@ -129,7 +129,8 @@ function requireManager(method: IdempotentMethod): void {
   if (method.options.transactional && !takesManager(method)) {
     reject(
       'it is transactional and takes no manager, so its writes would not be in the transaction. Add a parameter, ' +
-        '`@CurrentManager() manager?: EntityManager`, and write through it: manager.withRepository(this.payments).insert(…).',
+        '`@CurrentManager() manager?: EntityManager`, and write through it. With TypeORM, write ' +
+        'manager.withRepository(this.payments).insert(…). With a FencedDatabase, the parameter gets its tx.',
     );
   }
 }
