@@ -118,6 +118,16 @@ it('stores a success after an outage that outlasts the lock', async () => {
   expect([cluster.runs.length, await lastState(app)]).toEqual([1, 'done']);
 });
 
+it('runs each tick that was due during an outage, once the store is back', async () => {
+  await cluster.boot(report('* * * * *'));
+  const commands = failCommands('renew', 'tryAcquire', 'release');
+  await until('03-01T06:02:20');
+  expect(cluster.runs).toEqual([]);
+  for (const command of commands) command.mockRestore();
+  await until('03-01T06:02:50');
+  expect(cluster.runs.toSorted()).toEqual(['03-01T06:00', '03-01T06:01', '03-01T06:02']);
+});
+
 it('names maxHoldMs while a job outlasts it, and stores its late success', async () => {
   const app = await cluster.boot(
     report(DAILY, { work: () => sleep(3 * MINUTE), lock: { maxHoldMs: MINUTE } }),
