@@ -21,8 +21,9 @@ import { Opened } from '../../support/opened.js';
 import { seededRandom } from '../../support/seed.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
 import { NEWEST_STRICT } from '../../support/strict.js';
+import { programCount } from '../../support/suites.js';
 
-const PROGRAMS = Number(process.env['PROGRAMS'] ?? 12);
+const PROGRAMS = programCount({ short: 3, full: 12 });
 const BURSTS = 4;
 
 interface Kind {
