@@ -93,8 +93,8 @@ export interface StoreUrl extends StoreUrlOptions {
   readonly url: string | undefined;
   /**
    * SQL: creates the store's missing tables at boot, so that your migrations can run under a lock. With `false`, create
-   * them in a migration, or the boot fails. SQLite always creates them. Default: true, unless `NODE_ENV` is
-   * `production`.
+   * them in a migration, or the boot fails. `npx nestjs-distributed-lock schema postgres` (or `mysql`) prints their
+   * SQL. SQLite always creates them. Default: true, unless `NODE_ENV` is `production`.
    */
   readonly createTables?: boolean;
 }

@@ -61,7 +61,7 @@ export interface DistributedLockOptions {
    * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in
    * one transaction. That check reports a call inside a transaction whose COMMIT this library cannot see, so that a
    * lock would be released too early. Outside tests, set `outerTransaction` on a single `@Locked` or `@Idempotent`
-   * instead. Default: calls are checked.
+   * instead. Default: a warning. With `strict: '0.8'`, the call can fail instead, before its work starts.
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /**
@@ -79,8 +79,8 @@ export interface DistributedLockOptions {
    */
   readonly idempotency?: IdempotencyModuleOptions;
   /**
-   * With `false`, this process runs no `@Leading` method, and leaves the unfinished calls of
-   * `@Idempotent({ recover: true })` to other replicas. It still runs scheduled jobs. Default true.
+   * With `false`, this process takes no part in leader election, so it runs no `@Leading` method. It also leaves the
+   * unfinished calls of `@Idempotent({ recover: true })` to other replicas. It still runs scheduled jobs. Default true.
    */
   readonly campaign?: boolean;
   /**

@@ -208,14 +208,16 @@ export interface IdempotencyModuleOptions {
   readonly defaults?: IdempotencyDefaults;
   /**
    * Encrypts stored results with your functions `{ encrypt, decrypt }`. Each gets `(text, recordId)`, and returns a
-   * string or a promise of one.
+   * string or a promise of one. `encrypt` must return text without NUL characters, such as base64. Use `recordId` as
+   * additional authenticated data, as the example in docs/idempotency.md does.
    */
   readonly encryption?: ResultEncryption;
   /**
    * Returns the id of the user, so that two users who send the same key get separate records:
    * `(request) => request.user.id`. A method's own `caller` overrides it. The function gets the HTTP request, also in
-   * GraphQL, or `{ headers, user, context, data }` on other transports. `'anybody'` is for an application without
-   * authentication: all requests that send the same key share one record.
+   * GraphQL, or `{ headers, user, context, data }` on other transports. There, `data` is the payload, and `context` is
+   * the gRPC metadata, the socket, or Nest's `@Ctx()` object. `user` is what your Nest guard has set as `context.user`.
+   * `'anybody'` is for an application without authentication: all requests that send the same key share one record.
    */
   readonly caller?: CallerFunction | 'anybody';
   /**
