@@ -55,17 +55,19 @@ export interface WithLockOptions extends LockOptions {
    * `withLock(key, (lease) => withLock(key, { lease }, work))`.
    *
    * - If you pass one lease to several calls at once, as in `Promise.all()`, they run one at a time. A call that does
-   *   not get its turn within a minute fails with `LOCK_TIMEOUT`, and has not run. Its `waitMs` can shorten that
-   *   minute, but not extend it.
+   *   not get its turn within a minute fails with `LOCK_TIMEOUT`, and has not run. A `waitMs` that the call itself
+   *   passes can shorten that minute, but not extend it. The default `waitMs` applies only if you pass the outer lease
+   *   by mistake, as described next.
    * - The nested `work` gets a lease of its own. Pass that one to calls inside it. With the outer lease, such a call
    *   would wait for its own caller, and time out.
    */
   readonly lease?: Lease | undefined;
   /**
-   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. A transaction that began before a
-   * lock keeps that lock until COMMIT. Pass this option so that a second call for the same key in that transaction
-   * reuses the lock. Without it, the second call may wait for its own transaction, and fail with `LOCK_TIMEOUT`. With
-   * `@Locked`, pass the manager as an argument of the method instead.
+   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. If you take a lock inside a
+   * transaction, and the work uses that transaction, the lock stays held until COMMIT or ROLLBACK. Pass this option in
+   * each such call, so that a second call for the same key reuses the lock. Without it, the second call may wait for
+   * its own transaction, and fail with `LOCK_TIMEOUT`. With `@Locked`, pass the manager as an argument of the method
+   * instead.
    */
   readonly transaction?: object | undefined;
 }

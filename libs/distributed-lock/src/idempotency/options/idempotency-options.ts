@@ -113,14 +113,16 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   /**
    * What a retry does if an earlier attempt has an unknown outcome: it crashed, lost its lock, or failed halfway with
    * an error of this library. If your own code throws, as when a payment request times out, a retry runs the work again
-   * regardless of this option. So put such a request into `attempt.step()`. Once a step has begun, the step's
-   * `onUnknown` decides instead.
+   * regardless of this option. So put such a request into `attempt.step()`. A call that has stored steps ignores this
+   * option: a retry runs the method again, and an unknown step follows its own `onUnknown`.
    *
    * - `'rerun'` (default): run again. This is safe if every service that the work calls deduplicates by a key that you
    *   send. Send the value of an `@IdempotencyKey()` parameter, or `attempt.idempotencyKey`. It is the same in every
    *   attempt.
    * - `'reject'`: throw `IDEMPOTENCY_OUTCOME_UNKNOWN` until you settle the call with `IdempotencyService`. For the key
-   *   `order:42`, call `resolve('order:42', result)` if the work was done, and `forget('order:42')` if not.
+   *   `order:42`, call `resolve('order:42', result)` if the work was done, and `forget('order:42')` if not. For a key
+   *   from a header, pass `{ key, operation: 'POST /orders', caller: '7' }` instead, with the operation's `name` and
+   *   the user's id.
    * - A function `({ idempotencyKey }) => …` that asks the called service what the crashed attempt did.
    *   `idempotencyKey` is the value that the work gets from `@IdempotencyKey()`. Return `{ completed: result }` if the
    *   work was done, `'rerun'` if it was not, and `'reject'` if you cannot tell.
@@ -169,9 +171,11 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    */
   readonly around?: (work: () => Promise<T>) => Promise<T>;
   /**
-   * Commits the work and its result in one transaction, so its writes happen exactly once. Write through
-   * `@CurrentManager()` or `managerOf(attempt)`. The idempotency store must be the database that the work writes. Pass
-   * `true`, or `{ claim, isolation }` as described under `transactional`. Default false.
+   * Commits the work and its result in one transaction, so its writes happen exactly once. Write through a parameter
+   * `@CurrentManager() manager?: EntityManager`. In `runOnce()`, write through `managerOf(attempt)`, from
+   * `nestjs-distributed-lock/typeorm`. The idempotency store must be the database that the work writes.
+   * docs/transactions.md has the imports and the setup. Pass `true`, or an object such as
+   * `{ claim: 'inside', isolation: 'SERIALIZABLE' }`. Default false.
    */
   readonly transactional?: boolean | TransactionalOptions;
   /**

@@ -30,8 +30,9 @@ export interface StepOptions<T> {
   readonly onUnknown: 'rerun' | 'reject' | ((key: string) => StepVerdict<T> | Promise<StepVerdict<T>>);
   /**
    * The classes of the errors that prove that this request had no effect, such as `[CardDeclined, RateLimited]`. Such
-   * an error is called a refusal. If the step is sent again after a refusal, it gets a new key. If a rerun replays the
-   * refusal, the error keeps its class, so `instanceof` works.
+   * an error is called a refusal. A retry sends a refused step again, with a new key. A rerun gets the stored refusal
+   * instead if it is a recovery, or if the method caught the refusal and went on to another step or transaction. That
+   * error keeps its class, so `instanceof` works.
    *
    * - If a request times out and its repeat is refused, the step stays unknown, because the first request may have
    *   succeeded. If the provider stores an error under the key and replays it, as with a card decline, return true for
