@@ -49,8 +49,8 @@ export interface ScheduledJobOptions extends Pick<LockOptions, 'store' | 'tenant
   readonly everyMs?: number;
   /**
    * At boot, makes up for the latest run that was missed because no replica was up, if that run is at most this old.
-   * The maximum is 12 hours. It works only if you start the `CronJob`, and add it to the `SchedulerRegistry`. Default:
-   * a missed run is only reported.
+   * The maximum is 12 hours. It works only if you start the `CronJob`, and add it to the `SchedulerRegistry`. It cannot
+   * be combined with `everyMs`. Default: a missed run is only logged, as `RUN_MISSED`.
    */
   readonly catchUpMs?: number;
 }

@@ -102,9 +102,10 @@ export interface GuardOptions {
    * rejected with all three values.
    *
    * - `'refuse'` (default): it fails with `UNFENCED_WRITE`.
-   * - `'warn'`: it passes, and is logged. Use this while you add the missing locks. This value also lets a locked write
-   *   pass with a warning if it uses the wrong transaction, such as one that took its snapshot before the lock. The
-   *   other two values reject that write with `LOCK_INSIDE_TRANSACTION` or `OUTSIDE_TRANSACTION`.
+   * - `'warn'`: it passes, and is logged. Use this while you add the missing locks. It also only logs a locked write in
+   *   the wrong transaction, which the other two values reject. Examples are a write in a REPEATABLE READ transaction
+   *   that has read before the lock (`LOCK_INSIDE_TRANSACTION`), and one that bypasses the open transaction's manager
+   *   (`OUTSIDE_TRANSACTION`).
    * - `'allow'`: it passes without a report.
    */
   readonly unfencedWrites?: UnfencedWrites;
@@ -114,11 +115,12 @@ export interface GuardOptions {
    */
   readonly staleWrites?: 'refuse' | 'count';
   /**
-   * When a new owner's fencing token is stored in this database. From then on, the database rejects the writes of the
-   * lock's previous owner.
+   * Sets when a new owner's fencing token is stored in this database. From then on, the database rejects the writes of
+   * the lock's previous owner.
    *
-   * - `true` (default): before your method runs. If this database has entities for the key and is unavailable, the call
-   *   fails with `STORE_UNAVAILABLE`, even if it would not have used the database.
+   * - `true` (default): before your method runs. While this database is unavailable, a call whose lock key matches the
+   *   `@FencedBy` of one of its entities fails with `STORE_UNAVAILABLE`, even if the call would not have used the
+   *   database.
    * - `false`: before your method's first statement to this database. Set it if few calls use this database. For a
    *   database per tenant, set `tenant` instead.
    */
@@ -146,12 +148,12 @@ export interface GuardOptions {
    * slow service.
    *
    * - On PostgreSQL, the session is ended only if it blocks the next owner, by default after one second.
-   * - The server ends the session even if nobody waits in each of three cases: on MariaDB or MySQL, behind a pooler
-   *   such as PgBouncer, and in `fencedTransaction()`. The default there is two thirds of `ttlMs`. MariaDB and MySQL
-   *   count in whole seconds.
+   * - On MariaDB or MySQL, behind a pooler such as PgBouncer, or in `fencedTransaction()`, the server ends the session
+   *   even if it blocks nobody. The default there is two thirds of `ttlMs`. MariaDB and MySQL count in whole seconds.
    * - If you leave the option unset, a transaction that you begin with TypeORM reaches the limit only if its process is
-   *   paused. In `fencedTransaction()`, `attempt.transaction()` and `transactional` calls, a slow `await` reaches it
-   *   too, so call slow services before these transactions.
+   *   paused. If you set a number, a slow `await` can reach it too. In `fencedTransaction()`, `attempt.transaction()`
+   *   and `transactional` calls, a slow `await` can do so even with the default, so call slow services before these
+   *   transactions.
    * - With `false`, no session is ended, so a paused owner can block the next one.
    */
   readonly idleLimitMs?: number | false;
@@ -201,12 +203,13 @@ export interface GuardOptions {
    * `forRootAsync({ inject, useFactory })`. A transaction that began before a lock keeps that lock until COMMIT. With
    * this option, a second locked call in that transaction reuses the lock, although you pass it no manager.
    *
-   * - The function is called before each lock. Outside a transaction, it must return undefined or a plain manager, and
-   *   must not throw.
+   * - The function is called before each lock. Outside a transaction, it must return undefined or a manager that has no
+   *   transaction, such as `dataSource.manager`, and must not throw.
    * - Emit your application's events only after COMMIT. Before that, a locked listener inherits the transaction's
    *   manager, so it reuses the lock instead of waiting, and runs alongside your code.
-   * - A call that reuses the lock in this way must send its first statement through that manager. Otherwise, with
-   *   `resume: 'explicit'`, the statement fails with `OUTSIDE_TRANSACTION`.
+   * - A call that reuses the lock through `currentManager` must send its first statement through the transaction's
+   *   manager, such as `txHost.tx`. Otherwise, with `resume: 'explicit'`, the statement fails with
+   *   `OUTSIDE_TRANSACTION`.
    */
   readonly currentManager?: () => EntityManager | QueryRunner | undefined;
 }
