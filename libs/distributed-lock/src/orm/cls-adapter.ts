@@ -12,7 +12,8 @@ export interface FencedTransactionalAdapterOptions<Tx> {
   /** The injection token of the `FencedDatabase`. */
   readonly databaseToken: ProviderToken<FencedDatabase<Tx>>;
   /**
-   * The injection token of your database library's client or pool. Outside a transaction, `txHost.tx` is this client.
+   * The injection token of your database library's client or pool, such as `PrismaService`. Outside a transaction, the
+   * `TransactionHost` of nestjs-cls returns this client as its `tx`. docs/recipes/transactional.md shows the setup.
    */
   readonly clientToken: ProviderToken<unknown>;
   /** The default options of `@Transactional()`, such as `{ isolationLevel: 'READ COMMITTED' }`. */

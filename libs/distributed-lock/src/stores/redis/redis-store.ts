@@ -62,9 +62,9 @@ interface RedisStoreSettings {
    */
   readonly allowEviction?: boolean;
   /**
-   * How many replicas of the Redis server must acknowledge each acquisition and renewal. If fewer do, the lock is
-   * released and the call throws `STORE_UNAVAILABLE`. A failover to a replica that has not acknowledged can still lose
-   * the lock. Default 0.
+   * How many replicas of the Redis server must acknowledge each acquisition and renewal. If fewer acknowledge an
+   * acquisition, the lock is released and the call throws `STORE_UNAVAILABLE`. A renewal is retried until the lease
+   * expires. A failover to a replica that has not acknowledged can still lose the lock. Default 0.
    */
   readonly minReplicas?: number;
 }

@@ -19,8 +19,8 @@ import { guardOf } from '../guard/index.js';
 export interface TimeoutOption {
   /**
    * How long to wait for a database lock before the call fails with `LOCK_TIMEOUT`. 0 tries once. MariaDB and MySQL
-   * round up to whole seconds, and MySQL waits at least one second. The wait for a pool connection has the same limit,
-   * but may always take one second. Default 5 000.
+   * round up to whole seconds, and MySQL waits at least one second. The wait for a pool connection is limited to
+   * `timeoutMs` or one second, whichever is longer. Default 5 000.
    */
   readonly timeoutMs?: number;
 }

@@ -62,8 +62,10 @@ type RedisTopology =
       /** The master name configured in Sentinel. */
       readonly name: string;
       /**
-       * The login and TLS for `sentinels` or `cluster`: `{ username, password, tls }`. With Sentinel, it also takes
-       * `db`, `sentinelUsername`, `sentinelPassword` and `sentinelTls`.
+       * The login and TLS for the data nodes of `sentinels` or `cluster`: `{ username, password, tls }`. With Sentinel,
+       * it also takes the database number `db`, and `sentinelUsername`, `sentinelPassword` and `sentinelTls` for the
+       * sentinels. Both TLS fields take the same values as the store's `tls` option, which overrides them where both
+       * set a value.
        */
       readonly access?: RedisAccess;
       readonly client?: undefined;
