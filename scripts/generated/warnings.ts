@@ -14,7 +14,8 @@ A warning is a process warning of Node in these cases:
 
 - The library runs without Nest.
 - It is a deprecation.
-- For a few warnings only: it is raised before the boot or in a test, your logger prints no warnings, or you listen with \`process.on('warning')\`. Such a process warning may have a more general code, such as \`UNFENCED_WRITE\`, and then names the code from this page after \`Warning code:\`. To get every warning, listen to \`LockEvents\` instead.
+- It is raised before Nest has created the module, for example by a decorator.
+- It is one of a few, such as \`OPTION_UNKNOWN\`, that are also process warnings in tests, if your logger prints no warnings, or if you listen with \`process.on('warning')\`. Their process warning may have a more general code, such as \`UNFENCED_WRITE\`, and names the code from this page after \`Warning code:\`. To get every warning, listen to \`LockEvents\` instead.
 
 Node prints a process warning to stderr, with its code in brackets. To hide it, pass that code: \`node --disable-warning=UNFENCED_WRITE\`.
 
