@@ -194,8 +194,9 @@ export const SIGNALS: readonly Signal[] = [
       'Scheduled runs that this replica gave up on, or found to be missed. If the dashboard shows one as missed and ' +
       'its work is still needed, repeat it there. The template is the name of the job. The reason is "no-replica" ' +
       '(none was up), "not-started" (an error or a busy lock kept it from starting), "backlog" (100 runs were already ' +
-      'queued), "expired" (it was found unfinished after half the lifetime of its marker) or "recovery-limit" (it was ' +
-      'interrupted again after five automatic repeats).',
+      'queued), "expired" (it was found unfinished too late to catch up: after 50 minutes for a job that runs every ' +
+      'minute, or 12 hours for an hourly or daily one) or "recovery-limit" (it was interrupted again after five ' +
+      'automatic repeats).',
     from: {
       'tick-missed': ({ reason, earlier = [] }) => ({ value: 1 + earlier.length, labels: { reason } }),
     },
@@ -403,7 +404,8 @@ export const SIGNALS: readonly Signal[] = [
     labels: ['template', 'ending'],
     help:
       'Idempotent calls whose work threw an error. The ending says what a retry does: it runs the work again ' +
-      '("freed"), treats the attempt as crashed ("lapsed"), or gets the same error ("done").',
+      '("freed"), gets the same error ("done"), or acts as after a crash, because the outcome is unknown ("lapsed"). ' +
+      'After a crash, the option onCrash decides whether the work runs again, or onUnknown if a step has begun.',
     from: { 'idempotency-failed': ({ ending }) => once({ ending }) },
   },
   {
@@ -448,8 +450,9 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'gauge',
     labels: ['store'],
     help:
-      'Calls with steps that are still unfinished after the default leaseMs, 30 seconds unless you change it. The ' +
-      'command "calls" lists them. Each replica reports the number for the whole application, so aggregate with max.',
+      'Calls with steps that have been unfinished for longer than idempotency.defaults.leaseMs, 30 seconds by ' +
+      'default. To list them, run "npx nestjs-distributed-lock calls". Each replica reports the number for the whole ' +
+      'application, so aggregate with max.',
     joined: 'max',
     now: async ({ overdueCalls }) =>
       (await overdueCalls()).map(({ store, count }) => ({ value: count, labels: { store } })),
