@@ -37,12 +37,15 @@ const USES: Record<string, (serializer: Serializer, value: unknown) => unknown> 
     toTypedJson(fromTypedJson(toTypedJson(value, { classes, known }), classes, known), { classes, known }),
 };
 
+/** The one difference between the messages: the example in that of 0.7 does not compile. */
+const withCurrentExample = (message: string) => message.replace('money.cents', '(money as Money).cents');
+
 function outcomeOf(use: () => unknown) {
   calls.length = 0;
   try {
     return { returned: use(), calls: calls.join() };
   } catch (error) {
-    return { threw: String(error), calls: calls.join() };
+    return { threw: withCurrentExample(String(error)), calls: calls.join() };
   }
 }
 
