@@ -2,7 +2,7 @@
 
 import { withinTime, type Clock } from '../core/index.js';
 import type { LocalJobStatus, ScheduledJobs } from '../nest/index.js';
-import type { LockState } from './signals.js';
+import type { LockState } from './signal-shape.js';
 
 /**
  * How long a scrape waits for the job list. It is short, because the wait delays all other metrics too. If the list

@@ -17,7 +17,7 @@ import { globalMeter, openTelemetry, type OpenTelemetryMeter } from './open-tele
 import { overdueCallsOf } from './overdue-calls.js';
 import { prometheus, type PrometheusRegistry } from './prometheus.js';
 import { SignalRecorder, type MetricsBackend } from './recorder.js';
-import type { LockState } from './signals.js';
+import type { LockState } from './signal-shape.js';
 import { globalTracer, traceWith, type OpenTelemetryTracer } from './traces.js';
 
 /** Where the metrics go. Without options: to the default registry of `prom-client`. */

@@ -2,7 +2,7 @@
 
 import { warnOfOldPeer } from '../addresses/index.js';
 import type { MetricsBackend } from './recorder.js';
-import type { Labels } from './signals.js';
+import type { Labels } from './signal-shape.js';
 
 interface InstrumentOptions {
   description?: string;

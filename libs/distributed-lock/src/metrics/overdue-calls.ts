@@ -2,7 +2,7 @@
 
 import { withinTime, type Clock } from '../core/index.js';
 import type { IdempotencyService } from '../idempotency/index.js';
-import type { LockState } from './signals.js';
+import type { LockState } from './signal-shape.js';
 
 type Overdue = Awaited<ReturnType<LockState['overdueCalls']>>;
 

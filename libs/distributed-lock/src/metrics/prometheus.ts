@@ -3,7 +3,8 @@
 
 import { warnOfOldPeer } from '../addresses/index.js';
 import { joined, type Add, type MetricsBackend } from './recorder.js';
-import { prometheusName, type Labels, type Readings, type Signal, type StateSignal } from './signals.js';
+import type { Labels, Readings, Signal, StateSignal } from './signal-shape.js';
+import { prometheusName } from './signals.js';
 
 /** A `Registry` of `prom-client`. */
 export interface PrometheusRegistry {

@@ -3,16 +3,16 @@
 
 import { WarnOnce, warn } from '../core/index.js';
 import type { ApplicationEvent, KnownLock } from '../nest/index.js';
-import {
-  SIGNALS,
-  type EventSignal,
-  type Labels,
-  type LockState,
-  type Reading,
-  type Readings,
-  type Signal,
-  type StateSignal,
-} from './signals.js';
+import type {
+  EventSignal,
+  Labels,
+  LockState,
+  Reading,
+  Readings,
+  Signal,
+  StateSignal,
+} from './signal-shape.js';
+import { SIGNALS } from './signals.js';
 
 /** Adds one value to a counter or a histogram. */
 export type Add = (value: number) => void;
