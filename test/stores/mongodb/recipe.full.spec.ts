@@ -1,7 +1,7 @@
 import { getModelToken } from '@nestjs/mongoose';
 import { Test } from '@nestjs/testing';
 import type { ClientSession, Model } from 'mongoose';
-import { hasCode, IdempotencyService, Idempotent, LockService } from 'nestjs-distributed-lock';
+import { DistributedLockModule, IdempotencyService, Idempotent, LockService } from 'nestjs-distributed-lock';
 import type { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
@@ -14,7 +14,13 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
 
   it('books each deposit once on two replicas, also after a crash and a rollback', async () => {
     process.env['MONGODB_URL'] = opened.server(await startMongoReplicaSet()).url;
+    // On a busy machine, twenty deposits can take longer than the default waitMs.
+    const forRoot = DistributedLockModule.forRoot.bind(DistributedLockModule);
+    const configured = jest
+      .spyOn(DistributedLockModule, 'forRoot')
+      .mockImplementationOnce((options) => forRoot({ ...options, defaults: { waitMs: 120_000 } }));
     const { AppModule, Accounts, Database } = await exportsOf('docs/recipes/mongoose.md');
+    expect(configured).toHaveBeenCalledTimes(1);
     class Fees {
       @Idempotent('fee:<id>', { fingerprint: (id: string) => id })
       async charge(id: string, session: ClientSession): Promise<void> {
@@ -31,16 +37,9 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
     const id = String((await model.create({ balance: 0 }))._id);
     const balance = async () => (await model.findById(id))?.balance;
 
-    // On a busy machine, twenty deposits can take longer than the default waitMs.
-    const deposit = (i: number): Promise<void> =>
-      (i % 2 ? one : other)
-        .get(Accounts)
-        .deposit(id, `d${i}`, 1)
-        .catch((error: unknown) => {
-          if (!hasCode(error, 'LOCK_TIMEOUT')) throw error;
-          return deposit(i);
-        });
-    await Promise.all(Array.from({ length: 20 }, (_, i) => deposit(i)));
+    await Promise.all(
+      Array.from({ length: 20 }, (_, i) => (i % 2 ? one : other).get(Accounts).deposit(id, `d${i}`, 1)),
+    );
     expect(await balance()).toBe(20);
 
     // As after a crash between the commit and the record.
