@@ -1,5 +1,5 @@
 // node bench/publish.mjs RESULTS_FILE [--root FOLDER]
-// Turns a results file of `run.mjs` into the tables and the chart of docs/benchmarks.md and the README.
+// Turns a results file of `run.mjs` into the tables and the chart of docs/reference/benchmarks.md and the README.
 import { readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 

@@ -1,5 +1,5 @@
 // node scripts/ci-specs.mjs required|rotated [COMMIT]: prints specs of the full suite that `.ci/run` runs, one per line.
-// It fails if a guarantee in docs/guarantees.md has no spec.
+// It fails if a guarantee in docs/reference/guarantees.md has no spec.
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { guaranteesIn, requiredSpecs, rotatedSpecs } from './ci-plan.mjs';
@@ -15,7 +15,7 @@ if (part !== 'required' && part !== 'rotated') {
 /** @param {string[]} args */
 const git = (...args) => run('git', args, {}, REPOSITORY).trim();
 const specs = git('ls-files', '--cached', '--others', '--exclude-standard', '*spec.ts').split('\n');
-const guarantees = guaranteesIn(readFileSync(join(REPOSITORY, 'docs/guarantees.md'), 'utf8'));
+const guarantees = guaranteesIn(readFileSync(join(REPOSITORY, 'docs/reference/guarantees.md'), 'utf8'));
 const required = requiredSpecs(guarantees, specs);
 const chosen = part === 'required' ? required : rotatedSpecs(git('rev-parse', commit), required, specs);
 console.log(chosen.join('\n'));

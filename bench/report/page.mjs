@@ -8,7 +8,7 @@ import { chartOf } from './chart.mjs';
 import { tableOf } from './tables.mjs';
 
 export const ROOT = join(import.meta.dirname, '../..');
-const PAGES = ['docs/benchmarks.md', 'README.md'];
+const PAGES = ['docs/reference/benchmarks.md', 'README.md'];
 const CHART = 'public/benchmarks.svg';
 
 /**
@@ -44,5 +44,5 @@ function writeChart(groups, folder) {
     join(folder, CHART),
     chartOf('Requests per second', 'Medians. Whiskers show the quartiles.', groups),
   );
-  return `![Bar chart of the requests per second in the tables below.](${CHART})`;
+  return `![Bar chart of the requests per second in the tables below.](../${CHART})`;
 }

@@ -2,7 +2,7 @@
 
 /**
  * @typedef {object} Result One table.
- * @property {string} [block] its place in docs/benchmarks.md or the README. Without one, it is only printed
+ * @property {string} [block] its place in docs/reference/benchmarks.md or the README. Without one, it is only printed
  * @property {string} title
  * @property {string[]} head
  * @property {(string | number | import('./rounds.mjs').Figure)[][]} rows

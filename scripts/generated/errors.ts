@@ -1,4 +1,4 @@
-// Makes the table in docs/errors.md. Codes, statuses and outcomes come from the exported error classes.
+// Makes the table in docs/reference/errors.md. Codes, statuses and outcomes come from the exported error classes.
 import * as library from '../../libs/distributed-lock/src/index.js';
 
 type Code = Exclude<library.LockErrorCode, 'SELF_DEADLOCK' | 'IDEMPOTENCY_REENTRANT'>;
@@ -12,7 +12,7 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'The store or a guarded database did not respond. Retry if the outcome is `not-started`.',
   SHUTTING_DOWN: 'This replica is shutting down. Retry on another one.',
   LEASE_LOST:
-    'The call [lost its lock](operations.md#lost-locks), so another owner may have run at the same time. Check its ' +
+    'The call [lost its lock](../production/runbook.md#lost-locks), so another owner may have run at the same time. Check its ' +
     'effects outside fenced tables. If the work finished, its result is `error.value`.',
   LEASE_UNCERTAIN:
     'The store has not confirmed the lock recently, so a write was not sent. Earlier writes of the call may have ' +
@@ -24,32 +24,32 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'This attempt lost its claim on the record, for example in a pause longer than `leaseMs`. Another attempt may ' +
     'be running. Retry with the same key.',
   IDEMPOTENCY_UNFINISHED:
-    'The call failed after a [step](steps.md) had begun. Tell the customer that the operation is pending. A retry ' +
+    'The call failed after a [step](../payments/steps.md) had begun. Tell the customer that the operation is pending. A retry ' +
     'with the same key and arguments continues it.',
   IDEMPOTENCY_OUTCOME_UNKNOWN:
     'An earlier attempt may have had effects, and the library will not run it again. Retries fail until [an ' +
-    'operator settles the call](operations.md#unknown-outcomes).',
+    'operator settles the call](../production/runbook.md#unknown-outcomes).',
   IDEMPOTENCY_RESULT_OMITTED: 'The work is done, but its result was not stored. Read it from your own data.',
   IDEMPOTENCY_KEY_INVALID:
     "With status 400: the client's key is missing, malformed or sent twice in one request, or the data is beyond a " +
-    '[limit](idempotency.md#limits-of-a-fingerprint). With status 500: the data cannot be compared, so select a ' +
+    '[limit](../idempotency/methods.md#limits-of-a-fingerprint). With status 500: the data cannot be compared, so select a ' +
     'part of it with the option `fingerprint`. A `perTick` method also fails with this code outside a scheduled run.',
   IDEMPOTENCY_KEY_REUSED:
     'The key was first used with other data, or by another caller. To retry that request, send its original data. ' +
     'Use a new key only for a different operation.',
   LOCK_KEY_INVALID:
-    'A value in the key, such as `<id>`, is missing or [unusable](locking.md#choose-a-key), or `forRoot({ tenant ' +
+    'A value in the key, such as `<id>`, is missing or [unusable](../locks/locking.md#choose-a-key), or `forRoot({ tenant ' +
     '})` returned no tenant. Pass a valid value, or set `tenant: null` on a method that has no tenant.',
   FENCING_TOKEN_REQUIRED:
-    'A route with `@AcceptFencingToken` got no token. Let the caller [send it](across-services.md).',
+    'A route with `@AcceptFencingToken` got no token. Let the caller [send it](../fencing/across-services.md).',
   FENCING_TOKEN_INVALID:
     'The received token is malformed, was sent twice in one request, or is a timestamp more than a minute ahead of ' +
     "the database's clock. Check the sender and the clocks.",
   UNFENCED_WRITE:
     'A write of a fenced row was rejected: it had no lock, followed a stale read, or was raw SQL. [Lock, then read ' +
-    'and write through TypeORM](fencing-tokens.md#which-writes-are-guarded).',
+    'and write through TypeORM](../fencing/typeorm.md#which-writes-are-guarded).',
   LOCK_INSIDE_TRANSACTION:
-    'A transaction began before the lock. Either it is [untracked](transactions.md#untracked-transactions), or its ' +
+    'A transaction began before the lock. Either it is [untracked](../fencing/transactions.md#untracked-transactions), or its ' +
     'snapshot may have old data. Take the lock before you begin the transaction. For an old snapshot, you can ' +
     'instead give the transaction the isolation level READ COMMITTED.',
   OUTSIDE_TRANSACTION:

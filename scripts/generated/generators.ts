@@ -15,11 +15,14 @@ export const REPOSITORY = dirname(dirname(import.meta.dirname));
 type Files = Readonly<Record<string, string>>;
 
 export const GENERATORS: Readonly<Record<string, () => Files>> = {
-  options: () => ({ 'docs/options.md': optionsPage() }),
+  options: () => ({ 'docs/reference/options.md': optionsPage() }),
   api: () => ({ 'docs/public-api.txt': publicApi() }),
-  warnings: () => ({ 'docs/warnings.md': warningsPage() }),
-  errors: () => withTable('docs/errors.md', 'errors', errorRows()),
-  metrics: () => ({ 'docs/metrics.md': metricsPage(), 'docs/public/grafana-dashboard.json': dashboard() }),
+  warnings: () => ({ 'docs/reference/warnings.md': warningsPage() }),
+  errors: () => withTable('docs/reference/errors.md', 'errors', errorRows()),
+  metrics: () => ({
+    'docs/reference/metrics.md': metricsPage(),
+    'docs/public/grafana-dashboard.json': dashboard(),
+  }),
   diagrams,
 };
 

@@ -1,4 +1,4 @@
-// Makes docs/metrics.md and the Grafana dashboard from the signals in the code.
+// Makes docs/reference/metrics.md and the Grafana dashboard from the signals in the code.
 import type { Signal, StateSignal } from '../../libs/distributed-lock/src/metrics/signal-shape.js';
 import { prometheusName, SIGNALS } from '../../libs/distributed-lock/src/metrics/signals.js';
 
@@ -6,13 +6,13 @@ export const METRIC_NAMES = SIGNALS.map(prometheusName);
 
 const HEAD = `# Metrics
 
-[Monitoring](monitoring.md) shows how to turn the metrics on. These are the names in Prometheus. For the name in OpenTelemetry, drop \`_seconds\` and \`_total\`. Then replace the underscore with a dot before \`duration\`, and after the prefix: \`distributed_lock\`, \`leader_election\`, \`fence\` or \`idempotency\`. Examples are \`distributed_lock.leases_lost\` and \`distributed_lock.acquire.duration\`.
+[Monitoring](../production/monitoring.md) shows how to turn the metrics on. These are the names in Prometheus. For the name in OpenTelemetry, drop \`_seconds\` and \`_total\`. Then replace the underscore with a dot before \`duration\`, and after the prefix: \`distributed_lock\`, \`leader_election\`, \`fence\` or \`idempotency\`. Examples are \`distributed_lock.leases_lost\` and \`distributed_lock.acquire.duration\`.
 
 The label \`template\` is the key as you write it in the code, such as \`invoice:<id>\`. A key that you pass as a plain string is cut at its first colon: \`invoice:…\`. Each process reports about 200 different templates, and counts further ones as \`other\`. So put ids after the first colon.
 
-The label \`role\` is the name in \`@Leading(role)\`. In the two \`leases_lost\` metrics, \`reason\` is one of the [reasons for a lost lock](operations.md#lost-locks).
+The label \`role\` is the name in \`@Leading(role)\`. In the two \`leases_lost\` metrics, \`reason\` is one of the [reasons for a lost lock](../production/runbook.md#lost-locks).
 
-Many series appear only with their first event, which \`increase()\` misses. To alert on a counter \`x\`, write \`increase(x[10m]) > 0 or x > 0 unless max_over_time(x[1d] offset 10m)\`, as the [supplied alert rules](public/alerts.yml) do.
+Many series appear only with their first event, which \`increase()\` misses. To alert on a counter \`x\`, write \`increase(x[10m]) > 0 or x > 0 unless max_over_time(x[1d] offset 10m)\`, as the [supplied alert rules](../public/alerts.yml) do.
 `;
 
 export function metricsPage(): string {

@@ -1,4 +1,4 @@
-// Makes docs/options.md from the docstrings of the option types.
+// Makes docs/reference/options.md from the docstrings of the option types.
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import ts from 'typescript';
@@ -6,7 +6,7 @@ import ts from 'typescript';
 const REPOSITORY = dirname(dirname(import.meta.dirname));
 
 /**
- * Maps each heading of docs/options.md to the option types that it documents. An option that several types share is
+ * Maps each heading of docs/reference/options.md to the option types that it documents. An option that several types share is
  * described in the first section that has it.
  */
 const SECTIONS = {
@@ -65,7 +65,7 @@ const SECTIONS = {
 const INTRODUCTIONS = new Map([
   [
     '`storesAt()`',
-    '`storesAt(url, options)` creates the stores for [a lock outside Nest](patterns.md#a-lock-outside-nest).\n\n',
+    '`storesAt(url, options)` creates the stores for [a lock outside Nest](../start/patterns.md#a-lock-outside-nest).\n\n',
   ],
 ]);
 

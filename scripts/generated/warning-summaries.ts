@@ -1,4 +1,4 @@
-// What each warning means, for docs/warnings.md. The fix is in the warning's message.
+// What each warning means, for docs/reference/warnings.md. The fix is in the warning's message.
 import type { WARNINGS } from '../../libs/distributed-lock/src/core/warnings/catalogue.js';
 
 export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {

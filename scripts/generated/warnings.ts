@@ -1,4 +1,4 @@
-// Makes docs/warnings.md from the catalogue of warnings.
+// Makes docs/reference/warnings.md from the catalogue of warnings.
 import { NEWEST_STRICT, STRICT_SETS } from '../../libs/distributed-lock/src/core/validation/strict.js';
 import { WARNING_GROUPS } from '../../libs/distributed-lock/src/core/warnings/catalogue.js';
 import type { WarningEntry } from '../../libs/distributed-lock/src/core/warnings/entry.js';

@@ -18,7 +18,7 @@ describe('the specs that CI runs', () => {
   const specs = ['libs', 'apps', 'test', 'simulation']
     .flatMap(pathsBelow)
     .filter((path) => path.endsWith('spec.ts'));
-  const guarantees = guaranteesIn(readFileSync(join(REPOSITORY, 'docs/guarantees.md'), 'utf8'));
+  const guarantees = guaranteesIn(readFileSync(join(REPOSITORY, 'docs/reference/guarantees.md'), 'utf8'));
 
   it('include a test of each documented guarantee', () => {
     const required = requiredSpecs(guarantees, specs);

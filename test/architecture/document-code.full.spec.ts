@@ -25,7 +25,7 @@ describe('the code of documents and docstrings', () => {
   // Skip the ADRs, which show only fragments of code. Skip the Prisma recipe too: it needs a generated client, so
   // orm-recipes.full.spec.ts compiles and runs it.
   const pages = documents.filter(
-    (path) => !path.startsWith('docs/adr/') && path !== 'docs/recipes/prisma.md',
+    (path) => !path.startsWith('docs/adr/') && path !== 'docs/fencing/prisma.md',
   );
 
   it.each(pages)('can be loaded: %s', (page) => {

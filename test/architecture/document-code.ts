@@ -50,10 +50,10 @@ function copiedModule(): CodeBlock[] {
 export function filesBefore(document: string): readonly CodeBlock[] {
   if (document === 'README.md') return [];
   const isForOtherOrms =
-    /^docs\/recipes\/(?:prisma|drizzle|kysely|knex|sequelize|mikro-orm|transactional)\.md$/.test(document);
-  if (isForOtherOrms) return stepsOf('docs/fenced-transactions.md').at(-1) ?? [];
+    /^docs\/fencing\/(?:prisma|drizzle|kysely|knex|sequelize|mikro-orm|transactional)\.md$/.test(document);
+  if (isForOtherOrms) return stepsOf('docs/fencing/other-orms.md').at(-1) ?? [];
   // Its setups belong to two recipes, so it takes the files of neither. orm/recipes.full.spec.ts combines them.
-  if (document === 'docs/recipes/postgres-js.md') return [];
+  if (document === 'docs/fencing/postgres-js.md') return [];
   const fromNestNew = { name: 'src/app.module.ts', code: 'export class AppModule {}', line: 0 };
   return stepsOf('README.md', [fromNestNew]).at(-1) ?? [];
 }

@@ -15,13 +15,13 @@ async function deploy(release: keyof typeof COMMITS = '0.6', kind?: DatabaseKind
     cwd: REPOSITORY,
     encoding: 'utf8',
   });
-  const { Withdrawals } = await exportsOf('docs/pending-payments.md', (code) =>
+  const { Withdrawals } = await exportsOf('docs/payments/pending.md', (code) =>
     code.includes('export abstract class PaymentFlow') ? source : code,
   );
   const shop = await start(kind);
   const { db, locks, bank } = shop;
   const old = Object.assign(new Withdrawals(bank), { db, locks, entity: page.Withdrawal });
-  // `old` uses the old flow in a second compiled copy of docs/pending-payments.md, which has its own entity classes.
+  // `old` uses the old flow in a second compiled copy of docs/payments/pending.md, which has its own entity classes.
   // Give it the current flow's hooks, so that both flows write through the same entity classes.
   for (const hook of ['reserve', 'release']) old[hook] = shop.flow[hook];
   return { ...shop, old };

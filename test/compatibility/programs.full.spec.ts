@@ -8,8 +8,8 @@ import ts from 'typescript';
 import { type Release, RELEASES, REPOSITORY, sourcesOf } from './releases.js';
 
 /**
- * For each release, the declarations in its program that no longer compile. docs/upgrading.md has the fix for each, and
- * the program of 0.5 shows the fixed code. Add an entry only when a union that docs/upgrading.md lists as open gains a
+ * For each release, the declarations in its program that no longer compile. docs/upgrading/index.md has the fix for each, and
+ * the program of 0.5 shows the fixed code. Add an entry only when a union that docs/upgrading/index.md lists as open gains a
  * member.
  */
 const NEEDS_UPGRADE: Record<Release, readonly string[]> = {

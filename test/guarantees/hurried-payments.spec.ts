@@ -1,6 +1,6 @@
 /*
  * Programs that a developer writes in a hurry. Each is right, is rejected, or is listed with a log line. The others are
- * named in docs/steps.md.
+ * named in docs/payments/steps.md.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
 

@@ -4,11 +4,11 @@ import { HttpApp } from './idempotent/http-adapters.js';
 let app: HttpApp;
 afterEach(() => app.nest.close());
 
-describe('the background task of docs/locking.md', () => {
+describe('the background task of docs/locks/locking.md', () => {
   it.each(['returns', 'throws'])(
     'responds with 202, and holds the lock until the task %s',
     async (ending) => {
-      const { ExportsController } = await exportsOf('docs/locking.md');
+      const { ExportsController } = await exportsOf('docs/locks/locking.md');
       app = await HttpApp.start('Express', { controllers: [ExportsController] });
       app.nest.get(ExportsController).writeExport = () => app.calls.run('written');
       if (ending === 'throws') app.calls.failWith = new Error('The disk is full');
@@ -28,9 +28,9 @@ describe('the background task of docs/locking.md', () => {
   );
 });
 
-describe('the route of docs/http.md', () => {
+describe('the route of docs/idempotency/routes.md', () => {
   it('gives a retry the first response, without any module option', async () => {
-    const { OrdersController } = await exportsOf('docs/http.md');
+    const { OrdersController } = await exportsOf('docs/idempotency/routes.md');
     app = await HttpApp.start('Express', { controllers: [OrdersController] });
     const [first, retry] = await app.twice('/orders', { key: '8e03978e', body: { item: 'lamp' } });
     expect(JSON.parse(first.text)).toEqual({ id: expect.any(String), item: 'lamp' });

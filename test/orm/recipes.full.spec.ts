@@ -15,8 +15,8 @@ import { Bank } from './bank.js';
 import { driver } from './libraries.js';
 import { mikroOrm7File } from './mikro-orm-7.js';
 
-const GUIDE = stepsOf('docs/fenced-transactions.md').at(-1)!;
-const recipe = (name: string, step = 0) => stepsOf(`docs/recipes/${name}.md`)[step]!;
+const GUIDE = stepsOf('docs/fencing/other-orms.md').at(-1)!;
+const recipe = (name: string, step = 0) => stepsOf(`docs/fencing/${name}.md`)[step]!;
 
 describeOnDatabases(['postgres'], 'the recipes', () => {
   const bank = new Bank('postgres', driver);

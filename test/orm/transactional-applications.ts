@@ -1,4 +1,4 @@
-/* The files that a reader of docs/recipes/transactional.md already has, for each of its setups. */
+/* The files that a reader of docs/fencing/transactional.md already has, for each of its setups. */
 
 const accounts = (imports: string, constructor: string, deposit: string) => ({
   name: 'src/accounts.ts',

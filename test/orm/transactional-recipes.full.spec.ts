@@ -1,4 +1,4 @@
-/* Runs each of the three setups of docs/recipes/transactional.md, as it is printed, in an application. */
+/* Runs each of the three setups of docs/fencing/transactional.md, as it is printed, in an application. */
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
@@ -18,7 +18,7 @@ interface Accounts {
   deposit(id: number, amount: number): Promise<void>;
 }
 
-const PAGE = 'docs/recipes/transactional.md';
+const PAGE = 'docs/fencing/transactional.md';
 const PRINTED = stepsOf(PAGE, filesBefore(PAGE)).at(-1)!;
 const RUNS = Object.keys(APPLICATIONS).flatMap((recipe) =>
   [
@@ -30,13 +30,13 @@ const RUNS = Object.keys(APPLICATIONS).flatMap((recipe) =>
 
 // The CommonJS template of Nest 10 has no esModuleInterop. There, `import pg from 'pg'` compiles, and is undefined.
 it.each([
-  'fenced-transactions',
-  'recipes/prisma',
-  'recipes/drizzle',
-  'recipes/kysely',
-  'recipes/mikro-orm',
-  'recipes/sequelize',
-  'recipes/transactional',
+  'fencing/other-orms',
+  'fencing/prisma',
+  'fencing/drizzle',
+  'fencing/kysely',
+  'fencing/mikro-orm',
+  'fencing/sequelize',
+  'fencing/transactional',
 ])('docs/%s.md has no default import', (page) => {
   const lines = stepsOf(`docs/${page}.md`).flatMap((step) => step.flatMap(({ code }) => code.split('\n')));
   expect(lines.filter((line) => /^import \w+(,| from)/.test(line))).toEqual([]);

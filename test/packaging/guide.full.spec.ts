@@ -27,7 +27,7 @@ describeWithServers(['postgres', 'redis'], 'the guide, in a project from the new
 
   beforeAll(async () => {
     [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
-    project = new GuideProject('docs/guide.md', library, {
+    project = new GuideProject('docs/start/guide.md', library, {
       DATABASE_URL: postgres.url,
       REDIS_URL: redis.url,
     });
@@ -66,7 +66,7 @@ describeWithServers(['postgres'], 'the payment guide, in a project from the newe
 
   beforeAll(async () => {
     postgres = await startPostgres();
-    project = new GuideProject('docs/payment-guide.md', library, { DATABASE_URL: postgres.url });
+    project = new GuideProject('docs/payments/guide.md', library, { DATABASE_URL: postgres.url });
     project.shell(project.commands(/migration:run/));
   });
   afterEach(() => project.killReplicas());

@@ -125,8 +125,8 @@ function addToModule(project: NewProject, imports: string, list: string, entries
  */
 export function describeNewProjects(made: () => { readonly tarball: string; readonly tools: string }): void {
   const readme = stepsOf('README.md').flat();
-  const guide = stepsOf('docs/payment-guide.md').at(-1) ?? [];
-  const staleWriteSpec = stepsOf('docs/recipes/testing.md')
+  const guide = stepsOf('docs/payments/guide.md').at(-1) ?? [];
+  const staleWriteSpec = stepsOf('docs/start/testing.md')
     .flat()
     .filter(({ name }) => name === 'src/stale-write.spec.ts');
 

@@ -8,14 +8,14 @@ import { databases } from '../support/databases.js';
 import { describeWithServers, startRedis } from '../support/servers/index.js';
 import { NAME, npm, type PackedLibrary, packLibrary, readJson, run } from './packed-library.js';
 
-const GUIDE = 'docs/fenced-transactions.md';
+const GUIDE = 'docs/fencing/other-orms.md';
 const RECIPES = {
   pg: GUIDE,
-  prisma: 'docs/recipes/prisma.md',
-  drizzle: 'docs/recipes/drizzle.md',
-  kysely: 'docs/recipes/kysely.md',
+  prisma: 'docs/fencing/prisma.md',
+  drizzle: 'docs/fencing/drizzle.md',
+  kysely: 'docs/fencing/kysely.md',
 };
-/** As docs/recipes/transactional.md names them. */
+/** As docs/fencing/transactional.md names them. */
 const CLIENT_TOKENS: Record<string, string> = {
   pg: 'DatabasePool',
   prisma: 'PrismaService',
@@ -161,7 +161,7 @@ describeWithServers(['postgres', 'redis'], 'a new Nest project with the packed l
     const packages = PACKAGES.map(
       (name) => `${name}@${readJson(`node_modules/${name}/package.json`).version}`,
     );
-    const recipe = read(REPOSITORY, 'docs/recipes/transactional.md');
+    const recipe = read(REPOSITORY, 'docs/fencing/transactional.md');
     packages.push(.../^npm install (nestjs-cls.*)/m.exec(recipe)![1]!.split(' '));
     npm(
       ['install', '--no-audit', '--prefer-offline', '--ignore-scripts', library.tarball, ...packages],

@@ -1,4 +1,4 @@
-// Runs the programs of docs/early-reads.md, and their fixes, as requests on two replicas.
+// Runs the programs of docs/fencing/early-reads.md, and their fixes, as requests on two replicas.
 
 import { Controller, Param, Post, type INestApplication } from '@nestjs/common';
 import { ModuleRef } from '@nestjs/core';
@@ -58,7 +58,7 @@ describeOnDatabases(['postgres'], 'the programs with early reads', (start) => {
     }
 
     beforeAll(async () => {
-      page = await exportsOf('docs/early-reads.md');
+      page = await exportsOf('docs/fencing/early-reads.md');
       database = await start();
       plain = await database.connect();
       const store = memoryStore();

@@ -1,4 +1,4 @@
-// Runs the code of docs/patterns.md, hand-made and ported, on two replicas.
+// Runs the code of docs/start/patterns.md, hand-made and ported, on two replicas.
 
 import { ConflictException, Logger, type INestApplicationContext, type Type } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
@@ -27,7 +27,7 @@ import {
 import { NEWEST_STRICT } from '../../support/strict.js';
 import { exportsOf } from '../payments/recipe-files.js';
 
-const PAGE = 'docs/patterns.md';
+const PAGE = 'docs/start/patterns.md';
 const SETTINGS = { namespace: 'shop-test', strict: NEWEST_STRICT } as const;
 
 /** Stands for the reader's work. Each run stays inside until the test calls `finish()`. */
@@ -380,7 +380,7 @@ describeOnDatabases(['postgres'], 'migrations at boot, in an empty production da
 
   it.each(['oldMigrate', 'migrate'])('%s migrates once, and both replicas start', async (name) => {
     page ??= await exportsOf(PAGE);
-    const { Product } = await exportsOf('docs/early-reads.md');
+    const { Product } = await exportsOf('docs/fencing/early-reads.md');
     jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'production' });
     const connect = () => database.connect({ entities: [Product], migrations: [Products1700000000000] });
     const booted = twice(async () => {

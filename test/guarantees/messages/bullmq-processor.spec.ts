@@ -16,7 +16,7 @@ type PayoutJob = Job<{ id: string }>;
 
 const paid: string[] = [];
 
-/** A processor like that of docs/recipes/bullmq.md. */
+/** A processor like that of docs/idempotency/bullmq.md. */
 @Processor('payouts')
 class PayoutsProcessor extends WorkerHost {
   @Idempotent('payout:<job.data.id>', { fingerprint: (job: Job) => job.data as object })

@@ -1,4 +1,4 @@
-/* Runs the code of docs/recipes/bank.md with a bank that executes every transfer that it receives. */
+/* Runs the code of docs/payments/bank.md with a bank that executes every transfer that it receives. */
 import { exportsOf, poll, wallClock } from './recipe-files.js';
 import { afterTest, boot } from './shop.js';
 
@@ -6,7 +6,10 @@ const MINUTE = 60_000;
 
 let recipe: Awaited<ReturnType<typeof exportsOf>>;
 beforeAll(async () => {
-  recipe = { ...(await exportsOf('docs/recipes/bank.md')), ...(await exportsOf('docs/pending-payments.md')) };
+  recipe = {
+    ...(await exportsOf('docs/payments/bank.md')),
+    ...(await exportsOf('docs/payments/pending.md')),
+  };
 });
 
 async function start() {

@@ -1,4 +1,4 @@
-/* Runs the code of docs/pending-payments.md, with the module that it copies from the demo. */
+/* Runs the code of docs/payments/pending.md, with the module that it copies from the demo. */
 import { AsyncResource } from 'node:async_hooks';
 
 import { LockTesting } from 'nestjs-distributed-lock/testing';

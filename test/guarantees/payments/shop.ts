@@ -22,7 +22,7 @@ import { NEWEST_STRICT } from '../../support/strict.js';
 
 export const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
 export const QUIET = { listed: [], logged: [] };
-export const MISTAKES = readFileSync(join(REPOSITORY, 'docs/steps.md'), 'utf8').split(
+export const MISTAKES = readFileSync(join(REPOSITORY, 'docs/payments/steps.md'), 'utf8').split(
   '## Mistakes that the library cannot catch',
 )[1];
 

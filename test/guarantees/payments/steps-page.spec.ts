@@ -15,9 +15,9 @@ class Invoice {
   @LockTokenColumn() lockToken!: number;
 }
 
-/** Boots the code of docs/steps.md, with a provider that honours keys and declines the card `bad`. */
+/** Boots the code of docs/payments/steps.md, with a provider that honours keys and declines the card `bad`. */
 async function shopOfPage() {
-  const { Billing, Provider, CardDeclined, uuidOf } = await exportsOf('docs/steps.md');
+  const { Billing, Provider, CardDeclined, uuidOf } = await exportsOf('docs/payments/steps.md');
   const charges = new Set<string>();
   const timeouts = { left: 0 };
   async function charge({ card }: { card: string }, key: string) {

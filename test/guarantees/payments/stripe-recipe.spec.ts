@@ -1,4 +1,4 @@
-/* Runs the code of docs/recipes/stripe.md and the official SDK against a local mock. */
+/* Runs the code of docs/payments/stripe.md and the official SDK against a local mock. */
 import { unfenced } from 'nestjs-distributed-lock/typeorm';
 import Stripe from 'stripe';
 import request from 'supertest';
@@ -15,7 +15,7 @@ let recipe: Awaited<ReturnType<typeof exportsOf>>;
 const environment = { ...process.env };
 beforeAll(async () => {
   process.env['STRIPE_WEBHOOK_SECRET'] = SECRET;
-  recipe = await exportsOf('docs/recipes/stripe.md');
+  recipe = await exportsOf('docs/payments/stripe.md');
 });
 afterAll(() => void (process.env = environment));
 
@@ -300,7 +300,7 @@ it('lists a status that Stripe has added', async () => {
 });
 
 it('keeps an authorization pending until it is cancelled, expires or is captured', async () => {
-  const manual = await exportsOf('docs/recipes/stripe.md', (code) =>
+  const manual = await exportsOf('docs/payments/stripe.md', (code) =>
     code.replace('confirm: true,', "$& capture_method: 'manual',"),
   );
   const { mock, stripe, pay, payments, after, status } = await start({}, manual);

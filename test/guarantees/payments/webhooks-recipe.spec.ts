@@ -1,9 +1,9 @@
-/* Runs the code of docs/recipes/webhooks.md. */
+/* Runs the code of docs/idempotency/webhooks.md. */
 import { exportsOf } from './recipe-files.js';
 import { boot, QUIET } from './shop.js';
 
 it('credits a payment once for two events, also if a first one came before its account', async () => {
-  const { Account, Deposit, Deposits } = await exportsOf('docs/recipes/webhooks.md');
+  const { Account, Deposit, Deposits } = await exportsOf('docs/idempotency/webhooks.md');
   const { app, db, locks, report } = await boot({
     entities: [Account, Deposit],
     seed: async () => undefined,

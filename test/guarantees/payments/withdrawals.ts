@@ -1,4 +1,4 @@
-/* An application with the code of docs/pending-payments.md, and a bank that the test controls. */
+/* An application with the code of docs/payments/pending.md, and a bank that the test controls. */
 import type { DatabaseKind } from '../../support/databases.js';
 import { exportsOf, poll, wallClock } from './recipe-files.js';
 import { afterTest, boot } from './shop.js';
@@ -7,7 +7,7 @@ export const MINUTE = 60_000;
 export const DAY = 24 * 60 * MINUTE;
 
 export let page: Awaited<ReturnType<typeof exportsOf>>;
-beforeAll(async () => void (page = await exportsOf('docs/pending-payments.md')));
+beforeAll(async () => void (page = await exportsOf('docs/payments/pending.md')));
 
 export async function start(kind: DatabaseKind = 'sqlite') {
   const { Bank, PendingPayments, PendingPaymentsModule, Task, Wallet, Withdrawal, Withdrawals } = page;

@@ -8,7 +8,7 @@ class Note {
   @VersionColumn({ type: 'int' }) version!: number;
 }
 
-describeOnEachDialect('the advice on optimistic locking in docs/choose.md', (start) => {
+describeOnEachDialect('the advice on optimistic locking in docs/start/choose.md', (start) => {
   let database: TestDatabase;
   let source: DataSource;
 

@@ -129,7 +129,7 @@ const libraries = {
   },
 };
 
-/** The guard's configuration for each transaction library, as docs/recipes/transactional.md shows it. */
+/** The guard's configuration for each transaction library, as docs/fencing/transactional.md shows it. */
 const explicitGuards = {
   'typeorm-transactional': DistributedLockTypeOrmModule.forRootAsync({
     inject: [DataSource],

@@ -5,7 +5,7 @@ import type { WritePath } from './write-path.js';
 
 export type { WritePath } from './write-path.js';
 
-/** Every way in which TypeORM writes, and what becomes of it. docs/fencing-tokens.md sums it up. */
+/** Every way in which TypeORM writes, and what becomes of it. docs/fencing/typeorm.md sums it up. */
 export const writePaths: readonly WritePath[] = [...rowPaths, ...statementPaths, ...unannouncedPaths];
 
 /** The outcome of a write: it passes, or its error has this code. */

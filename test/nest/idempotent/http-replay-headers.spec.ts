@@ -128,7 +128,7 @@ it.each<[unknown, RegExp]>([
 const origin = 'https://shop.example';
 
 describeOnEachAdapter(
-  'the CORS setting of docs/http.md',
+  'the CORS setting of docs/idempotency/routes.md',
   {
     controllers: [Jobs],
     configure: (nest) => nest.enableCors({ origin, exposedHeaders: ['Retry-After', 'Idempotent-Replayed'] }),

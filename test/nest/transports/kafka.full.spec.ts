@@ -13,7 +13,7 @@ import { createApp } from './contract.js';
 
 /** Runs the code block of the page itself. */
 function loadRecipe() {
-  const { code } = transformSync(stepsOf('docs/recipes/kafka.md')[0]![0]!.code, {
+  const { code } = transformSync(stepsOf('docs/idempotency/kafka.md')[0]![0]!.code, {
     swcrc: false,
     module: { type: 'commonjs' },
     jsc: {

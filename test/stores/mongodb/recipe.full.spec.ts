@@ -19,7 +19,7 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
     const configured = jest
       .spyOn(DistributedLockModule, 'forRoot')
       .mockImplementationOnce((options) => forRoot({ ...options, defaults: { waitMs: 120_000 } }));
-    const { AppModule, Accounts, Database } = await exportsOf('docs/recipes/mongoose.md');
+    const { AppModule, Accounts, Database } = await exportsOf('docs/fencing/mongoose.md');
     expect(configured).toHaveBeenCalledTimes(1);
     class Fees {
       @Idempotent('fee:<id>', { fingerprint: (id: string) => id })
@@ -66,7 +66,7 @@ describe('a unit test of the Mongoose recipe', () => {
 
   it('needs no server if it replaces Database', async () => {
     process.env['MONGODB_URL'] ??= 'mongodb://unused.invalid/bank'; // AppModule is loaded, and never started
-    const { Accounts, Database } = await exportsOf('docs/recipes/mongoose.md');
+    const { Accounts, Database } = await exportsOf('docs/fencing/mongoose.md');
     const [tx, session] = [{}, jest.fn(() => true)];
     const app = await Test.createTestingModule({
       providers: [

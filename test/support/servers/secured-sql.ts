@@ -38,7 +38,7 @@ export async function startSecuredSql(kind: SqlKind): Promise<SecuredSql> {
 
 /** The statements that the manual lists. */
 export function documentedGrants(kind: SqlKind): string[] {
-  const path = 'docs/store/sql.md';
+  const path = 'docs/production/store/sql.md';
   const page = readFileSync(join(import.meta.dirname, '../../..', path), 'utf8');
   const block = new RegExp(`-- ${kind === 'postgres' ? kind : 'mysql'}\n([^\`]+);`).exec(page)?.[1];
   if (!block) throw new Error(`${path} lists no grants for ${kind}.`);

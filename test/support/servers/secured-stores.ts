@@ -26,7 +26,7 @@ export interface SecuredServer extends TestServer {
 
 /** A named code block of the manual, so that the manual lists what is tested. */
 export function documentedPermissions(name: string): string {
-  const path = `docs/store/${name.startsWith('redis') ? 'redis' : 'consensus'}.md`;
+  const path = `docs/production/store/${name.startsWith('redis') ? 'redis' : 'consensus'}.md`;
   const page = readFileSync(join(REPOSITORY, path), 'utf8');
   const block = new RegExp(`\`text \\[${name}\\]([^\`]+)`).exec(page)?.[1];
   if (!block) throw new Error(`The manual lists no permissions for ${name}.`);

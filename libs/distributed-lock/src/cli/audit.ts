@@ -74,7 +74,7 @@ function strictLines(audit: LockAudit['strictAudit']): readonly string[] {
     '',
     `strict: '${NEWEST_STRICT}' is not set. ${tolerated.length > 0 ? 'It would reject:' : `It would reject nothing ${rejected.length > 0 ? 'else ' : ''}at boot.`}`,
     ...indented(tolerated),
-    'Its other rules apply to calls. Before you set it, look for their warnings in the log: node_modules/nestjs-distributed-lock/docs/strict.md',
+    'Its other rules apply to calls. Before you set it, look for their warnings in the log: node_modules/nestjs-distributed-lock/docs/reference/strict.md',
   ];
 }
 

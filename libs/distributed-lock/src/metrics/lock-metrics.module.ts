@@ -36,7 +36,7 @@ export interface LockMetricsOptions {
   readonly tracer?: OpenTelemetryTracer | 'global';
   /**
    * Adds a `tenant` label to the counters and histograms that have a `template` label (the key template).
-   * docs/metrics.md lists the labels of each metric. Each tenant adds time series, so tenants beyond about 200 share
+   * docs/reference/metrics.md lists the labels of each metric. Each tenant adds time series, so tenants beyond about 200 share
    * the value `other`. Default false.
    */
   readonly tenants?: boolean;

@@ -1,4 +1,4 @@
-// Defines all metrics of this library. `SignalRecorder` records them, and `npm run generate` makes docs/metrics.md
+// Defines all metrics of this library. `SignalRecorder` records them, and `npm run generate` makes docs/reference/metrics.md
 // and the Grafana dashboard from them, in this order. That script loads this file alone, so it may import only types.
 
 import type { Labels, Reading, Signal } from './signal-shape.js';

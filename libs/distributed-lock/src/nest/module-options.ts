@@ -31,7 +31,7 @@ export interface DistributedLockOptions {
   readonly store?: StoreSource | undefined;
   /**
    * Rejects the common mistakes that can lose data, instead of warning of them. Set `'0.8'` in a new application. Each
-   * value names a fixed list of checks, and includes those of the lower values. docs/strict.md lists the checks. An
+   * value names a fixed list of checks, and includes those of the lower values. docs/reference/strict.md lists the checks. An
    * explicit option, such as `readBeforeLock: 'warn'`, overrides the check of the same mistake. Default: none, so that
    * existing programs keep working.
    */

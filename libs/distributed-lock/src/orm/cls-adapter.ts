@@ -13,7 +13,7 @@ export interface FencedTransactionalAdapterOptions<Tx> {
   readonly databaseToken: ProviderToken<FencedDatabase<Tx>>;
   /**
    * The injection token of your database library's client or pool, such as `PrismaService`. Outside a transaction, the
-   * `TransactionHost` of nestjs-cls returns this client as its `tx`. docs/recipes/transactional.md shows the setup.
+   * `TransactionHost` of nestjs-cls returns this client as its `tx`. docs/fencing/transactional.md shows the setup.
    */
   readonly clientToken: ProviderToken<unknown>;
   /** The default options of `@Transactional()`, such as `{ isolationLevel: 'READ COMMITTED' }`. */

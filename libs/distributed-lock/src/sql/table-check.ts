@@ -66,7 +66,7 @@ export async function requireUsableTable(
     if (!isMissingOrDenied(error)) throw connectionFailure(`The database of the table "${name}"`, error);
     // MySQL also denies access to a table that does not exist.
     if (DENIED.test(driverCode(error)))
-      advice = `Grant the privileges listed in node_modules/nestjs-distributed-lock/docs/store/. If it is missing, create it in a migration: ${creator}. ${schemaHint(database)}`;
+      advice = `Grant the privileges listed in node_modules/nestjs-distributed-lock/docs/production/store/. If it is missing, create it in a migration: ${creator}. ${schemaHint(database)}`;
     return rootCauseMessage(error).replace(`. ${RESET_ADVICE}`, ''); // At boot, no test has run yet.
   });
   if (problem === null) return;

@@ -41,7 +41,7 @@ const DIAGNOSES: readonly (readonly [pattern: RegExp, problem: string, advice: s
   [
     /NOPERM|permission denied|ER_\w+ACCESS_DENIED/i,
     'denied a permission',
-    'Grant the permissions listed on its page in node_modules/nestjs-distributed-lock/docs/store/',
+    'Grant the permissions listed on its page in node_modules/nestjs-distributed-lock/docs/production/store/',
   ],
   [
     /WRONGPASS|NOAUTH|password|authentication|access denied|^28000/i,

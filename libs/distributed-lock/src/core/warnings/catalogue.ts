@@ -1,4 +1,4 @@
-// The catalogue of all warnings. docs/warnings.md is generated from it. A released code never changes.
+// The catalogue of all warnings. docs/reference/warnings.md is generated from it. A released code never changes.
 
 import { DATABASE_WARNINGS } from './database.js';
 import { IDEMPOTENCY_WARNINGS } from './idempotency.js';

@@ -20,7 +20,7 @@ type Arguments<Code extends WarningCode> =
     : [values: WarningValues<Code>, cause?: unknown];
 
 export interface Warning {
-  /** One of the codes in docs/warnings.md. It never changes, whereas the texts may. */
+  /** One of the codes in docs/reference/warnings.md. It never changes, whereas the texts may. */
   readonly code: string;
   readonly level: 'warn' | 'error';
   readonly message: string;

@@ -46,7 +46,7 @@ export const STEP_WARNINGS = {
   ERROR_FREES_RECORD: {
     message: ({ label }: Values<'label'>) =>
       `"${label}" has failed, and a retry will run it again: onCrash applies only to crashes. After a timeout, the provider may have acted.`,
-    fix: 'Call the provider in attempt.step(), with onUnknown. See node_modules/nestjs-distributed-lock/docs/steps.md.',
+    fix: 'Call the provider in attempt.step(), with onUnknown. See node_modules/nestjs-distributed-lock/docs/payments/steps.md.',
   },
   MARKER_TABLE_UNUSABLE: {
     message: ({ why }: Values<'why'>) =>
@@ -112,7 +112,7 @@ export const STEP_WARNINGS = {
       `Steps are stored in ${store}. ${loss}. A payment that was sent is then neither booked nor listed, and a retry can send it again.`,
     fix:
       'Keep the records in your SQL database: forRoot({ idempotency: { store: process.env.DATABASE_URL } }). The locks can stay where they are. ' +
-      'For a running system, see node_modules/nestjs-distributed-lock/docs/upgrading.md.',
+      'For a running system, see node_modules/nestjs-distributed-lock/docs/upgrading/index.md.',
   },
   WRITE_BEFORE_STEP: {
     message: ({ label, table }: Values<'label' | 'table'>) =>

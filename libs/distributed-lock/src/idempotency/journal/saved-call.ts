@@ -1,4 +1,4 @@
-// The types of a journal entry's body, and functions that derive a call's state from it. docs/formats.md describes the
+// The types of a journal entry's body, and functions that derive a call's state from it. docs/internals/formats.md describes the
 // format for operators.
 
 import type { ResultShape } from './result-shapes.js';

@@ -174,7 +174,7 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    * Commits the work and its result in one transaction, so its writes happen exactly once. Write through a parameter
    * `@CurrentManager() manager?: EntityManager`. In `runOnce()`, write through `managerOf(attempt)`, from
    * `nestjs-distributed-lock/typeorm`. The idempotency store must be the database that the work writes.
-   * docs/transactions.md has the imports and the setup. Pass `true`, or an object such as
+   * docs/fencing/transactions.md has the imports and the setup. Pass `true`, or an object such as
    * `{ claim: 'inside', isolation: 'SERIALIZABLE' }`. Default false.
    */
   readonly transactional?: boolean | TransactionalOptions;

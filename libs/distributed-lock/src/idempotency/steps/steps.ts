@@ -1,5 +1,5 @@
 // The steps and transactions of one attempt: the rules on their order, and the end of the attempt. `ClaimedWork` creates
-// it, and `Attempt.step()` and `Attempt.transaction()` call it. docs/steps.md explains the rules to users.
+// it, and `Attempt.step()` and `Attempt.transaction()` call it. docs/payments/steps.md explains the rules to users.
 
 import { contextLeases, LockConfigInvalidError, warn, warnOnce } from '../../core/index.js';
 import type { AttemptSteps } from '../claims/claimed-attempt.js';

@@ -209,7 +209,7 @@ export interface IdempotencyModuleOptions {
   /**
    * Encrypts stored results with your functions `{ encrypt, decrypt }`. Each gets `(text, recordId)`, and returns a
    * string or a promise of one. `encrypt` must return text without NUL characters, such as base64. Use `recordId` as
-   * additional authenticated data, as the example in docs/idempotency.md does.
+   * additional authenticated data, as the example in docs/idempotency/methods.md does.
    */
   readonly encryption?: ResultEncryption;
   /**

@@ -94,7 +94,7 @@ export async function requireAccepted(
     if (!REJECTED.test(reason)) return;
     const advice = /MOVED|READONLY/.test(reason)
       ? 'Connect to the primary, or to a cluster with a redis+cluster: URL'
-      : `The user needs the keys "${keyPrefix}*" and the permissions listed in node_modules/nestjs-distributed-lock/docs/store/redis.md`;
+      : `The user needs the keys "${keyPrefix}*" and the permissions listed in node_modules/nestjs-distributed-lock/docs/production/store/redis.md`;
     throw new LockConfigInvalidError(`Redis at ${address} rejected a test write: ${reason}. ${advice}.`, {
       cause: sanitizedError(error),
     });

@@ -87,7 +87,7 @@ async function inspect(
     const denied = await deniedPrivileges(session, database, table);
     if (denied.length > 0)
       findings.push(
-        `${address} denies this user ${denied.join(', ')} on ${table}. Grant the privileges listed in node_modules/nestjs-distributed-lock/docs/store/.`,
+        `${address} denies this user ${denied.join(', ')} on ${table}. Grant the privileges listed in node_modules/nestjs-distributed-lock/docs/production/store/.`,
       );
   }
   const note = keeps === 'locks' && (await journalNote(session, database, isWritable));
