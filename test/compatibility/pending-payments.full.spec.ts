@@ -8,7 +8,7 @@ import { seededRandom } from '../support/seed.js';
 import { REPOSITORY } from './releases.js';
 
 const FLOW = 'apps/demo-billing/src/pending-payments/payment-flow.ts';
-const COMMITS = { '0.6': '570b068d', '0.7': 'b1f9b0bf' };
+const COMMITS = { '0.6': '570b068d', '0.7': 'b1f9b0bf', '0.8': '6475e2a3' };
 
 async function deploy(release: keyof typeof COMMITS = '0.6', kind?: DatabaseKind) {
   const source = execFileSync('git', ['show', `${COMMITS[release]}:${FLOW}`], {
@@ -75,7 +75,7 @@ it('lists a paid row that 0.6 has released for an unknown status', async () => {
 
 const bug = () => Promise.reject(new Error('a bug'));
 
-it.each(['0.6', '0.7'] as const)(
+it.each(['0.6', '0.7', '0.8'] as const)(
   'lets %s list, protect and book a row whose booking has failed',
   async (release) => {
     const { old, flow, withdraw, transfers, problems } = await deploy(release);

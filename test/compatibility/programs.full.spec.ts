@@ -20,6 +20,7 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
   '0.5': ['switchOnReason'],
   '0.6': [],
   '0.7': [],
+  '0.8': [],
 };
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');

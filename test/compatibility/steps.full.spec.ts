@@ -10,7 +10,7 @@ const APPLICATION = 'test/compatibility/steps-process.ts';
 const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
 const LIMIT_MS = 120_000;
 
-const EARLIER = ['0.5', '0.6', '0.7'] as const;
+const EARLIER = ['0.5', '0.6', '0.7', '0.8'] as const;
 type Version = (typeof EARLIER)[number] | 'present';
 const replicas = {} as Record<Version, Replica<Commands>>;
 beforeAll(() => {
