@@ -9,7 +9,7 @@ const FOLDER_ORDER = require('./libs/distributed-lock/folder-order.cjs');
 
 const SRC = '^libs/distributed-lock/src';
 const ADAPTER = `${SRC}/(stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
-const FOLDER = `${SRC}/(core|idempotency|http-client|transaction-handles|addresses|store-loader|cli|sql|stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
+const FOLDER = `${SRC}/(core|idempotency|http-client|transaction|addresses|store-loader|cli|sql|stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
 const CORE = `${SRC}/core/`;
 const SQL = `${SRC}/(sql|stores/sql|orm)/`;
 /** Layers whose inner folders have an order instead of an index. */
@@ -81,11 +81,11 @@ module.exports = {
       to: { path: `${SRC}/`, pathNot: `${SRC}/(core|http-client)/` },
     },
     {
-      name: 'transaction-handles-stand-on-the-core',
-      comment: 'The main entry point loads them, so they import no ORM and no adapter.',
+      name: 'the-transaction-model-stands-on-the-core',
+      comment: 'The main entry point loads it, so it imports no SQL, no ORM and no adapter.',
       severity: 'error',
-      from: { path: `${SRC}/transaction-handles/` },
-      to: { pathNot: `${SRC}/(core|transaction-handles)/`, dependencyTypesNot: ['core'] },
+      from: { path: `${SRC}/transaction/` },
+      to: { pathNot: `${SRC}/(core|transaction)/`, dependencyTypesNot: ['core'] },
     },
     {
       name: 'core-specs-use-the-memory-store-only',
@@ -188,7 +188,7 @@ module.exports = {
       name: 'sql-and-addresses-know-no-adapter',
       severity: 'error',
       from: { path: `${SRC}/(sql|addresses)/`, pathNot: SPEC },
-      to: { path: `${SRC}/`, pathNot: `${SRC}/($1|core|idempotency|addresses)/` },
+      to: { path: `${SRC}/`, pathNot: `${SRC}/($1|core|idempotency|transaction|addresses)/` },
     },
     {
       name: 'typeorm-wraps-the-sql-stores',

@@ -22,7 +22,7 @@ const ENTRIES = Object.entries(paths).map(([name, [source]]) => [
  * and for require(). All other code is there once, for both. That halves the download. And a lease is the same class for everybody.
  */
 const ONCE = {
-  core: /\/js\/(core|idempotency|http-client|transaction-handles|stores\/memory|addresses|store-loader)\//,
+  core: /\/js\/(core|idempotency|http-client|transaction|stores\/memory|addresses|store-loader)\//,
   store: /\/js\/store\.js$/,
   redis: /\/js\/stores\/redis\//,
   etcd: /\/js\/stores\/etcd\//,

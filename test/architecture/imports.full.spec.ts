@@ -40,8 +40,8 @@ const PLANTS: readonly Plant[] = [
     `import '../stores/consul/index.js';`,
   ),
   plant(
-    'transaction-handles-stand-on-the-core',
-    `${SRC}/transaction-handles/planted-orm.ts`,
+    'the-transaction-model-stands-on-the-core',
+    `${SRC}/transaction/planted-orm.ts`,
     `import '../orm/index.js';`,
   ),
   plant('through-the-index', `${SRC}/stores/memory/planted-link.ts`, `import '../redis/redis-store.js';`),

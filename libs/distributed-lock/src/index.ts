@@ -1,7 +1,7 @@
 // The main entry point, `nestjs-distributed-lock`. Applications import from here.
 
 import { useTransactionFinder } from './core/index.js';
-import { collectUntracked } from './transaction-handles/index.js';
+import { collectUntracked } from './transaction/index.js';
 
 // Here and not in the module, so that a `LockService` without Nest also reports untracked transactions.
 useTransactionFinder(collectUntracked);

@@ -24,7 +24,7 @@ import {
   TenantKeys,
 } from '../sql/fence/index.js';
 import { isBehindPooler, requireUsableTable, type SqlDatabase, type SqlSession } from '../sql/index.js';
-import { SessionWatch } from '../sql/transaction/index.js';
+import { SessionWatch } from '../transaction/index.js';
 import type { Nesting } from './nesting.js';
 import type { Owners } from './owners.js';
 import { PoolMeter } from './pool-meter.js';

@@ -26,7 +26,7 @@ import {
   USUAL_IDLE_LIMIT_MS,
 } from '../sql/fence/index.js';
 import type { SqlSession } from '../sql/index.js';
-import { isSessionError, type WatchedConnection } from '../sql/transaction/index.js';
+import { isSessionError, type WatchedConnection } from '../transaction/index.js';
 import type { AdapterOptions, AdapterQuery, TransactionAdapter } from './adapter.js';
 import type { AdapterFence } from './adapter-fence.js';
 import { runAfterCommit } from './after-commit.js';
@@ -36,7 +36,7 @@ import type { Nesting } from './nesting.js';
 import { assertHeld, isNeeded, neededLeases, type Owners } from './owners.js';
 import { probeSession } from './session-probe.js';
 import type { SessionProtocol } from './session-protocols.js';
-import { TransactionScope } from './transaction-scope.js';
+import { SqlTransactionScope } from './transaction-scope.js';
 
 interface TransactionRequest extends Owners {
   readonly isolation?: IsolationLevel | undefined;
@@ -53,7 +53,7 @@ interface TransactionRequest extends Owners {
 /** A transaction that the adapter has begun. */
 interface OpenTransaction<Tx> {
   readonly tx: Tx;
-  readonly scope: TransactionScope;
+  readonly scope: SqlTransactionScope;
   /**
    * Sends this library's own statements during the work. Rejects any statement once the transaction has begun to commit
    * or roll back.
@@ -167,7 +167,7 @@ export class AdapterTransactions<Tx> {
     return this.#byTx.get(Object(tx) as object) as OpenTransaction<Tx>;
   }
 
-  #requireSoundBranch(scope: TransactionScope): void {
+  #requireSoundBranch(scope: SqlTransactionScope): void {
     const rejection = scope.isClosed ? undefined : this.branches.rejectionIn(scope);
     if (rejection) throw rejection;
   }
@@ -243,7 +243,7 @@ export class AdapterTransactions<Tx> {
     request: TransactionRequest,
     body: (open: OpenTransaction<Tx>) => Promise<T>,
   ): Promise<T> {
-    const scope = new TransactionScope(this.protocol.dialect);
+    const scope = new SqlTransactionScope(this.protocol.dialect);
     if (request.hasRecord) scope.recordSince = nextSequenceNumber();
     const stop = currentExecution()?.onTerminate((error) => scope.isActive && scope.fail(error));
     if (stop) scope.end.cleanups.push(stop);
@@ -303,7 +303,7 @@ export class AdapterTransactions<Tx> {
     warn('WRITE_BYPASSED_TRANSACTION', { operation });
   }
 
-  #open(tx: Tx, scope: TransactionScope, query: AdapterQuery, needsProbe: boolean): OpenTransaction<Tx> {
+  #open(tx: Tx, scope: SqlTransactionScope, query: AdapterQuery, needsProbe: boolean): OpenTransaction<Tx> {
     scope.confirmBegin();
     if (scope.unitOfWork) deferWrites(tx, scope.unitOfWork.flush);
     const ownSession = this.protocol.session(query);
@@ -360,7 +360,7 @@ export class AdapterTransactions<Tx> {
    * error of the work is no proof, because it may come from another connection. But if the work has also failed with a
    * session error, the work's error is given as the cause, since it describes the cause better.
    */
-  #noteEndedSession(scope: TransactionScope, error: unknown): void {
+  #noteEndedSession(scope: SqlTransactionScope, error: unknown): void {
     const first = scope.failure?.error;
     if (scope.isActive && error !== first && isSessionError(error))
       this.fence.sessions.ended(scope, isSessionError(first) ? first : error);
@@ -370,7 +370,7 @@ export class AdapterTransactions<Tx> {
    * Fails the transaction as soon as a lock that it needs is lost or released. The rollback does not wait for the work,
    * which may never return.
    */
-  #watchLocks(scope: TransactionScope, held: Owners): void {
+  #watchLocks(scope: SqlTransactionScope, held: Owners): void {
     for (const lease of neededLeases(held)) {
       if (scope.owners.has(lease)) continue;
       scope.owners.add(lease);

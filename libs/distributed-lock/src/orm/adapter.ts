@@ -2,7 +2,7 @@
 
 import { LockConfigInvalidError } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
-import type { Effect } from '../sql/transaction/index.js';
+import type { Effect } from '../transaction/index.js';
 
 /**
  * Connects a database library to `FencedDatabase`. `Tx` is the library's transaction object.

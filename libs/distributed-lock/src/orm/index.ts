@@ -1,5 +1,5 @@
 export { RolledBackAtCommitError } from '../sql/fence/index.js';
-export { SessionEndedError } from '../sql/transaction/index.js';
+export { SessionEndedError } from '../transaction/index.js';
 export type { TransactionAdapter } from './adapter.js';
 export {
   FencedTransactionalAdapter,

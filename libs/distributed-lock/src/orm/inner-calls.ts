@@ -10,7 +10,7 @@ import {
 } from '../core/index.js';
 import { noteWrite } from '../idempotency/index.js';
 import { type PinOwner, RolledBackAtCommitError } from '../sql/fence/index.js';
-import type { ClassifiedSql, SqlSession } from '../sql/index.js';
+import { type ClassifiedSql, type SqlSession, snapshotProbe } from '../sql/index.js';
 import {
   type Effect,
   type Hazard,
@@ -18,10 +18,10 @@ import {
   RELEASED_EARLY,
   tieRecords,
   unsafeWrite,
-} from '../sql/transaction/index.js';
+} from '../transaction/index.js';
 import type { AdapterFence } from './adapter-fence.js';
 import { includesOwner, type Nesting } from './nesting.js';
-import type { TransactionScope } from './transaction-scope.js';
+import type { SqlTransactionScope } from './transaction-scope.js';
 
 interface Dependencies {
   readonly fence: AdapterFence;
@@ -44,7 +44,7 @@ export class InnerCalls {
   #checking: Promise<unknown> = Promise.resolve();
 
   constructor(
-    private readonly scope: TransactionScope,
+    private readonly scope: SqlTransactionScope,
     private readonly session: SqlSession,
     private readonly dependencies: Dependencies,
   ) {
@@ -125,9 +125,8 @@ export class InnerCalls {
     const effect = this.#effects.get(lease);
     const isFenced = fence.concerns(lease);
     if (!isFenced && effect === 'read') return;
-    if (
-      await scope.hasSnapshotBefore(lease, { dialect: scope.dialect, query: (sql) => session.query(sql) })
-    ) {
+    const probe = snapshotProbe(scope.dialect, (sql) => session.query(sql));
+    if (await scope.hasSnapshotBefore(lease, probe)) {
       const isRejected = isFenced || nesting.strict.has('WRITE_IN_OUTER_TRANSACTION');
       if (isRejected && effect === 'write') throw unsafeWrite(lease, OLD_SNAPSHOT);
       // No pin: under an older snapshot, the server would fail the transaction for it.

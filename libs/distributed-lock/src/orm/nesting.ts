@@ -20,8 +20,7 @@ import {
 } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
 import { type PinOwner, requireLevel } from '../sql/fence/index.js';
-import { IdempotentCall } from '../sql/transaction/index.js';
-import { markTracked } from '../transaction-handles/index.js';
+import { IdempotentCall, markTracked } from '../transaction/index.js';
 import type { TransactionScope } from './transaction-scope.js';
 
 interface Enclosing<Tx> {

@@ -6,13 +6,13 @@
 
 import { runOutside } from '../core/index.js';
 import type { SqlSession } from '../sql/index.js';
-import { isSessionError, type SessionWatch } from '../sql/transaction/index.js';
-import type { TransactionScope } from './transaction-scope.js';
+import { isSessionError, type SessionWatch } from '../transaction/index.js';
+import type { SqlTransactionScope } from './transaction-scope.js';
 
 const LONGEST_INTERVAL_MS = 1_000;
 
 /** Probes until the transaction closes. It must have an idle limit. */
-export function probeSession(scope: TransactionScope, session: SqlSession, sessions: SessionWatch): void {
+export function probeSession(scope: SqlTransactionScope, session: SqlSession, sessions: SessionWatch): void {
   const limitMs = (): number => scope.activity?.limitMs ?? Infinity;
   const intervalMs = (): number => Math.min(LONGEST_INTERVAL_MS, limitMs() / 4);
   let timer: NodeJS.Timeout | undefined;

@@ -5,7 +5,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 
 import { type Lease, OutsideTransactionError } from '../core/index.js';
 import { type ClassifiedSql, classify, type Dialect } from '../sql/index.js';
-import { type Effect, Transaction } from '../sql/transaction/index.js';
+import { type Effect, Transaction } from '../transaction/index.js';
 import type { UnitOfWork } from './adapter.js';
 
 /** Undefined if there is nothing to wait for. Otherwise the result of the statement waits for it. */
@@ -30,7 +30,8 @@ export class TransactionScope extends Transaction {
   readonly #bodies = new Set<Promise<unknown>>();
   #wake: (() => void) | undefined;
 
-  constructor(readonly dialect: Dialect) {
+  /** @param classify reads the text of a statement. Omitted for a database whose commands have no text */
+  constructor(private readonly classify?: (text: string) => ClassifiedSql) {
     super();
   }
 
@@ -40,7 +41,7 @@ export class TransactionScope extends Transaction {
 
   readonly guard = <T>(send: () => T, text?: string, effect?: Effect): T => {
     if (this.isClosed) throw this.#lateError();
-    const sql = text === undefined ? undefined : classify(this.dialect, text);
+    const sql = text === undefined ? undefined : this.classify?.(text);
     if (sql?.endsTransaction) {
       const error = new OutsideTransactionError(
         'A statement was not sent, because it would end its fenced transaction early. Nothing was written. Do not send COMMIT or ' +
@@ -58,7 +59,7 @@ export class TransactionScope extends Transaction {
 
   /** Like `guard`, for our own statements, which no lock or record depends on. */
   sendOwn<T>(send: () => T, sql: string): T {
-    return this.#send(send, classify(this.dialect, sql));
+    return this.#send(send, this.classify?.(sql));
   }
 
   #send<T>(send: () => T, sql: ClassifiedSql | undefined): T {
@@ -134,6 +135,12 @@ export class TransactionScope extends Transaction {
         'transaction(), and do not keep its argument.',
       { cause: this.failure?.error },
     );
+  }
+}
+
+export class SqlTransactionScope extends TransactionScope {
+  constructor(readonly dialect: Dialect) {
+    super((text) => classify(dialect, text));
   }
 }
 

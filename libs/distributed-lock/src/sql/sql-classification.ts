@@ -1,21 +1,13 @@
 // Says what a text of SQL does. The TypeORM guard, the adapters and the SQLite driver ask here, and match no SQL
 // themselves. The answers come from tokens, so comments, letter case and white space change none of them.
 
+import type { Effect, SavepointCommand } from '../transaction/index.js';
 import type { Dialect } from './dialect.js';
 import { callsRoutine } from './sql-routines.js';
 import { isSign, readingsOf, scan, type Token, wordOf } from './sql-scanner.js';
 import { type SqlWrite, writesOf } from './sql-writes.js';
 
 export type Control = 'begin' | 'commit' | 'rollback' | null;
-
-/** `unknown`: it may write, as a function can. */
-export type Effect = 'read' | 'write' | 'unknown';
-
-export interface SavepointCommand {
-  readonly action: 'set' | 'release' | 'rollback';
-  /** As the database compares it. */
-  readonly name: string;
-}
 
 /**
  * - `control` begins or ends a transaction or a savepoint.

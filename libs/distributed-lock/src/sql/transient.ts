@@ -2,6 +2,7 @@
 // guard use it.
 
 import { backoffMs, jittered, type BackoffPolicy } from '../core/index.js';
+import { driverCode } from '../transaction/index.js';
 
 /**
  * Errors after which a retry may succeed: serialization failure, deadlock, lock not available (PostgreSQL, MySQL), or
@@ -29,12 +30,7 @@ export function isReadOnly(error: unknown): boolean {
   return READ_ONLY.test(driverCode(error));
 }
 
-/** The driver's code of a failed query, e.g. `23505`, `ER_DUP_ENTRY` or `SQLITE_BUSY`; empty when there is none. */
-export function driverCode(error: unknown): string {
-  const { driverError, code } = (error ?? {}) as { driverError?: { code?: unknown }; code?: unknown };
-  const found = driverError?.code ?? code;
-  return typeof found === 'string' ? found : '';
-}
+export { driverCode };
 
 /**
  * Starts a countdown. The returned function gives the remaining milliseconds, which are negative after the timeout.

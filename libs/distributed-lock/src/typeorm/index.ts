@@ -86,4 +86,4 @@ export {
   storesInDatabase,
 } from '../stores/sql/setup/index.js';
 export { transactionManager } from './compatibility/index.js';
-export { SessionEndedError } from '../sql/transaction/index.js';
+export { SessionEndedError } from '../transaction/index.js';

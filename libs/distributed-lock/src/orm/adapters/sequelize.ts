@@ -2,7 +2,7 @@
 
 import type { IsolationLevel } from '../../idempotency/index.js';
 import { driverCode } from '../../sql/index.js';
-import { markTracked } from '../../transaction-handles/index.js';
+import { markTracked } from '../../transaction/index.js';
 import { type AdapterOptions, hasMethod, sqlOf, type TransactionAdapter, wrongClient } from '../adapter.js';
 import {
   type DriverConnection,

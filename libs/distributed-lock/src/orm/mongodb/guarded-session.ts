@@ -11,9 +11,6 @@ import {
 } from '../../stores/mongodb/index.js';
 import { TransactionScope } from '../transaction-scope.js';
 
-/** No SQL passes through the scope, so its dialect has no effect. */
-export const newScope = (): TransactionScope => new TransactionScope('postgres');
-
 /** @param beforeCommand called for each command of the work, in the async context of its caller. It may throw */
 export function guardedSession(
   session: DriverSession,
@@ -61,7 +58,7 @@ export function guardedSession(
 export async function requireGuardable(server: MongoServer): Promise<void> {
   const own = (await server.db()).client.startSession();
   let isSeen = false;
-  const session = guardedSession(own, newScope(), () => (isSeen = true));
+  const session = guardedSession(own, new TransactionScope(), () => (isSeen = true));
   await server.send({ ping: 1 }, BOOT_TIMEOUT_MS, { session }).finally(() => own.endSession());
   if (!isSeen)
     throw new LockConfigInvalidError(

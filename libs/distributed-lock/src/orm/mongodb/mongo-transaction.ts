@@ -18,7 +18,7 @@ import {
 } from '../../core/index.js';
 import { RolledBackAtCommitError } from '../../sql/fence/index.js';
 import { countdown } from '../../sql/index.js';
-import { OLD_SNAPSHOT, tieRecords } from '../../sql/transaction/index.js';
+import { OLD_SNAPSHOT, tieRecords } from '../../transaction/index.js';
 import {
   type DriverSession,
   MAJORITY,
@@ -28,7 +28,8 @@ import {
 } from '../../stores/mongodb/index.js';
 import { includesOwner, type Nesting } from '../nesting.js';
 import { assertHeld, isNeeded, neededLeases, type Owners } from '../owners.js';
-import { guardedSession, newScope, throughMongoose } from './guarded-session.js';
+import { TransactionScope } from '../transaction-scope.js';
+import { guardedSession, throughMongoose } from './guarded-session.js';
 import type { MongoFence } from './mongo-fence.js';
 
 const TIMEOUT_MS = 5_000;
@@ -49,7 +50,7 @@ export interface Surroundings {
 }
 
 export class MongoTransaction {
-  readonly #scope = newScope();
+  readonly #scope = new TransactionScope();
   /** The server has confirmed neither the commit nor the rollback, so a successor may have to end the transaction. */
   #mayBeOpen = false;
 

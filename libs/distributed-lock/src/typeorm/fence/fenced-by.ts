@@ -10,7 +10,7 @@ import {
   type LockKey,
   lockKey,
 } from '../../core/index.js';
-import { markTracked } from '../../transaction-handles/index.js';
+import { markTracked } from '../../transaction/index.js';
 
 /**
  * What happens to a write to a fenced entity that carries no token. In each case there is an event.

@@ -36,7 +36,7 @@ import {
   FENCE_POOL_SIZE_RULE,
 } from '../../sql/fence/index.js';
 import { Pipelines } from '../../sql/index.js';
-import { SessionWatch } from '../../sql/transaction/index.js';
+import { SessionWatch } from '../../transaction/index.js';
 import {
   dialectOf,
   noTurns,

@@ -5,7 +5,7 @@ import type { QueryRunner } from 'typeorm';
 
 import type { FencedOutError, Lease, LocksTogether } from '../../../core/index.js';
 import { driverCode } from '../../../sql/index.js';
-import { type SessionEndedError, Transaction } from '../../../sql/transaction/index.js';
+import { type SessionEndedError, Transaction } from '../../../transaction/index.js';
 import type { PipelinedTransaction } from './pipelined-transaction.js';
 
 export type Isolation = NonNullable<Parameters<QueryRunner['startTransaction']>[0]>;

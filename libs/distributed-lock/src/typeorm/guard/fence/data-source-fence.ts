@@ -27,7 +27,7 @@ import {
   isMissingTable,
   type SqlSession,
 } from '../../../sql/index.js';
-import { LOCK_FIRST } from '../../../sql/transaction/index.js';
+import { LOCK_FIRST } from '../../../transaction/index.js';
 import { databaseOf, poolLoadOf } from '../../database/index.js';
 import { type FencedEntity } from '../../fence/index.js';
 import { unfenced } from '../calls/call-context.js';

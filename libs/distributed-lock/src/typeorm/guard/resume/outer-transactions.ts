@@ -5,15 +5,15 @@
 import type { QueryRunner } from 'typeorm';
 
 import { type Lease, MANY_KEYS } from '../../../core/index.js';
-import type { Dialect } from '../../../sql/index.js';
+import { type Dialect, snapshotProbe } from '../../../sql/index.js';
 import {
   type Hazard,
   LOCK_FIRST,
   OLD_SNAPSHOT,
   RELEASED_EARLY,
-  type Server,
+  type SnapshotProbe,
   unsafeWrite,
-} from '../../../sql/transaction/index.js';
+} from '../../../transaction/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import type { ResumeGuesses } from '../../resume-guesses/index.js';
 import { driverQuery } from '../connection/driver-query.js';
@@ -58,7 +58,7 @@ export class OuterTransactions {
       policy: transactions.policy,
       guesses,
       retainingOf: (locks) => this.#known.get(locks),
-      hasOneSnapshot: (transaction) => transaction.hasOneSnapshot(this.#serverOf(transaction)),
+      hasOneSnapshot: (transaction) => transaction.hasOneSnapshot(this.#probeOf(transaction)),
     });
   }
 
@@ -168,13 +168,13 @@ export class OuterTransactions {
       for (const earlier of transaction.heldAtBegin)
         if (!earlier.over && earlier.hold !== hold && earlier.hold.takenBy === hold.takenBy)
           return SAME_METHOD;
-    return (await transaction.hasSnapshotBefore(lease, this.#serverOf(transaction)))
+    return (await transaction.hasSnapshotBefore(lease, this.#probeOf(transaction)))
       ? OLD_SNAPSHOT
       : undefined;
   }
 
-  #serverOf({ runner }: Transaction): Server {
-    return { dialect: this.dialect, query: (sql) => driverQuery(runner, sql) };
+  #probeOf({ runner }: Transaction): SnapshotProbe {
+    return snapshotProbe(this.dialect, (sql) => driverQuery(runner, sql));
   }
 
   #outer(transaction: Transaction): Outer {

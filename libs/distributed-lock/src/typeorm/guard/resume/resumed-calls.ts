@@ -12,7 +12,7 @@ import {
   withinTime,
 } from '../../../core/index.js';
 import { type ClassifiedSql, wordOf } from '../../../sql/index.js';
-import type { Hazard } from '../../../sql/transaction/index.js';
+import type { Hazard } from '../../../transaction/index.js';
 import type { ObservedStatement, ResumeGuesses } from '../../resume-guesses/index.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
 import type { Transaction } from '../transactions/transactions.js';

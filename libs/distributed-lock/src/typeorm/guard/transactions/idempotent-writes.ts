@@ -3,7 +3,7 @@
 
 import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, WarnOnce, warn } from '../../../core/index.js';
 import { noteWrite } from '../../../idempotency/index.js';
-import { tieRecords } from '../../../sql/transaction/index.js';
+import { tieRecords } from '../../../transaction/index.js';
 import type { Statement } from '../connection/statement.js';
 import type { Transactions } from './transactions.js';
 

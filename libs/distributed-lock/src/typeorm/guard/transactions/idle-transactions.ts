@@ -20,7 +20,7 @@ import {
   postgresIdleLimit,
   type SqlSession,
 } from '../../../sql/index.js';
-import type { SessionWatch, WatchedConnection } from '../../../sql/transaction/index.js';
+import type { SessionWatch, WatchedConnection } from '../../../transaction/index.js';
 import { driverQuery, unguarded } from '../connection/driver-query.js';
 import type { Statement } from '../connection/statement.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';

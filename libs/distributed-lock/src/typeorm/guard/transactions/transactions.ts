@@ -18,7 +18,7 @@ import {
 } from '../../../core/index.js';
 import { RolledBackAtCommitError } from '../../../sql/fence/index.js';
 import { type Pipelines, wordOf } from '../../../sql/index.js';
-import { IdempotentCall, isServerRejection } from '../../../sql/transaction/index.js';
+import { IdempotentCall, isServerRejection } from '../../../transaction/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall } from '../calls/call-context.js';
 import { currentWriteCall } from '../calls/write-call.js';

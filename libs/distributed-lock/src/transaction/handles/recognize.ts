@@ -3,7 +3,7 @@
 
 import { types } from 'node:util';
 
-import type { FoundTransaction } from '../core/index.js';
+import type { FoundTransaction } from '../../core/index.js';
 
 export type TransactionLibrary =
   | 'Drizzle'

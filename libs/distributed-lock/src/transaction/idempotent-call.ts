@@ -1,8 +1,8 @@
 // Ties the record of an idempotent call to the older transactions that it writes in. The fences of TypeORM and of the
 // adapters use it.
 
-import { nextSequenceNumber, type OuterTransaction, type WarnOnce, warn } from '../../core/index.js';
-import type { Effect } from '../index.js';
+import { nextSequenceNumber, type OuterTransaction, type WarnOnce, warn } from '../core/index.js';
+import type { Effect } from './statement.js';
 import { writeInOlderTransaction } from './errors.js';
 import type { Transaction } from './transaction.js';
 import type { Participant } from './transaction-end.js';

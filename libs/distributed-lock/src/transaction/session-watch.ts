@@ -3,8 +3,8 @@
 
 import type { EventEmitter } from 'node:events';
 
-import type { LockEventHub } from '../../core/index.js';
-import { driverCode } from '../index.js';
+import type { LockEventHub } from '../core/index.js';
+import { driverCode } from './driver-code.js';
 import { SessionEndedError } from './errors.js';
 import type { Transaction } from './transaction.js';
 

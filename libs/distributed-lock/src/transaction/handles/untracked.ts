@@ -3,7 +3,7 @@
 
 import { types } from 'node:util';
 
-import { type FoundTransaction, globalSlot } from '../core/index.js';
+import { type FoundTransaction, globalSlot } from '../../core/index.js';
 import { isObject, own, type TransactionLibrary, transactionOf } from './recognize.js';
 
 const tracked = (globalSlot<WeakSet<object>>('trackedTransactions').value ??= new WeakSet());

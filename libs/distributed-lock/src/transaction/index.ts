@@ -8,7 +8,9 @@ export {
   SessionEndedError,
   unsafeWrite,
 } from './errors.js';
-export type { Effect } from '../index.js';
+export { driverCode } from './driver-code.js';
+export { collectUntracked, markTracked } from './handles/index.js';
+export type { Effect, SavepointCommand } from './statement.js';
 export { IdempotentCall, tieRecords } from './idempotent-call.js';
 export { SessionWatch, type WatchedConnection } from './session-watch.js';
-export { type Server, Transaction } from './transaction.js';
+export { type SnapshotProbe, Transaction } from './transaction.js';

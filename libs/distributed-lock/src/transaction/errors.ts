@@ -6,8 +6,8 @@ import {
   type Lease,
   LockInsideTransactionError,
   rootCauseMessage,
-} from '../../core/index.js';
-import { driverCode } from '../index.js';
+} from '../core/index.js';
+import { driverCode } from './driver-code.js';
 
 /**
  * The database session ended before the transaction did: its idle limit passed, it was terminated, or its

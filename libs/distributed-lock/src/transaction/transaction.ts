@@ -11,8 +11,7 @@ import {
   markOutcomeUnknown,
   nextSequenceNumber,
   type TransactionOutcome,
-} from '../../core/index.js';
-import type { Dialect } from '../index.js';
+} from '../core/index.js';
 import { isCommitRejection, isServerRejection, type SessionEndedError } from './errors.js';
 import { TransactionEnd } from './transaction-end.js';
 
@@ -248,29 +247,19 @@ export class Transaction {
    * True if the transaction's snapshot is older than this retained lock, so its reads may miss the writes of the
    * previous owner.
    */
-  async hasSnapshotBefore({ hold }: Lease, server: Server): Promise<boolean> {
+  async hasSnapshotBefore({ hold }: Lease, probe: SnapshotProbe): Promise<boolean> {
     if ((this.snapshotAt ?? Infinity) > (this.freshSince.get(hold) ?? 0)) return false;
-    return this.hasOneSnapshot(server);
+    return this.hasOneSnapshot(probe);
   }
 
-  /**
-   * Whether the isolation level gives all reads one snapshot. It asks the server, because the level may be a default of
-   * the server, the user or the session. False on SQLite, where no other connection writes during a transaction.
-   */
-  async hasOneSnapshot({ dialect, query }: Server): Promise<boolean> {
-    if (dialect === 'sqlite') return false;
-    if (this.oneSnapshot !== undefined) return this.oneSnapshot;
-    const [row] = (await query(
-      dialect === 'postgres'
-        ? `SELECT current_setting('transaction_isolation') AS "Value"`
-        : "SHOW SESSION VARIABLES WHERE Variable_name IN ('transaction_isolation', 'tx_isolation')",
-    )) as readonly { readonly Value?: unknown }[];
-    return (this.oneSnapshot = !/^read/i.test(String(row?.Value)));
+  /** Whether the isolation level gives all reads one snapshot. */
+  async hasOneSnapshot(probe: SnapshotProbe): Promise<boolean> {
+    return probe !== undefined && (this.oneSnapshot ??= await probe());
   }
 }
 
-/** Access to the database inside the transaction. `query` sends a statement of our own, and resolves with its rows. */
-export interface Server {
-  readonly dialect: Dialect;
-  readonly query: (sql: string) => Promise<unknown>;
-}
+/**
+ * Asks the server, inside the transaction, whether all its reads see one snapshot. Undefined for a database on which no
+ * other connection writes during a transaction.
+ */
+export type SnapshotProbe = (() => Promise<boolean>) | undefined;

@@ -7,8 +7,8 @@ import {
   type OuterTransaction,
   RetainedLocks,
   type TransactionOutcome,
-} from '../../core/index.js';
-import type { ClassifiedSql } from '../index.js';
+} from '../core/index.js';
+import type { Statement } from './statement.js';
 
 /** Work inside a transaction. Its outcome may be known before it registers its hook. */
 export class Participant implements OuterTransaction {
@@ -72,7 +72,7 @@ export class TransactionEnd {
   }
 
   /** Tracks savepoints. True if the statement has rolled back to one. */
-  afterStatement({ savepoints }: ClassifiedSql): boolean {
+  afterStatement({ savepoints }: Statement): boolean {
     for (const { action, name } of savepoints) {
       if (action === 'set') {
         this.#savepoints.push({ name, since: nextSequenceNumber() });
@@ -87,7 +87,7 @@ export class TransactionEnd {
   }
 
   /** A text of several statements has failed at one of them, and the error does not say at which. */
-  afterFailure({ mayRollBackPartly }: ClassifiedSql): void {
+  afterFailure({ mayRollBackPartly }: Statement): void {
     if (mayRollBackPartly) this.#rolledBackTo(undefined);
   }
 
