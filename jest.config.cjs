@@ -33,7 +33,7 @@ const SUMMARY = '<rootDir>/scripts/summary-reporter.mjs';
 /** The suites print progress and failures. Plain `jest` prints everything. */
 const QUIET = {
   testRunner: '<rootDir>/test/support/quiet-runner.cjs',
-  reporters: ['<rootDir>/scripts/progress-reporter.mjs', 'summary', SUMMARY],
+  reporters: ['<rootDir>/scripts/progress-reporter.mjs', SUMMARY],
   verbose: false,
 };
 
@@ -63,10 +63,10 @@ module.exports = {
   ],
   transform: { '^.+\\.ts$': ['@swc/jest', typescript], '^.+\\.m?js$': ['@swc/jest', esModules] },
   transformIgnorePatterns: ['/node_modules/(?!@nestjs/|p-queue/|p-timeout/)'],
+  resolver: '<rootDir>/test/support/resolver.cjs',
   moduleNameMapper: {
     ...entryPoints,
     '^better-sqlite3$': 'libsql', // has its interface, and comes compiled
-    '^(\\.{1,2}/.*)\\.js$': '$1',
   },
   modulePathIgnorePatterns: ['<rootDir>/dist/', '<rootDir>/libs/[^/]+/dist/'],
 };

@@ -1,5 +1,5 @@
-// Installs the packages that a command needs. The root package has those of the build and the demo. The others are in the
-// private packages of test/packages, and are linked into the root's node_modules. See ADR 42.
+// Installs the packages that a command needs. The root package has those of the build, the demo and the unit tests.
+// The others are in the private packages of test/packages, and are linked into the root's node_modules. See ADR 42.
 import { existsSync, lstatSync, mkdirSync, rmSync, symlinkSync } from 'node:fs';
 import { basename, dirname, join, relative } from 'node:path';
 import { alone, npm, readIfThere, REPOSITORY, say } from './clone.mjs';
@@ -27,6 +27,23 @@ export function installDependencies(...sets) {
       linkIntoRoot(folder);
     }
   });
+}
+
+/**
+ * The command that installs the packages which an error names, if they are missing and belong to test/packages.
+ *
+ * @param {string} error
+ * @returns {string | undefined}
+ */
+export function installCommandFor(error) {
+  const quoted = new Set(error.match(/(?<=['"])(?:@[\w.-]+\/)?[\w.-]+(?=['"/])/g));
+  const missing = Object.keys(PACKAGE_SETS).filter((set) =>
+    declaredIn(lockOf(join(REPOSITORY, 'test/packages', set))).some(
+      (path) => quoted.has(relative('node_modules', path)) && !existsSync(join(REPOSITORY, path)),
+    ),
+  );
+  if (missing.length === 0) return undefined;
+  return `node scripts/install.mjs ${[...new Set(['tests', ...missing])].join(' ')}`;
 }
 
 /** @param {string} folder @param {string} purpose */

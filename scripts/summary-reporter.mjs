@@ -1,5 +1,6 @@
 import { writeSync } from 'node:fs';
 import { relative } from 'node:path';
+import { installCommandFor } from './dependencies.mjs';
 import { LEFT_OUT } from './suites.cjs';
 
 /** @typedef {import('@jest/reporters').AggregatedResult} AggregatedResult */
@@ -11,7 +12,7 @@ const NOT_IN_SHORT_SUITE = [
   'the simulation, the slowest specs, and most generated programs. To run them: npm run test:matrix\n',
 ];
 
-/** Prints the slowest files, why tests were skipped, what the suite leaves out, and as the last line the counts, which scripts read. */
+/** Prints the slowest files, why tests were skipped, what the suite leaves out, the failed files, and as the last line the counts, which scripts read. */
 export default class SummaryReporter {
   /**
    * @param {unknown} _contexts
@@ -26,7 +27,9 @@ export default class SummaryReporter {
       results.numPendingTests + results.numTodoTests - testsOf(results).filter(isLeftOut).length;
     const leftOut = process.env['TEST_SUITE'] === 'short' ? NOT_IN_SHORT_SUITE : [];
     const verdict = `${results.numPassedTests} passed, ${failed} failed, ${skipped} skipped\n`;
-    const summary = [...slowestFiles(results), ...reasons, ...leftOut, verdict].join('');
+    const summary = [...slowestFiles(results), ...reasons, ...leftOut, ...failures(results), verdict].join(
+      '',
+    );
     // Printed on exit, because Jest prints its own summary after those of the reporters.
     process.once('exit', () => writeSync(process.stdout.fd, summary));
   }
@@ -46,6 +49,20 @@ function slowestFiles({ testResults }) {
     .slice(0, SLOWEST_FILES)
     .map(({ path, ms }) => `${(ms / 1_000).toFixed(1).padStart(7)} s  ${path}\n`);
   return ['Slowest files:\n', ...lines];
+}
+
+/**
+ * The summary lines that list the failed spec files, and say how to install a package that they lack.
+ *
+ * @param {AggregatedResult} results
+ */
+function failures({ testResults }) {
+  const failed = testResults.filter(({ failureMessage }) => failureMessage);
+  const command = installCommandFor(failed.map(({ failureMessage }) => failureMessage).join('\n'));
+  return [
+    ...failed.map(({ testFilePath }) => `Failed: ${relative('.', testFilePath)}\n`),
+    ...(command ? [`Packages are missing. To install them: ${command}\n`] : []),
+  ];
 }
 
 /** @param {AggregatedResult} results */

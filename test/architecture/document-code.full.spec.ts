@@ -68,7 +68,7 @@ describe('the code of documents and docstrings', () => {
  * repository.
  */
 function programOf(files: ReadonlyMap<string, string>): ts.Program {
-  const file = join(REPOSITORY, 'tsconfig.json');
+  const file = join(REPOSITORY, 'test/tsconfig.json');
   const { config } = ts.readConfigFile(file, (path) => ts.sys.readFile(path));
   const { options } = ts.parseJsonConfigFileContent(config, ts.sys, dirname(file));
   const host = ts.createCompilerHost(options);
