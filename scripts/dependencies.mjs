@@ -43,7 +43,8 @@ export function installCommandFor(error) {
     ),
   );
   if (missing.length === 0) return undefined;
-  return `node scripts/install.mjs ${[...new Set(['tests', ...missing])].join(' ')}`;
+  // A spec stops at its first missing package, and may need more.
+  return `node scripts/install.mjs ${[...new Set(['tests', 'matrix', ...missing])].join(' ')}`;
 }
 
 /** @param {string} folder @param {string} purpose */
