@@ -124,6 +124,24 @@ describeWithServers(['postgres'], 'A guarded statement of PostgreSQL with prepar
       expect(Number(await paidBy(owner))).toBe(2.5);
     }));
 
+  it.each([
+    [{ preparedStatements: true }, '1067'],
+    [{}, '01067'],
+  ])('with %j, stores 01067 as %s after a change from int to text', (options, stored) =>
+    withOwners(at(server.port), async (owners) => {
+      const { dataSource, locks } = await owners.add(options, { poolSize: 1 });
+      const update = (paid: unknown) =>
+        locks.withLock('invoice:1', () =>
+          dataSource.manager.update(Invoice, { id: '1' }, { paid: paid as number }),
+        );
+      await dataSource.manager.insert(Invoice, { id: '1' });
+      await update('10115');
+      await dataSource.query('ALTER TABLE invoice ALTER COLUMN paid TYPE text');
+      await update('01067');
+      expect(await dataSource.query('SELECT paid FROM invoice')).toEqual([{ paid: stored }]);
+    }),
+  );
+
   it('keeps the instant of a date when its column gets a time zone', () =>
     withOwners(at(server.port), async (owners) => {
       const owner = await prepare(owners);

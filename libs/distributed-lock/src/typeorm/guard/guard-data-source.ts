@@ -170,15 +170,16 @@ export interface GuardOptions {
    */
   readonly tenant?: string;
   /**
-   * `true` makes PostgreSQL plan each guarded write only once per connection, which saves most of the guard's cost. Set
-   * it if the database limits your throughput. It is ignored behind a pooler such as PgBouncer, or if a fenced entity
-   * has a column of type `real` or `float4`. Default false.
+   * `true` makes PostgreSQL plan each guarded write only once per connection. It has two risks, because a statement
+   * keeps its first parameter types. Switch it off on all replicas before a column's type changes: after a change from
+   * `int` to `text`, `'01067'` is silently stored as `1067`. And do not use it for tenants by `search_path`: if each has
+   * its own enum or domain, their transactions fail. Default false.
    *
-   * - Restart your replicas after a migration that changes the type of a column. Otherwise each prepared statement that
-   *   uses the column can fail on its next use in each replica, and is then prepared anew.
-   * - Outside a transaction, the library resends the failed statement itself. Inside one, you get TypeORM's
-   *   `QueryFailedError`, for example with the code `0A000` ("cached plan must not change result type"). The statement
-   *   has written nothing, so run the whole transaction again.
+   * It is ignored behind a pooler such as PgBouncer, or if a fenced entity has a column of type `real` or `float4`.
+   *
+   * If the server rejects an outdated statement outside a transaction, the library resends it. Inside one, you get
+   * TypeORM's `QueryFailedError`, for example with the code `0A000`. The statement has written nothing, so run the whole
+   * transaction again.
    */
   readonly preparedStatements?: boolean;
   /**
