@@ -3,6 +3,8 @@
 // request.
 
 import { exactKey, keyPartText, spellingsOf, type KeyInput } from '../../core/index.js';
+import type { ResultClasses } from '../result-classes/registered-classes.js';
+import { TextTemplate, type Digest } from '../serialization/text-template.js';
 
 type Path = readonly string[];
 /** A path as a linked list. An array for each object would take more memory than the data. */
@@ -16,17 +18,54 @@ interface IdOccurrence {
 const MAX_OCCURRENCES = 3;
 const MAX_DEPTH = 5;
 
-/** Copies of `data` with the ids of `key` in the other spellings that give the same key: `42` and `42n` for `'42'`. */
-export function* withRespelledIds<T extends object>(data: T, key: KeyInput): Iterable<T> {
-  const copies = combinations(data, idsIn(data, key));
-  copies.next(); // The first has the original spellings.
-  yield* copies;
+/** One spelling of a request. With a `digest`, `data` has placeholders for the ids, and must be hashed through it. */
+interface Respelled<T> {
+  readonly data: T;
+  readonly digest?: Digest;
 }
 
-/** Makes one copy at a time, because each may be large. */
-function* combinations<T>(data: T, [id, ...rest]: readonly IdOccurrence[]): Generator<T> {
-  if (!id) yield data;
-  else for (const spelling of id.spellings) yield* combinations(replaced(data, id.path, spelling) as T, rest);
+/** The options of a method that let the user's code read its data. */
+interface Readers {
+  readonly fingerprint?: unknown;
+  readonly classes?: ResultClasses | undefined;
+}
+
+/**
+ * `data` with the ids of `key` in the other spellings that give the same key: `42` and `42n` for `'42'`. They share one
+ * serialization, unless the user's code reads an id and so might treat a placeholder differently.
+ */
+export function* withRespelledIds<T extends object>(
+  data: T,
+  key: KeyInput,
+  readers: Readers,
+): Iterable<Respelled<T>> {
+  const ids = idsIn(data, key);
+  const copyWith = (values: readonly unknown[]): T =>
+    ids.reduce((copy, { path }, i) => replaced(copy, path, values[i]) as T, data);
+  const others = combinations(ids).slice(1); // The first has the original spellings.
+  if (readers.fingerprint || ids.some(({ path }) => isConverted(data, path, readers))) {
+    for (const values of others) yield { data: copyWith(values) };
+    return;
+  }
+  const template = new TextTemplate();
+  const withPlaceholders = copyWith(ids.map((_, i) => template.placeholder(i)));
+  for (const values of others) yield { data: withPlaceholders, digest: template.digestWith(values) };
+}
+
+function combinations([id, ...rest]: readonly IdOccurrence[]): unknown[][] {
+  return id ? id.spellings.flatMap((one) => combinations(rest).map((others) => [one, ...others])) : [[]];
+}
+
+/** True if an object on the path is serialized through its `toJSON()`, or through the `store` function of its class. */
+function isConverted(holder: object, [name, ...rest]: Path, readers: Readers): boolean {
+  if (name === undefined) return false;
+  return (
+    typeof Reflect.get(holder, 'toJSON') === 'function' ||
+    Object.values(readers.classes ?? {}).some(
+      ({ type, store }) => store && type.prototype === Reflect.getPrototypeOf(holder),
+    ) ||
+    isConverted(Reflect.get(holder, name) as object, rest, readers)
+  );
 }
 
 /** Properties that the template names come first, then the shallowest. Others may equal an id by chance. */

@@ -13,8 +13,9 @@ import {
   type LabelledKey,
   type Strictness,
 } from '../../core/index.js';
-import { chunksOf } from '../serialization/rope.js';
+import { chunksOf, type Text } from '../serialization/rope.js';
 import { UnstorableError } from '../serialization/serialization-errors.js';
+import type { Digest } from '../serialization/text-template.js';
 import { typedJsonText, type ResultClasses } from '../serialization/typed-json.js';
 import { IdempotencyKeyInvalidError } from '../outcomes/idempotency-errors.js';
 import { blameData, blameOversizedData } from '../outcomes/rejected-data.js';
@@ -172,6 +173,7 @@ export interface FingerprintRules {
   /** Whose data it is, for a warning. */
   readonly subject?: string;
   readonly strict?: Strictness;
+  readonly digest?: Digest | undefined;
 }
 
 /** As {@link fingerprintOf}, with the rules of one method. */
@@ -182,9 +184,8 @@ export function fingerprintFor(data: unknown, rules: FingerprintRules): string {
     isReported = true;
   };
   try {
-    const json = typedJsonText(data, { classes: rules.classes, toCompare: true, onUncompared });
-    if (json.length > MAX_ARGUMENTS_LENGTH) warnOnce('ARGUMENTS_TOO_LARGE', { limit: MAX_ARGUMENTS_LENGTH });
-    return OF_DATA + (typeof json === 'string' ? sha256(json) : sha256OfChunks(chunksOf(json)));
+    const { classes, digest = digestOf } = rules;
+    return OF_DATA + digest(() => typedJsonText(data, { classes, toCompare: true, onUncompared }));
   } catch (error) {
     if (!(error instanceof UnstorableError) && !(error instanceof RangeError)) throw error;
     throw blameOversizedData(
@@ -196,6 +197,12 @@ export function fingerprintFor(data: unknown, rules: FingerprintRules): string {
       ),
     );
   }
+}
+
+function digestOf(serialize: () => Text): string {
+  const json = serialize();
+  if (json.length > MAX_ARGUMENTS_LENGTH) warnOnce('ARGUMENTS_TOO_LARGE', { limit: MAX_ARGUMENTS_LENGTH });
+  return typeof json === 'string' ? sha256(json) : sha256OfChunks(chunksOf(json));
 }
 
 /** The fingerprint cannot be corrected. It may be the key of a record, so a call would run again after the upgrade. */

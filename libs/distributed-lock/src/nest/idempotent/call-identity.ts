@@ -166,7 +166,7 @@ export class CallIdentity {
         ...this.#legacy?.ofBusinessKey(key),
       },
       fingerprint: current(this.#data),
-      equivalentFingerprints: () => this.#equivalents(current),
+      equivalentFingerprints: () => this.#equivalents(current, !owner && !hashes),
       isBoundToCredentials: Array.isArray(owner),
     };
   }
@@ -220,7 +220,11 @@ export class CallIdentity {
       call,
       fingerprint: isUnidentified ? ofUnidentified() : fingerprint,
       equivalentFingerprints: () =>
-        this.#equivalents(() => fingerprint, isForAnybody ? ofUnidentified : undefined),
+        this.#equivalents(
+          () => fingerprint,
+          !isUnidentified && !hashes,
+          isForAnybody ? ofUnidentified : undefined,
+        ),
       isBoundToCredentials: isUnidentified && credentialsOf(request) !== null,
     };
   }
@@ -285,13 +289,15 @@ export class CallIdentity {
     };
   }
 
+  /** @param isOfDataAlone true if the call's own fingerprint covers neither a sender nor uploads on disk */
   *#equivalents(
     current: (data: CallData) => string | undefined,
+    isOfDataAlone: boolean,
     withoutCaller?: () => string | undefined,
   ): Iterable<string | undefined> {
     if (withoutCaller) yield ifComparable(withoutCaller);
     // Also accept the fingerprint without a sender, which is what an anonymous request stores.
-    yield ifComparable(() => this.#fingerprint(this.#data));
+    if (!isOfDataAlone) yield ifComparable(() => this.#fingerprint(this.#data));
     // Also accept the fingerprint with neither a sender nor data. An anonymous call stores it if its request data is
     // not compared.
     if (this.#clientKey !== undefined) yield boundTo(null, undefined);
@@ -336,7 +342,7 @@ export class CallIdentity {
     return args.map((one) => (one === request.user ? { user: userIdOf(request) } : one));
   }
 
-  #fingerprint({ args, request }: CallData, hashes?: FileHashes): string | undefined {
+  #fingerprint({ args, request, digest }: CallData, hashes?: FileHashes): string | undefined {
     const { fingerprint, classes } = this.method.options;
     if (fingerprint === false) return undefined;
     const describe = (): [string, string] => [
@@ -345,15 +351,16 @@ export class CallIdentity {
     ];
     if (fingerprint)
       return fingerprintFor(callUserFunction(fingerprint, args, describe), this.#rules(classes));
-    if (request) return fingerprintOfHttpRequest(this.method, request, this.#rules(), hashes);
+    if (request)
+      return fingerprintOfHttpRequest(this.method, request, this.#rules(undefined, digest), hashes);
     return fingerprintFor(
       this.#clientKey === undefined ? this.#ownArguments(args) : this.handled?.payload,
-      this.#rules(classes),
+      this.#rules(classes, digest),
     );
   }
 
-  #rules(classes?: ResultClasses): FingerprintRules {
-    return { classes, subject: this.method.label, strict: locksFor(this.method, this.self).strict };
+  #rules(classes?: ResultClasses, digest?: CallData['digest']): FingerprintRules {
+    return { classes, digest, subject: this.method.label, strict: locksFor(this.method, this.self).strict };
   }
 
   /**

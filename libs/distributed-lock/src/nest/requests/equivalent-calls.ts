@@ -1,6 +1,6 @@
 // Lists the other fingerprints under which the same call may have been stored, for call-identity.ts.
 
-import { withRespelledIds } from '../../idempotency/index.js';
+import { withRespelledIds, type FingerprintRules } from '../../idempotency/index.js';
 import type { HttpRequest } from './http-request.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
@@ -8,6 +8,7 @@ import type { IdempotentMethod } from './idempotent-method.js';
 export interface CallData {
   readonly args: readonly unknown[];
   readonly request: HttpRequest | undefined;
+  readonly digest?: FingerprintRules['digest'];
 }
 
 /** The fingerprints of the call with the ids of its key in other spellings. */
@@ -19,14 +20,14 @@ export function* equivalentFingerprints(
   const key = method.keyOf?.(args);
   if (key === undefined) return;
   if (!request || method.options.fingerprint) {
-    for (const respelled of withRespelledIds(args, key))
-      yield ifComparable(() => fingerprintFor({ args: respelled, request }));
+    for (const { data, digest } of withRespelledIds(args, key, method.options))
+      yield ifComparable(() => fingerprintFor({ args: data, request, digest }));
     return;
   }
   const { params, query, body } = request;
-  for (const sent of withRespelledIds({ params, query, body }, key)) {
-    const respelled = Object.create(request, Object.getOwnPropertyDescriptors(sent)) as HttpRequest;
-    yield ifComparable(() => fingerprintFor({ args, request: respelled }));
+  for (const { data, digest } of withRespelledIds({ params, query, body }, key, method.options)) {
+    const respelled = Object.create(request, Object.getOwnPropertyDescriptors(data)) as HttpRequest;
+    yield ifComparable(() => fingerprintFor({ args, request: respelled, digest }));
   }
 }
 
