@@ -20,6 +20,12 @@ const DENIED = /^(?:42501|ER_\w+ACCESS_DENIED_ERROR)$/;
 const AT_BOOT =
   'If your migrations run under a lock, let the store create its tables: store: { url, createTables: true }.';
 const OWN_STORE = 'If you have set idempotency.store, write that there.';
+const FENCE_AT_BOOT =
+  'FencedDatabase checks it in onModuleInit(). If your migrations run later in the boot, let it create the table: ' +
+  'database: sqlDatabase(url, { createTables: true }), from nestjs-distributed-lock/sql.';
+const FENCE_TLS =
+  'Check the host name. For a private CA, give FencedDatabase its PEM text: database: sqlDatabase(url, { tls: { ca } }), from ' +
+  'nestjs-distributed-lock/sql. For a client certificate, add cert and key. If database is a pool, set these in its option ssl';
 const USE_PRIMARY = 'Connect to the primary';
 
 /** True if the database reports that a table or column is missing, or denies access to it. */
@@ -57,13 +63,15 @@ export async function requireUsableTable(
   let cause: Error | undefined;
   if (database.createsTables)
     await createOnce(database, create).catch((error: unknown) => (cause = sanitizedError(error))); // the table may exist
-  const atBoot = keeps === 'lease' ? AT_BOOT : `${AT_BOOT} ${OWN_STORE}`;
-  const otherWay = keeps === 'fence' || database.createsTables ? '' : ` ${atBoot}`;
+  const ofStore = keeps === 'lease' ? AT_BOOT : `${AT_BOOT} ${OWN_STORE}`;
+  const [atBoot, tlsAdvice] = keeps === 'fence' ? [FENCE_AT_BOOT, FENCE_TLS] : [ofStore];
+  const otherWay = database.createsTables ? '' : ` ${atBoot}`;
   let advice = `Create it in a migration: ${creator}.${otherWay} ${schemaHint(database)}`;
   const problem = await check(BOOT_TIMEOUT_MS).catch((error: unknown) => {
     if (error instanceof LockError) throw error;
     if (isReadOnly(error)) return `this server is read-only. ${USE_PRIMARY}`;
-    if (!isMissingOrDenied(error)) throw connectionFailure(`The database of the table "${name}"`, error);
+    if (!isMissingOrDenied(error))
+      throw connectionFailure(`The database of the table "${name}"`, error, [], tlsAdvice);
     // MySQL also denies access to a table that does not exist.
     if (DENIED.test(driverCode(error)))
       advice = `Grant the privileges listed in node_modules/nestjs-distributed-lock/docs/production/store/. If it is missing, create it in a migration: ${creator}. ${schemaHint(database)}`;

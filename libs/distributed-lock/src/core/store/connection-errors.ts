@@ -85,18 +85,21 @@ export function rootCauseMessage(error: unknown, secrets: Secrets = []): string 
  * The error for a failed connection. The message names the root cause, because Nest 10 does not print `cause`.
  *
  * @param server the subject of the message, e.g. `Redis at redis://cache:6379`
+ * @param tlsAdvice replaces the advice for a failed certificate check, if the caller has no option `tls`
  */
 export function connectionFailure(
   server: string,
   cause: unknown,
   secrets: Secrets = [],
+  tlsAdvice?: string,
 ): StoreUnavailableError {
   const [
     ,
     problem = UNAVAILABLE,
     advice = 'Check that it is running, and whether it requires TLS or a client certificate',
   ] = diagnosisOf(cause) ?? [];
-  return new StoreUnavailableError(`${server} ${problem}: ${rootCauseMessage(cause, secrets)}. ${advice}.`, {
+  const fix = tlsAdvice && advice.includes('tls.ca') ? tlsAdvice : advice;
+  return new StoreUnavailableError(`${server} ${problem}: ${rootCauseMessage(cause, secrets)}. ${fix}.`, {
     cause: sanitizedError(cause, secrets),
   });
 }
