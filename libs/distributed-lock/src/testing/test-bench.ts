@@ -120,13 +120,8 @@ export class TestBench {
   /** Notifies the holder at once, and releases the key in the store. */
   async lose(lease: Lease, reason: LossReason): Promise<void> {
     lease.lose(reason);
-    const request = {
-      key: lease.qualifiedKey,
-      ownerId: lease.ownerId,
-      keepForMs: 0,
-      permits: lease.hold.permits,
-    };
-    await lease.hold.lockStore.release(request, 1_000);
+    const { key, ownerId, permits } = lease.hold.claim;
+    await lease.hold.lockStore.release({ key, ownerId, keepForMs: 0, permits }, 1_000);
   }
 
   #qualify(key: KeyInput, options: TestKeyOptions): string {

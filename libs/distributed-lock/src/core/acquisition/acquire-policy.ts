@@ -118,10 +118,10 @@ export class AcquirePolicy {
    * @param flags the CLI flags that select this store, for the command that the error suggests
    */
   timedOut(last: Busy, holder: LockHolder | null, flags: CommandFlags): LockTimeoutError {
-    const { key, store, permits, timing } = this.request;
+    const { key, store, mode, timing } = this.request;
     const { waitedMs } = this;
     const advice = (typeof this.advice === 'function' ? this.advice() : this.advice) ?? RAISE_WAIT_ADVICE;
-    const isLock = permits === undefined;
+    const isLock = mode.isExclusive;
     const busy = isLock ? `Lock "${key}" was still held` : `No permit of "${key}" was free`;
     const who = holder?.token ? `: ${describeHolder(holder, isLock ? 'it' : 'one')}` : '';
     return new LockTimeoutError(`${busy} after ${this.#waited}${who}. The work did not start. ${advice}`, {

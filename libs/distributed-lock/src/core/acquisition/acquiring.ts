@@ -27,6 +27,7 @@ import { Hold } from '../leases/lease.js';
 import { Terminations } from '../leases/termination.js';
 import type { Releases } from '../renewal/releases.js';
 import { Renewals } from '../renewal/renewals.js';
+import type { LockMode } from '../options/lock-mode.js';
 import { permitsDiffer } from '../options/permits.js';
 import type { Clock, Instant } from '../runtime/clock.js';
 import { ConcurrencyLimit, type EventLoopPacer } from '../runtime/concurrency-limit.js';
@@ -42,7 +43,7 @@ import {
   type LockError,
 } from '../errors/errors.js';
 import type { LockEventHub } from '../events/events.js';
-import type { Busy, LockClaim, Grant, LockStore } from '../store/store.js';
+import type { Busy, Grant, LockStore } from '../store/store.js';
 import {
   isAborted,
   AcquirePolicy,
@@ -150,12 +151,12 @@ export class StoreLocks {
    */
   async acquire(request: LockRequest, advice?: TimeoutAdvice): Promise<Hold> {
     const policy = new AcquirePolicy(this.shared.clock, request, advice);
-    const key = this.#keys.get(request.qualifiedKey) ?? this.#newKey(request.qualifiedKey, request.permits);
+    const key = this.#keys.get(request.qualifiedKey) ?? this.#newKey(request.qualifiedKey, request.mode);
     const pauses = new AttemptPauses(this.shared.clock, this.store, request.qualifiedKey);
     let hold: Hold | undefined;
     let hasTurn = key.turns.tryTake();
     try {
-      if (key.permits !== request.permits) throw permitsDiffer(request, key.permits);
+      if (key.mode.permits !== request.mode.permits) throw permitsDiffer(request, key.mode.permits);
       if (!hasTurn) hold = await this.#waitForTurn(policy, key); // step 1
       hasTurn = !hold;
       while (!hold) {
@@ -167,7 +168,7 @@ export class StoreLocks {
         if (outcome instanceof Hold) hold = outcome;
         else if (outcome !== 'retry') await this.#pauseAfter(outcome, policy, key, pauses); // step 6
       }
-      if (this.shared.fences.any && request.permits === undefined)
+      if (this.shared.fences.any && request.mode.isFenced)
         await this.#raiseFences(hold, request, () => this.#raiseDelayMs(policy, key)); // step 7
       hold.assertHeld(); // step 8
       return hold;
@@ -192,7 +193,7 @@ export class StoreLocks {
     const inUse = requests.findIndex((request) => this.#keys.has(request.qualifiedKey) || isAborted(request));
     const attempts = requests.slice(0, inUse < 0 ? undefined : inUse).map(async (request) => {
       const policy = new AcquirePolicy(this.shared.clock, request, undefined);
-      const key = this.#newKey(request.qualifiedKey, request.permits);
+      const key = this.#newKey(request.qualifiedKey, request.mode);
       key.turns.tryTake();
       policy.tries += 1;
       const pending = this.#attempts.start(request, policy, key);
@@ -242,7 +243,7 @@ export class StoreLocks {
     const used = this.#keys.get(request.qualifiedKey);
     if (used?.pending?.isAhead && used.turns.idle) command.queueBehind(used.pending.response);
     if (used || isAborted(request) || this.#queues.expectsQueue(request)) return undefined;
-    const key = this.#newKey(request.qualifiedKey, request.permits);
+    const key = this.#newKey(request.qualifiedKey, request.mode);
     const pending = this.#attempts.start(request, { attemptTimeoutMs: timeoutMs }, key, command);
     return () => {
       if (key.pending === pending && key.turns.idle) this.#attempts.leaveToNext(pending, key);
@@ -337,9 +338,9 @@ export class StoreLocks {
     return policy.timedOut(last, holder, this.shared.flags);
   }
 
-  #newKey(name: string, permits: number | undefined): LocalKey {
+  #newKey(name: string, mode: LockMode): LocalKey {
     this.reporter.begin();
-    const key = new LocalKey(name, permits, this.#dropIfIdle, this.shared.lifecycle.track());
+    const key = new LocalKey(name, mode, this.#dropIfIdle, this.shared.lifecycle.track());
     this.#keys.set(name, key);
     return key;
   }
@@ -359,9 +360,9 @@ export class StoreLocks {
     if (await this.#takeTurn(request, key, policy.limit)) return undefined;
     const outcome =
       key.responseWithoutSending(this.shared.clock, policy.attemptTimeoutMs) ??
-      (await (request.permits === undefined
+      (await (request.mode.isExclusive
         ? this.#awaitResponse(policy, key)
-        : this.#lastAttempt(policy, key, request.permits)));
+        : this.#lastAttempt(policy, key, request.mode.permits)));
     if (outcome === undefined || outcome instanceof Hold) return outcome;
     requireSamePermits(request, outcome);
     throw await this.#timeoutError(outcome, key, policy);
@@ -393,7 +394,7 @@ export class StoreLocks {
   #lastAttempt(policy: AcquirePolicy, key: LocalKey, permits: number): Promise<Hold | Busy | FailedAttempt> {
     this.#endWait(policy, key);
     return (key.lastAttempts ??= new LastAttempts(this.shared.clock, permits)).run(policy, async () => {
-      const own = this.#keyForPermit({ ownerId: newOwnerId(), permits });
+      const own = this.#keyForPermit(newOwnerId(), key.mode);
       policy.tries += 1;
       const outcome = await this.#attempt(policy, own);
       if (outcome instanceof Hold) return outcome;
@@ -475,8 +476,8 @@ export class StoreLocks {
     policy: AcquirePolicy,
     key: LocalKey,
   ): Hold {
-    const grant = { ownerId: claim.ownerId, token, sentAt: sentAt as Instant };
-    const place = request.permits === undefined ? key : this.#keyForPermit(claim);
+    const grant = { claim, token, sentAt: sentAt as Instant };
+    const place = request.mode.isExclusive ? key : this.#keyForPermit(claim.ownerId, request.mode);
     const hold = new Hold(request, grant, this.#dependencies, place);
     place.hold = hold;
     key.noteResponse(undefined);
@@ -497,8 +498,8 @@ export class StoreLocks {
    * Creates the local state for an acquired semaphore permit, stored under its owner id instead of the semaphore's key.
    * The next caller in this process can thus request another permit without queueing behind this holder.
    */
-  #keyForPermit({ ownerId, permits }: Pick<LockClaim, 'ownerId' | 'permits'>): LocalKey {
-    const place = this.#newKey(ownerId, permits);
+  #keyForPermit(ownerId: string, mode: LockMode): LocalKey {
+    const place = this.#newKey(ownerId, mode);
     place.turns.tryTake();
     return place;
   }

@@ -41,10 +41,10 @@ export class Attempts {
     key: LocalKey,
     through?: AcquireCommand,
   ): PendingAttempt {
-    const { qualifiedKey, permits, timing } = request;
+    const { qualifiedKey, mode, timing } = request;
     const ownerId = newOwnerId() + this.shared.ownerName;
-    const claim: LockClaim = { key: qualifiedKey, ownerId, ttlMs: timing.ttlMs, permits };
-    this.shared.fences.beforeClaim(request, claim);
+    const claim: LockClaim = { key: qualifiedKey, ownerId, ttlMs: timing.ttlMs, permits: mode.permits };
+    if (mode.isFenced) this.shared.fences.beforeClaim(request, claim);
     const pending: PendingAttempt = {
       claim,
       sentAt: undefined,

@@ -4,6 +4,7 @@
 import { holderFrom } from '../activity/holders.js';
 import type { LocalTurn } from '../leases/hold-options.js';
 import type { Hold } from '../leases/lease.js';
+import type { LockMode } from '../options/lock-mode.js';
 import type { Clock, Instant } from '../runtime/clock.js';
 import { TurnQueue } from '../runtime/concurrency-limit.js';
 import type { LockHolder } from '../errors/errors.js';
@@ -48,8 +49,8 @@ export class LocalKey implements LocalTurn {
 
   constructor(
     readonly name: string,
-    /** The number of permits that the callers in this process use. Undefined for an exclusive lock. */
-    readonly permits: number | undefined,
+    /** All callers in this process must use the same. */
+    readonly mode: LockMode,
     private readonly dropIfIdle: (key: LocalKey) => void,
     /** A shutdown waits for the key until this is called. */
     readonly untrack: () => void,
@@ -101,7 +102,7 @@ export class LocalKey implements LocalTurn {
     if (inFlightMs >= attemptTimeoutMs)
       return { kind: 'failed', cause: new ResponseTimeoutError(inFlightMs) };
     // An exclusive lock that was released since then is due to the first waiter. A semaphore may have more to give.
-    return this.permits === undefined || this.lastResponse?.kind === 'failed' ? this.lastResponse : undefined;
+    return this.mode.isExclusive || this.lastResponse?.kind === 'failed' ? this.lastResponse : undefined;
   }
 }
 

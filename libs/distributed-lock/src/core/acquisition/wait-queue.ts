@@ -139,8 +139,8 @@ export class WaitQueues {
  * Whether a call uses the wait queue. Leader candidates and the standbys of a tick, which have no time limits, do not:
  * their order does not matter, and the queue would add traffic while they are idle.
  */
-function takesTurns({ permits, timing: { waitMs, maxHoldMs } }: LockRequest): boolean {
-  return permits === undefined && waitMs >= MIN_WAIT_MS && Math.min(waitMs, maxHoldMs) < Infinity;
+function takesTurns({ mode, timing: { waitMs, maxHoldMs } }: LockRequest): boolean {
+  return mode.isExclusive && waitMs >= MIN_WAIT_MS && Math.min(waitMs, maxHoldMs) < Infinity;
 }
 
 /**

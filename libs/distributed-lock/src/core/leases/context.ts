@@ -29,7 +29,7 @@ function leasesIn(frame: (Frame<object> & { leases?: FrameLeases }) | undefined)
   if (!(frame.part instanceof Lease)) return (frame.leases = outer);
   const own = [...frame.part.each, ...outer.own];
   const acquired = [...new Set(own.map(({ hold }) => hold.lease))];
-  return (frame.leases = { own, acquired, locks: acquired.filter(({ hold }) => hold.permits === undefined) });
+  return (frame.leases = { own, acquired, locks: acquired.filter(({ hold }) => hold.mode.isFenced) });
 }
 
 /**

@@ -6,10 +6,11 @@ import type { AmbientTransactions } from '../context/ambient-transactions.js';
 import type { Lifecycle } from '../context/lifecycle.js';
 import type { Releases } from '../renewal/releases.js';
 import type { Renewals } from '../renewal/renewals.js';
+import type { LockMode } from '../options/lock-mode.js';
 import type { LockTiming } from '../options/options.js';
 import type { Instant } from '../runtime/clock.js';
 import type { LockEventHub, LockSubject } from '../events/events.js';
-import type { LockStore } from '../store/store.js';
+import type { LockClaim, LockStore } from '../store/store.js';
 import type { Terminations } from './termination.js';
 
 /** What the caller has requested. */
@@ -18,14 +19,13 @@ export interface HoldOptions extends LockSubject {
   readonly qualifiedKey: string;
   /** `library`: at the end of the work, as in `withLock()`. `caller`: explicitly, as after `acquire()`. */
   readonly releasedBy: 'library' | 'caller';
-  /** Undefined for an exclusive lock. */
-  readonly permits: number | undefined;
+  readonly mode: LockMode;
   readonly timing: LockTiming;
 }
 
 /** What the store has granted. */
 export interface HoldGrant {
-  readonly ownerId: string;
+  readonly claim: LockClaim;
   readonly token: number;
   /** When the acquire command was sent. The lease's deadline counts from then. */
   readonly sentAt: Instant;

@@ -6,6 +6,7 @@ import { currentExecution, Execution } from '../context/execution.js';
 import { resultUnderLock, type WorkResult } from '../context/outcomes.js';
 import { callingRequest } from '../context/request-scope.js';
 import { isLive, LeaseMonitor, type LeaseOwner, type LeaseState } from '../renewal/lease-monitor.js';
+import type { LockMode } from '../options/lock-mode.js';
 import { TTL_RULE } from '../options/options.js';
 import { nextSequenceNumber, type Clock } from '../runtime/clock.js';
 import {
@@ -60,7 +61,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
    * cannot be used for fencing.
    */
   readonly token: number;
-  readonly permits: number | undefined;
+  readonly mode: LockMode;
   /**
    * Orders this acquisition among other events in the process, to tell whether a transaction began before the lock was
    * acquired. It is not a time: see {@link nextSequenceNumber}.
@@ -91,6 +92,9 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
    * use, to save memory while the lock is held.
    */
   #execution: Execution | undefined;
+  /** Renewals and the release repeat what the store has granted. For a permit, that may be a lock on a slot. */
+  readonly #claimedKey: string;
+  readonly #claimedPermits: number | undefined;
   readonly #graceOver: AbortSignal;
   readonly #releasedBy: HoldOptions['releasedBy'];
   readonly #minHoldMs: number;
@@ -109,8 +113,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   #turn: LocalTurn | undefined;
 
   constructor(
-    { key, template, store, qualifiedKey, tenant, releasedBy, permits, timing }: HoldOptions,
-    { ownerId, token, sentAt }: HoldGrant,
+    { key, template, store, qualifiedKey, tenant, releasedBy, mode, timing }: HoldOptions,
+    { claim, token, sentAt }: HoldGrant,
     private readonly dependencies: HoldDependencies,
     turn: LocalTurn,
   ) {
@@ -119,9 +123,11 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     this.store = store;
     this.qualifiedKey = qualifiedKey;
     this.tenant = tenant;
-    this.ownerId = ownerId;
+    this.ownerId = claim.ownerId;
+    this.#claimedKey = claim.key;
+    this.#claimedPermits = claim.permits;
     this.token = token;
-    this.permits = permits;
+    this.mode = mode;
     this.#releasedBy = releasedBy;
     this.#minHoldMs = timing.minHoldMs;
     this.#longHoldMs = timing.ttlMs * LONG_HOLD_TTLS;
@@ -138,6 +144,10 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   /** Tracks the work under this lock, so that it can be terminated. It ends with the release. */
   get execution(): Execution {
     return (this.#execution ??= runOutside(() => this.#newExecution(this.ttlMs)));
+  }
+
+  get permits(): number | undefined {
+    return this.mode.permits;
   }
 
   get recordId(): string | undefined {
@@ -316,14 +326,14 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
    * resolves with the error and retries in the background.
    */
   release(): Promise<ReleaseResult | Error> {
-    if (!this.#releasing && this.permits === undefined) this.dependencies.fences.ambient.onRelease(this.key);
+    if (!this.#releasing && this.mode.isFenced) this.dependencies.fences.ambient.onRelease(this.key);
     // Run outside the async context. Otherwise the promise would keep that context in memory, with the leases of all
     // enclosing calls.
     return (this.#releasing ??= runOutside(() => this.#sendRelease()));
   }
 
   #sendRelease(): Promise<ReleaseResult | Error> {
-    const { qualifiedKey: key, ownerId, permits, state } = this;
+    const { ownerId, state } = this;
     const { longestTtlMs } = this.#monitor;
     // A listener of the lease's state has called release() while the first release() is still starting. Wait a
     // microtask, until `#releasing` is set, so that both calls get the same result.
@@ -334,7 +344,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     const keepForMs = this.#minHoldMs && Math.max(0, Math.ceil(this.#minHoldMs - this.heldMs));
     return this.dependencies.releases.send<ReleaseResult | Error>(
       this.lockStore,
-      { key, ownerId, keepForMs, permits },
+      { key: this.#claimedKey, ownerId, keepForMs, permits: this.#claimedPermits },
       longestTtlMs,
       (response) => this.#onReleaseResponse(response, state),
       (cause) => this.#onReleaseFailure(cause, state),
@@ -401,7 +411,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   }
 
   claimFor(ttlMs: number): LockClaim {
-    return { key: this.qualifiedKey, ownerId: this.ownerId, ttlMs, permits: this.permits };
+    return { key: this.#claimedKey, ownerId: this.ownerId, ttlMs, permits: this.#claimedPermits };
   }
 
   stateChanged(state: LeaseState): void {

@@ -86,7 +86,7 @@ export class Lease {
    * @throws {LockConfigInvalidError} it is the lease of one of several `permits`
    */
   get token(): number {
-    if (this.hold.permits !== undefined) throw hasNoToken(this.hold);
+    if (!this.hold.mode.isFenced) throw hasNoToken(this.hold);
     this.hold.isObserved = true;
     return this.hold.token;
   }

@@ -13,7 +13,7 @@ import { leasesOn } from './lease-lists.js';
  * @throws {LockError} the value is not a lease, belongs to another lock, or has ended
  */
 export function requireLeaseOf(
-  { key, store, qualifiedKey, permits }: HoldOptions,
+  { key, store, qualifiedKey, mode }: HoldOptions,
   passed: unknown,
   lockStore: LockStore,
 ): Lease {
@@ -34,7 +34,7 @@ export function requireLeaseOf(
       { key, store },
     );
   }
-  if (lease.hold.permits !== permits) throw permitsDiffer({ key, store, permits }, lease.hold.permits);
+  if (lease.hold.permits !== mode.permits) throw permitsDiffer({ key, store, mode }, lease.hold.permits);
   const ended = whyEnded(lease);
   if (ended) throw ended;
   return lease;

@@ -25,6 +25,7 @@ import type { Reporter } from '../activity/reporter.js';
 import { readReports } from '../activity/reports.js';
 import type { KeySpace } from '../keys/key-space.js';
 import { labelledKey, type KeyInput } from '../keys/keys.js';
+import { lockModeOf } from '../options/lock-mode.js';
 import type { StoreName } from '../options/options.js';
 import type { Clock } from '../runtime/clock.js';
 import {
@@ -187,7 +188,7 @@ export class Inspector {
     const fence = { ...subject, storeId, token: token + 1, tokenOrder: store.tokenOrder };
     // Raising a fence ends the holder's transactions. The holder may then release the lock before we do, and later
     // owners may raise the fence further. The forced release has taken effect all the same.
-    const raisesFence = permits === undefined && this.service.fences.any;
+    const raisesFence = lockModeOf(found).isFenced && this.service.fences.any;
     const passIfReplaced = async (error: unknown): Promise<true> => {
       if (hasCode(error, 'FENCED_OUT') && !withToken(await look())) return true;
       throw error;

@@ -30,6 +30,7 @@ import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from '../l
 import { KeySpace } from '../keys/key-space.js';
 import { isList, labelledKey, type KeyInput, type KeysInput } from '../keys/keys.js';
 import { namedTenant } from '../keys/scope.js';
+import { lockModeOf } from '../options/lock-mode.js';
 import { Releases } from '../renewal/releases.js';
 import {
   DEFAULT_STORE,
@@ -460,7 +461,7 @@ export class LockService {
       store: locks.name,
       tenant,
       releasedBy,
-      permits: options.permits,
+      mode: lockModeOf(options),
       timing,
       requestedAtMs: this.clock.monotonicMs(),
       signal: options.signal,
@@ -488,7 +489,7 @@ export class LockService {
     const locks = this.#locksOf(request.store);
     this.#beforeAcquire(request);
     const advice = this.#warnings.beforeTaking(request, locks.store);
-    const rules = request.permits === undefined ? this.fences.transactions.resumeRules : undefined;
+    const rules = request.mode.isFenced ? this.fences.transactions.resumeRules : undefined;
     if (!rules) return locks.acquire(request, advice);
     return acquireOrResume(rules, {
       clock: this.clock,
@@ -503,7 +504,7 @@ export class LockService {
     this.fences.beforeAcquire(request);
     // Check that the lock would not be released before the COMMIT of an open transaction. Two cases are exempt: the
     // caller of acquire() can release after the COMMIT, and a semaphore permit protects no rows.
-    if (request.releasedBy === 'library' && request.permits === undefined)
+    if (request.releasedBy === 'library' && request.mode.isFenced)
       this.fences.ambient.requireOutside('Lock', request.key);
   }
 
@@ -558,7 +559,7 @@ export class LockService {
     const locks = this.#locksOf(store);
     if (
       !locks.store.batchesAcquires ||
-      permits !== undefined ||
+      !lockModeOf({ permits }).isExclusive ||
       this.fences.transactions.resumeRules?.some(
         (rules) => rules.candidates(transaction, 'library').length > 0,
       )

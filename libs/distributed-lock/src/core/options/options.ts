@@ -4,6 +4,7 @@ import { LockConfigInvalidError } from '../errors/errors.js';
 import { NumberRule, numberRules, valueRule } from '../validation/option-rules.js';
 import type { OptionRules } from '../validation/read-options.js';
 import type { LockStore } from '../store/store.js';
+import { lockModeOf } from './lock-mode.js';
 import { PERMITS_RULE, requirePermits } from './permits.js';
 
 /** Options that can be set once for all locks. Durations are milliseconds. */
@@ -93,8 +94,8 @@ export const LOCK_RULES: OptionRules<LockOptions> = {
 };
 
 /** Whether it is a mistake to release this lock before its caller's COMMIT. A permit protects no rows. */
-export function mustOutlastTransaction({ permits, outerTransaction }: LockOptions): boolean {
-  return permits === undefined && outerTransaction !== 'ignore';
+export function mustOutlastTransaction(options: LockOptions): boolean {
+  return lockModeOf(options).isFenced && options.outerTransaction !== 'ignore';
 }
 
 /**

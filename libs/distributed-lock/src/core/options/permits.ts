@@ -8,6 +8,7 @@
 import { LockConfigInvalidError } from '../errors/errors.js';
 import { NumberRule } from '../validation/option-rules.js';
 import type { LockStore } from '../store/store.js';
+import type { LockMode } from './lock-mode.js';
 
 export const PERMITS_RULE = new NumberRule('permits', {
   type: 'number',
@@ -30,7 +31,7 @@ export function requirePermits(permits: number, { kind, offersPermits }: LockSto
 interface RequestedKey {
   readonly key: string;
   readonly store: string;
-  readonly permits: number | undefined;
+  readonly mode: LockMode;
 }
 
 /**
@@ -39,11 +40,11 @@ interface RequestedKey {
  * @param theirs the owners' number; null or undefined if they hold the key as an exclusive lock
  */
 export function permitsDiffer(
-  { key, store, permits }: RequestedKey,
+  { key, store, mode }: RequestedKey,
   theirs: number | null | undefined,
 ): LockConfigInvalidError {
   return new LockConfigInvalidError(
-    `"${key}" is in use ${inWords(theirs)}, and this call requests it ${inWords(permits)}. The work did not start. Use the same number ` +
+    `"${key}" is in use ${inWords(theirs)}, and this call requests it ${inWords(mode.permits)}. The work did not start. Use the same number ` +
       'wherever this key is locked, or choose another key.',
     { key, store },
   );

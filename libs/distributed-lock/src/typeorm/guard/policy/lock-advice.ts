@@ -42,7 +42,7 @@ export function missingLockAdvice(
 ): string {
   const held = leasesAround().filter(({ over }) => !over);
   const isOfEntity = (lease: Lease): boolean => matchKey(entity.template, lease.key) !== null;
-  if (held.some((lease) => lease.hold.permits !== undefined && isOfEntity(lease)))
+  if (held.some((lease) => !lease.hold.mode.isFenced && isOfEntity(lease)))
     return 'There is a permit, but others may have one at the same time. Lock this key without permits.';
   const hasKey = (lease: Lease): boolean => lease.key === key || namedKeys?.includes(lease.key) === true;
   if (!held.some(hasKey) && ofProcess.some(hasKey))
