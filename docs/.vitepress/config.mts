@@ -26,9 +26,9 @@ function linkSourceFiles(md: MarkdownRenderer): void {
 function followLinks(md: MarkdownRenderer): void {
   const onSite = (link: string): string =>
     link
-      .replace(/^(?:\.\.\/)+README\.md/, '/start')
-      .replace(/^(?:docs\/)?public\//, '/')
-      .replace(/^docs\//, './');
+      .replace(/^(?:\.\.\/)+README\.md/, '/start/')
+      .replace(/^(?:docs\/|(?:\.\.\/)*)public\//, '/')
+      .replace(/^docs\//, '/');
   md.core.ruler.push('links_of_the_repository', ({ tokens }) => {
     for (const token of tokens.flatMap(({ children }) => children ?? []))
       for (const name of ['href', 'src']) {
@@ -43,7 +43,7 @@ function leadToPage(md: MarkdownRenderer): void {
   md.core.ruler.push('link_to_page', ({ tokens }) => {
     for (const token of tokens.flatMap(({ children }) => children ?? []))
       if (token.attrGet('href')?.endsWith('simulation/page/browser/index.html')) {
-        token.attrSet('href', `.${BREAK_IT}`);
+        token.attrSet('href', BREAK_IT);
         token.attrSet('target', '_self'); // it is no page of VitePress
       }
   });
@@ -85,18 +85,16 @@ function breakCode(md: MarkdownRenderer): void {
 }
 
 const page = (text: string, link: string) => ({ text, link });
-const FOR_CONTRIBUTORS = /^(?:adr\/|(?:how-it-works|hooks|formats|simulation)\.md$)/;
 const BREAK_IT = '/break-it-yourself/index.html';
 
 export default defineConfig({
   title: 'nestjs-distributed-lock',
   description: 'Distributed locks, fencing tokens and idempotency for NestJS',
   cleanUrls: true,
-  /** The menu has no pages for contributors, so they would all lead on to the first page of the site. A decision leads back to its list. */
+  /** The sidebar lists no single decision, so each leads back to their list. */
   transformPageData({ relativePath, frontmatter }) {
-    if (!FOR_CONTRIBUTORS.test(relativePath)) return;
-    const prev = /^adr\/\d/.test(relativePath) && page('Design decisions', '/adr/');
-    Object.assign(frontmatter, { prev, next: false });
+    if (/^adr\/\d/.test(relativePath))
+      Object.assign(frontmatter, { prev: page('Design decisions', '/adr/'), next: false });
   },
   head: [['link', { rel: 'icon', href: '/icon.svg', type: 'image/svg+xml' }]],
   themeConfig: {
@@ -106,80 +104,99 @@ export default defineConfig({
       title: 'Page not found',
       quote: 'It may have moved. Try the search.',
       linkText: 'Quick start',
-      link: '/start',
+      link: '/start/',
     },
     nav: [
       page('Guide', '/start/guide'),
-      page('Recipes', '/recipes/'),
+      page('Data layers', '/fencing/'),
       page('Reference', '/reference/options'),
       { ...page('Break it yourself', BREAK_IT), target: '_self' },
     ],
     sidebar: [
       {
         text: 'Start',
+        collapsed: false,
         items: [
-          page('Quick start', '/start'),
+          page('Quick start', '/start/'),
           page('Guide', '/start/guide'),
-          page('Replace a hand-made lock', '/start/patterns'),
-          page('Data layers', '/fencing/'),
-          page('Payment guide', '/payments/guide'),
           page('Choosing a tool', '/start/choose'),
-        ],
-      },
-      {
-        text: 'Use',
-        items: [
-          page('Locking', '/locks/locking'),
-          page('Schedules and leaders', '/locks/scheduled-jobs'),
-          page('Idempotent routes', '/idempotency/routes'),
-          page('Idempotency', '/idempotency/methods'),
-          page('Fencing with TypeORM', '/fencing/typeorm'),
-          page('Reads before the lock', '/fencing/early-reads'),
-          page('Fencing with other ORMs', '/fencing/other-orms'),
-          page('Transactions', '/fencing/transactions'),
-          page('Payments with steps', '/payments/steps'),
-          page('Pending payments', '/payments/pending'),
+          page('Replace a hand-made lock', '/start/patterns'),
           page('Testing', '/start/testing'),
         ],
       },
       {
-        text: 'Run',
+        text: 'Locks',
+        collapsed: false,
         items: [
-          page('Production checklist', '/production/checklist'),
-          page('Stores', '/production/stores'),
-          page('Migrations and adoption', '/production/migrations'),
-          page('Deploying', '/production/deploying'),
-          page('Monitoring', '/production/monitoring'),
-          page('Runbook', '/production/runbook'),
-          page('Upgrading', '/upgrading/'),
+          page('Locking', '/locks/locking'),
+          page('Schedules and leaders', '/locks/scheduled-jobs'),
+          page('Multi-tenancy', '/locks/tenants'),
         ],
       },
       {
-        text: 'Recipes',
+        text: 'Idempotency',
         collapsed: true,
         items: [
-          page('Overview', '/recipes/'),
-          page('Stripe', '/payments/stripe'),
-          page('A bank without keys', '/payments/bank'),
+          page('Routes', '/idempotency/routes'),
+          page('Services and messages', '/idempotency/methods'),
           page('Webhooks', '/idempotency/webhooks'),
-          page('Prisma', '/fencing/prisma'),
-          page('Drizzle', '/fencing/drizzle'),
-          page('Kysely', '/fencing/kysely'),
-          page('Mongoose', '/fencing/mongoose'),
-          page('MikroORM', '/fencing/mikro-orm'),
-          page('Sequelize', '/fencing/sequelize'),
-          page('Knex', '/fencing/knex'),
-          page('postgres.js', '/fencing/postgres-js'),
-          page('@Transactional()', '/fencing/transactional'),
-          page('GraphQL, gRPC and WebSockets', '/idempotency/transports'),
           page('BullMQ', '/idempotency/bullmq'),
           page('Kafka', '/idempotency/kafka'),
           page('RabbitMQ', '/idempotency/rabbitmq'),
-          page('Multi-tenancy', '/locks/tenants'),
-          page('Fencing across services', '/fencing/across-services'),
-          page('Reject external writes', '/fencing/write-trigger'),
+          page('GraphQL, gRPC and WebSockets', '/idempotency/transports'),
+        ],
+      },
+      {
+        text: 'Fencing',
+        collapsed: true,
+        items: [
+          page('Data layers', '/fencing/'),
+          page('TypeORM', '/fencing/typeorm'),
+          page('Other ORMs', '/fencing/other-orms'),
+          page('Prisma', '/fencing/prisma'),
+          page('Drizzle', '/fencing/drizzle'),
+          page('Kysely', '/fencing/kysely'),
+          page('Knex', '/fencing/knex'),
+          page('Sequelize', '/fencing/sequelize'),
+          page('MikroORM', '/fencing/mikro-orm'),
+          page('postgres.js', '/fencing/postgres-js'),
+          page('Mongoose', '/fencing/mongoose'),
+          page('The write trigger', '/fencing/write-trigger'),
+          page('Reads before the lock', '/fencing/early-reads'),
+          page('Transactions', '/fencing/transactions'),
+          page('@Transactional()', '/fencing/transactional'),
+          page('Database primitives', '/fencing/primitives'),
+          page('Across services', '/fencing/across-services'),
           page('Vendure', '/fencing/vendure'),
-          page('Moving from another library', '/start/other-libraries'),
+        ],
+      },
+      {
+        text: 'Payments',
+        collapsed: true,
+        items: [
+          page('Payment guide', '/payments/guide'),
+          page('Steps', '/payments/steps'),
+          page('Pending payments', '/payments/pending'),
+          page('Stripe', '/payments/stripe'),
+          page('A bank without keys', '/payments/bank'),
+        ],
+      },
+      {
+        text: 'Production',
+        collapsed: true,
+        items: [
+          page('Checklist', '/production/checklist'),
+          page('Stores', '/production/stores'),
+          page('Redis and Valkey', '/production/store/redis'),
+          page('SQL stores', '/production/store/sql'),
+          page('MongoDB', '/production/store/mongodb'),
+          page('etcd, ZooKeeper and Consul', '/production/store/consensus'),
+          page('Migrations and adoption', '/production/migrations'),
+          page('Deploying', '/production/deploying'),
+          page('Monitoring', '/production/monitoring'),
+          page('Dashboard', '/production/dashboard'),
+          page('Runbook', '/production/runbook'),
+          page('Moving stores and namespaces', '/production/moving'),
         ],
       },
       {
@@ -189,18 +206,34 @@ export default defineConfig({
           page('Options', '/reference/options'),
           page('Errors', '/reference/errors'),
           page('Warnings', '/reference/warnings'),
+          page('Metrics', '/reference/metrics'),
           page('Strict mode', '/reference/strict'),
           page('Command line', '/reference/command-line'),
-          page('Dashboard', '/production/dashboard'),
-          page('Metrics', '/reference/metrics'),
-          page('Database primitives', '/fencing/primitives'),
-          page('Redis and Valkey', '/production/store/redis'),
-          page('SQL stores', '/production/store/sql'),
-          page('MongoDB', '/production/store/mongodb'),
-          page('etcd, ZooKeeper and Consul', '/production/store/consensus'),
           page('Guarantees', '/reference/guarantees'),
+          page('Limits', '/reference/limits'),
+          page('Limits of jobs', '/reference/job-limits'),
+          page('Custom stores and adapters', '/reference/extending'),
           page('Benchmarks', '/reference/benchmarks'),
           page('Glossary', '/reference/glossary'),
+        ],
+      },
+      {
+        text: 'Upgrading',
+        collapsed: true,
+        items: [
+          page('From the last release', '/upgrading/'),
+          page('From older releases', '/upgrading/older'),
+        ],
+      },
+      {
+        text: 'Internals',
+        collapsed: true,
+        items: [
+          page('Architecture', '/internals/how-it-works'),
+          page('Hooks', '/internals/hooks'),
+          page('Stored formats', '/internals/formats'),
+          page('Simulation', '/internals/simulation'),
+          page('Design decisions', '/adr/'),
         ],
       },
     ],

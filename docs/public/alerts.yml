@@ -23,6 +23,7 @@ groups:
           summary: The idempotency store is unavailable.
           description: Idempotent calls fail with STORE_UNAVAILABLE before they request their lock. Unfinished calls are not recovered meanwhile.
 
+      # It ignores scheduled runs, which fail at their maxHoldMs, unless that is Infinity.
       - alert: LockHeldTooLong
         expr: max by (store, template) ({__name__=~"distributed_lock_oldest_hold(_seconds)?"}) > 900
         labels: { severity: warning }
@@ -98,6 +99,7 @@ groups:
           summary: A call "{{ $labels.template }}" has an unknown outcome, and is not retried.
           description: Find out what was done, and then settle the call in the dashboard or on the command line.
 
+      # Each replica reports the calls of the whole application, so use max and not sum. During a store outage, the gauge keeps its last value.
       - alert: CallUnfinished
         expr: max by (store) ({__name__=~"idempotency_oldest_unfinished_call(_seconds)?"}) > 300
         labels: { severity: critical }
@@ -106,6 +108,9 @@ groups:
           description: A customer may be charged without a booking. Open the dashboard, or run "npx nestjs-distributed-lock calls".
 
       # Replicas on which a job is disabled do not count. If your workers export no metrics, remove the "unless" clause.
+      # To end it by hand, mark every failed or missed tick since the last success as handled.
+      # It can miss a job whose run takes more than 100 periods. Alert on the log code RUN_FAILED there.
+      # Jobs beyond the first 999 have the label "other".
       - alert: JobNotSucceeding
         expr: max by (scheduled_job) (distributed_lock_ticks_since_success unless distributed_lock_job_enabled == 0) > 0
         for: 1h
@@ -116,6 +121,8 @@ groups:
 
       # A job was enabled on targets that are now down, or whose whole scrape job has stopped reporting.
       # A deploy that removes or disables a job does not fire it, because the new replicas still report.
+      # Scrape workers and API replicas under different job_names, or it can miss dead workers.
+      # Silence it for four days when you retire an application, or remove its last job and its last @Locked method.
       - alert: JobHasNoReplica
         expr: >-
           max by (scheduled_job) (

@@ -61,13 +61,27 @@ const SECTIONS = {
   '`memoryIdempotencyStore()`': ['MemoryIdempotencyStoreOptions'],
 };
 
-/** An introduction for each section whose heading does not say when to use the function. */
+/** What a section must say besides the docstrings of its options. */
 const INTRODUCTIONS = new Map([
+  [
+    '`withLock()`, `acquire()`, `tryAcquire()`',
+    '`withLock()` also takes the `onBusy` of `@Locked()`. Its function gets only the timeout error.\n\n',
+  ],
   [
     '`storesAt()`',
     '`storesAt(url, options)` creates the stores for [a lock outside Nest](../start/patterns.md#a-lock-outside-nest).\n\n',
   ],
 ]);
+
+/** Options whose details warn of a silent loss of data. The page shows their whole docstring. */
+const SHOWN_WHOLE = [
+  'caller',
+  'findLegacyRecords',
+  'name',
+  'onUnavailable',
+  'preparedStatements',
+  'required',
+];
 
 const HIDDEN_TAGS = ['deprecated', 'internal'];
 const TYPE_FORMAT = ts.TypeFormatFlags.NoTruncation | ts.TypeFormatFlags.UseSingleQuotesForStringLiteralType;
@@ -81,7 +95,7 @@ const SHORTER_TYPES = /** @type {const} */ ([
 
 const HEAD = `# Options
 
-Generated from the docstrings. An option that ends in \`Ms\` is a number of milliseconds. You can pass an environment variable without parsing it, because options also accept text such as \`5000\`, \`30s\`, \`7d\`, \`true\` or \`off\`. For a number or a URL, an empty string counts as unset.
+Your editor shows each option's details. An option that ends in \`Ms\` is a number of milliseconds, so parse an environment variable before you pass it. Text such as \`30s\` works at run time, but does not compile.
 `;
 
 /** @returns {string} the page: a heading for each function, and a paragraph for each of its options */
@@ -169,9 +183,37 @@ function optionsOf(checker, symbol, name) {
       type: [...new Set(variants.flatMap((property) => alternativesOf(checker, property)))].join(' | '),
       isRequired:
         variants.length === forms.length && variants.every(({ flags }) => !(flags & ts.SymbolFlags.Optional)),
-      text: text.replace(/\s*\n\s*(- )?/g, (_, item) => (item ? '\n  - ' : ' ')),
+      text: render(SHOWN_WHOLE.includes(option) ? partsOf(text) : summaryOf(partsOf(text))),
     };
   });
+}
+
+/** @param {string} docstring @returns {string[]} its paragraphs and list items, each on one line */
+const partsOf = (docstring) =>
+  docstring.split(/\n\s*\n|\n(?=\s*- )/).map((part) => part.trim().replace(/\s+/g, ' '));
+
+/** @param {string[]} parts @returns {string[]} the first paragraph, the list of values, and the default */
+function summaryOf([first = '', ...details]) {
+  const kept = details.flatMap((part) => {
+    const isValue = /^- (?:`(?:'|true|false)|A function|Unset)/.test(part);
+    const continuesFirst = first.endsWith(':') && part.startsWith('- ');
+    if (isValue || continuesFirst) return [part];
+    return part
+      .replace(/^- /, '')
+      .split(/(?<=\.) (?=[A-Z`])/)
+      .filter((sentence) => /^(?:Default|The default is)|\bby default\b/i.test(sentence));
+  });
+  return [first, ...kept];
+}
+
+/** @param {string[]} parts @returns {string} one entry of the page's list, in which the paths of pages are links */
+function render(parts) {
+  const listStart = parts.findIndex((part) => part.startsWith('- '));
+  return parts
+    .map((part, i) => (listStart >= 0 && i >= listStart ? `\n  - ${part.replace(/^- /, '')}` : ` ${part}`))
+    .join('')
+    .trim()
+    .replace(/(?<![\w/`])docs\/([\w/-]+\.md)(#[\w-]+)?/g, '[$1](../$1$2)');
 }
 
 /**

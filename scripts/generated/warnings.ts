@@ -10,24 +10,20 @@ Each warning has a code that never changes. Its message explains the mistake and
 
 In Nest, a warning is logged as \`[CODE] message\`, and \`LockEvents\` emits it with the type \`warning\`. The exceptions are \`CALL_PENDING\` and \`CALL_FINISHED\`, which are only logged.
 
-A warning is a process warning of Node in these cases:
-
-- The library runs without Nest.
-- It is a deprecation.
-- It is raised before Nest has created the module, for example by a decorator.
-- It is one of a few, such as \`OPTION_UNKNOWN\`, that are also process warnings in tests, if your logger prints no warnings, or if you listen with \`process.on('warning')\`. Their process warning may have a more general code, such as \`UNFENCED_WRITE\`, and names the code from this page after \`Warning code:\`. To get every warning, listen to \`LockEvents\` instead.
-
-Node prints a process warning to stderr, with its code in brackets. To hide it, pass that code: \`node --disable-warning=UNFENCED_WRITE\`.
+Without Nest, before the module exists, and for deprecations, it is a process warning of Node. A few others, such as \`OPTION_UNKNOWN\`, can be both. Their process warning may have a more general code, which \`node --disable-warning=CODE\` hides.
 
 Alert on the codes with the log level \`error\`. "Strict" marks the mistakes that [strict mode](strict.md) rejects.
 `;
+
+/** Good news, which `inform()` logs below the level of a warning. */
+const NOTICES = ['CALL_FINISHED'];
 
 export function warningsPage(): string {
   const chapters = Object.entries(WARNING_GROUPS).map(([heading, entries]) => {
     const sorted = Object.entries<WarningEntry>(entries).sort(([a], [b]) => (a < b ? -1 : 1));
     const rows = sorted.map(
       ([code, { level = 'warn' }]) =>
-        `| ${nameOf(code)} | ${level} | ${WARNING_SUMMARIES[code as keyof typeof WARNING_SUMMARIES]} |\n`,
+        `| ${nameOf(code)} | ${NOTICES.includes(code) ? 'log' : level} | ${WARNING_SUMMARIES[code as keyof typeof WARNING_SUMMARIES]} |\n`,
     );
     return `\n## ${heading}\n\n| Code | Level | Meaning |\n| --- | --- | --- |\n${rows.join('')}`;
   });

@@ -36,30 +36,47 @@ describe.each(documents)('%s', (path) => {
   });
 });
 
-describe('the pages that messages cite', () => {
+describe('the pages that messages and docstrings cite', () => {
   const IN_THE_PACKAGE = 'node_modules/nestjs-distributed-lock/';
-  const citations = pathsBelow('libs/distributed-lock/src')
-    .filter((path) => path.endsWith('.ts') && !path.endsWith('spec.ts'))
-    .flatMap((source) => stringsOf(source).flatMap((text) => citationsIn(text, source)));
+  const sources = pathsBelow('libs/distributed-lock/src').filter(
+    (path) => path.endsWith('.ts') && !path.endsWith('spec.ts'),
+  );
 
-  it('have their path in the package, which a user can open', () => {
+  it('have their path in the package if a message cites them', () => {
+    const citations = sources.flatMap((source) =>
+      stringsOf(source).flatMap((text) => citationsIn(text, source)),
+    );
     expect(citations.length).toBeGreaterThan(0);
     expect(citations.filter(({ folder }) => folder !== IN_THE_PACKAGE)).toEqual([]);
   });
 
   it('exist, and have the cited heading', () => {
+    const citations = sources.flatMap((source) =>
+      citationsIn(readFileSync(join(REPOSITORY, source), 'utf8'), source),
+    );
     const missing = citations.filter(
-      ({ page, heading }) =>
-        !existsSync(join(REPOSITORY, page)) || (heading !== undefined && !anchorsOf(page).includes(heading)),
+      ({ page, heading }) => !isPage(page) || (heading !== undefined && !anchorsOf(page).includes(heading)),
     );
     expect(missing).toEqual([]);
   });
 });
 
-/**
- * The string and template literals of a source file. Empty if the file never mentions `docs/`. Comments are left out,
- * because their readers are contributors, who have the repository.
- */
+it("lists each page of the manual in the site's sidebar", () => {
+  const config = readFileSync(join(REPOSITORY, 'docs/.vitepress/config.mts'), 'utf8');
+  const listed = [...config.matchAll(/page\('[^']+', '(\/(?!adr)[^']+)'\)/g)].map(
+    ([, link = '']) => `docs${link.replace(/\/$/, '/index')}.md`,
+  );
+  expect(new Set(listed)).toEqual(new Set(documents.filter((path) => /^docs\/(?!adr\/)\w+\//.test(path))));
+});
+
+/** A design decision may be cited by its number alone. */
+function isPage(path: string): boolean {
+  return /^docs\/adr\/\d+$/.test(path)
+    ? known.some((file) => file.startsWith(`${path}-`))
+    : existsSync(join(REPOSITORY, path));
+}
+
+/** The string and template literals of a source file. Empty if the file never mentions `docs/`. */
 function stringsOf(path: string): string[] {
   const code = readFileSync(join(REPOSITORY, path), 'utf8');
   const texts: string[] = [];

@@ -17,6 +17,7 @@ export function pathsBelow(folder: string): string[] {
 export const documents: readonly string[] = [
   'README.md',
   'CONTRIBUTING.md',
+  'CHANGELOG.md',
   ...readdirSync(join(REPOSITORY, 'apps')).map((app) => `apps/${app}/README.md`),
   ...pathsBelow('docs').filter((path) => path.endsWith('.md')),
 ].filter((path) => existsSync(join(REPOSITORY, path)));

@@ -10,6 +10,7 @@ import { DataSource, EntityManager, MoreThan, Not, type ObjectLiteral, type Repo
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
 import { exportsOf } from '../payments/recipe-files.js';
+import * as rejected from './rejected-programs.js';
 
 let page: Awaited<ReturnType<typeof exportsOf>>;
 
@@ -58,7 +59,7 @@ describeOnDatabases(['postgres'], 'the programs with early reads', (start) => {
     }
 
     beforeAll(async () => {
-      page = await exportsOf('docs/fencing/early-reads.md');
+      page = { ...rejected, ...(await exportsOf('docs/fencing/early-reads.md')) };
       database = await start();
       plain = await database.connect();
       const store = memoryStore();

@@ -26,8 +26,9 @@ import {
 } from '../../support/servers/index.js';
 import { NEWEST_STRICT } from '../../support/strict.js';
 import { exportsOf } from '../payments/recipe-files.js';
+import * as handMade from './hand-made-locks.js';
 
-const PAGE = 'docs/start/patterns.md';
+const programs = async () => ({ ...handMade, ...(await exportsOf('docs/start/patterns.md')) });
 const SETTINGS = { namespace: 'shop-test', strict: NEWEST_STRICT } as const;
 
 /** Stands for the reader's work. Each run stays inside until the test calls `finish()`. */
@@ -88,13 +89,13 @@ describeWithServers(['redis'], 'the patterns, on two replicas', () => {
   let server: RedisServer;
   let redis: Redis;
   let tryLock: jest.SpyInstance;
-  const environment = () => ({ ...process.env, LOCK_STORE: server.url, APP_ENV: 'test', IS_SCRIPT: 'true' });
+  const environment = () => ({ ...process.env, LOCK_STORE: server.url, APP_ENV: 'test' });
 
   beforeAll(async () => {
     server = await startRedis();
     redis = new Redis(server.url);
     jest.replaceProperty(process, 'env', environment());
-    page = await exportsOf(PAGE);
+    page = await programs();
   });
   beforeEach(async () => {
     jest.replaceProperty(process, 'env', environment());
@@ -318,7 +319,7 @@ describe('the patterns, as time passes', () => {
   let clock: ManualClock;
 
   async function replicas(name: string, options: DistributedLockOptions = {}) {
-    page ??= await exportsOf(PAGE);
+    page ??= await programs();
     clock = new ManualClock(Date.now());
     const store = memoryStore({ clock });
     return twice(async () => (await boot({ clock, store, ...options }, [page[name]])).get(page[name]));
@@ -379,7 +380,7 @@ describeOnDatabases(['postgres'], 'migrations at boot, in an empty production da
   afterEach(() => closeApps().then(() => database.stop()));
 
   it.each(['oldMigrate', 'migrate'])('%s migrates once, and both replicas start', async (name) => {
-    page ??= await exportsOf(PAGE);
+    page ??= await programs();
     const { Product } = await exportsOf('docs/fencing/early-reads.md');
     jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'production' });
     const connect = () => database.connect({ entities: [Product], migrations: [Products1700000000000] });

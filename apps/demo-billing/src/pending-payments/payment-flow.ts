@@ -24,6 +24,7 @@ export interface ProviderReport {
   /** `UNKNOWN`, like any other unexpected value, books nothing, and lists the row for an operator. */
   readonly status: PaymentStatus | 'UNKNOWN';
   readonly providerId?: string | undefined;
+  /** A URL for the customer, or the reason for a failure. A URL stays until the status changes, or this is `''`. */
   readonly detail?: string | undefined;
   /** Overrides the flow's `overdueAfterMs` for this try, as for a slow direct debit. */
   readonly overdueAfterMs?: number | undefined;
@@ -45,7 +46,17 @@ const HOSTED_VISIBLE_AFTER_MS = 5_000;
 const STATUSES: unknown[] = ['PENDING', 'SUCCEEDED', 'FAILED', 'NOT_RECEIVED'];
 const isFinal = (status: string | null): boolean => status === 'SUCCEEDED' || status === 'FAILED';
 
-/** The base class of a payment flow. Extend it once per entity. Call its methods outside locks and transactions. */
+/**
+ * The base class of a payment flow. Extend it once per entity. Call its methods outside locks and transactions.
+ *
+ * A hook changes its own row by assignment. It fails if it also writes another value to that column through `manager`.
+ *
+ * To change a second subject, such as a seller's wallet, inject `LockService`, and let the hook call
+ * `withLock(this.lockOf(sellerId), { transaction: manager }, work)`. That needs READ COMMITTED: see `isolation`.
+ * - Skip that call if both subjects are the same, because the hook would wait for itself.
+ * - If many payments share the second subject, all its writers must begin their transaction first, and lock inside it.
+ *   A writer that locks first may find all connections taken by the hooks that wait for its lock.
+ */
 export abstract class PaymentFlow<Row extends PendingPayment> {
   @Inject(DataSource) protected readonly db!: DataSource;
   @Inject(LockService) private readonly locks!: LockService;
@@ -57,6 +68,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   protected readonly pollMs: number = 5_000;
   /** The longest time until `find()` shows a sent request. A lost request stays reserved for this long. */
   protected readonly visibleAfterMs: number = HOUR / 6;
+  /** A row that is still pending after this time is listed. */
   protected readonly overdueAfterMs: number = HOUR;
   /** How long a finished row is still looked up, to notice money that comes back or moves late. */
   protected readonly watchMs: number = 30 * 24 * HOUR;
@@ -86,7 +98,10 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   protected abstract find(row: Row): Promise<ProviderReport | null>;
   /** Asks the provider to stop a pending payment. */
   protected abort?(row: Row): Promise<unknown>;
-  /** True if `send()` only creates a checkout page, so that no money can move until the customer has got its URL. */
+  /**
+   * True if `send()` only creates a checkout page, so that no money can move until the customer has got its URL. A lost
+   * request is then released after five seconds, instead of `visibleAfterMs`.
+   */
   protected isHosted?(row: Row): boolean;
 
   /** Reserves, sends the request, and returns the row. A repeated `requestId` gets its row, or 422 for other data. */

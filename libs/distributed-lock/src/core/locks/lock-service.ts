@@ -82,11 +82,13 @@ const STORE_CLOSE_MS = 5_000;
  * Acquires locks, runs work under them, and releases them. There is one for each application: inject it.
  *
  * @example
+ * const InvoiceKey = lockKey('invoice:<id>');
+ *
  * class Billing {
  *   constructor(private readonly locks: LockService) {}
  *
  *   async approve(id: string) {
- *     await this.locks.withLock(`invoice:${id}`, () => invoices.update(id, { status: 'APPROVED' }));
+ *     await this.locks.withLock(InvoiceKey({ id }), () => invoices.update(id, { status: 'APPROVED' }));
  *   }
  * }
  */

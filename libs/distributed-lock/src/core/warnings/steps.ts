@@ -112,7 +112,7 @@ export const STEP_WARNINGS = {
       `Steps are stored in ${store}. ${loss}. A payment that was sent is then neither booked nor listed, and a retry can send it again.`,
     fix:
       'Keep the records in your SQL database: forRoot({ idempotency: { store: process.env.DATABASE_URL } }). The locks can stay where they are. ' +
-      'For a running system, see node_modules/nestjs-distributed-lock/docs/upgrading/index.md.',
+      'For a running system, see node_modules/nestjs-distributed-lock/docs/upgrading/older.md#moving-the-records-of-steps.',
   },
   WRITE_BEFORE_STEP: {
     message: ({ label, table }: Values<'label' | 'table'>) =>
