@@ -65,6 +65,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   RESULT_UNCONFIRMED:
     'The application stopped before the store had confirmed a result. A retry may run again',
   ROUTE_NOT_IDEMPOTENT: 'A handler sends its own response through `@Res()`, so it is not idempotent',
+  RUNNING_UNPROTECTED: "The store is unavailable, and calls with `onUnavailable: 'run'` run without a record",
   VALUE_TOO_DEEP: 'Arguments or results are nested more than 1,000 levels deep',
   WRITE_BYPASSED_TRANSACTION: "A write did not use the call's transaction, so a retry would repeat it",
   WRITE_IN_OLDER_TRANSACTION:

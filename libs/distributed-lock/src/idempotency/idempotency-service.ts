@@ -34,6 +34,7 @@ import {
   commandTimeoutMs,
 } from '../core/index.js';
 import { claimRunAndSettle } from './attempts/claim-run-settle.js';
+import { FailOpen } from './attempts/fail-open.js';
 import { retryClaim } from './claims/claiming.js';
 import { encodeResult } from './attempts/results.js';
 import {
@@ -152,6 +153,7 @@ export class IdempotencyService {
   readonly #lifecycle: Lifecycle;
   readonly #fences: IdempotencyServiceOptions['fences'];
   readonly #leases: RecordLeases;
+  readonly #failOpen: FailOpen;
   readonly #duplicates = { waiting: 0 };
   readonly #listeners = new IdempotencyListeners((...event) => this.#log.note(...event));
   readonly #purges: Purges;
@@ -177,6 +179,7 @@ export class IdempotencyService {
     this.#lifecycle = options.locks?.lifecycle ?? new Lifecycle(this.#clock);
     this.#fences = options.fences ?? options.locks?.fences;
     this.#leases = new RecordLeases(this.#store, this.#clock);
+    this.#failOpen = new FailOpen(this.#store, this.#clock, this.#lifecycle, this.#running);
     this.#lifecycle.afterGrace(() => this.#leases.stopRenewing());
     const markers = markerDatabasesOf(this.#fences);
     const toPurge = (): readonly Purgeable[] => [this.#store, ...(this.journals.isOpen ? markers.all : [])];
@@ -305,7 +308,8 @@ export class IdempotencyService {
         : this.options.locks?.untracked.check('runOnce()', [], () => call.identity.label);
     const onError = beginCall();
     const startedAtMs = this.#clock.monotonicMs();
-    const claimAndRun = (): Promise<T> => claimRunAndSettle(call, procedure);
+    const claimAndRun = (): Promise<T> =>
+      procedure.proceedUnprotected ? this.#failOpen.run(call, procedure) : claimRunAndSettle(call, procedure);
     const run = (): Promise<T> =>
       this.#fences?.barOpenTransactions?.(call.identity.key, claimAndRun) ?? claimAndRun();
     const untrack = this.#lifecycle.track();

@@ -37,6 +37,7 @@ export {
   nextRecordState,
   sameRequest,
   uncountedAttempts,
+  UNUSED_RECORD_ID,
   type ClaimAnswer,
   type Claimed,
   type FinalAnswer,
@@ -78,7 +79,7 @@ export {
 } from './serialization/typed-json.js';
 export { deferWrites, flushedAfter } from './store/deferred-writes.js';
 export { AttemptBody } from './claims/attempt-body.js';
-export type { Claim, Procedure } from './claims/claimed-attempt.js';
+export type { Claim, Procedure, UnprotectedRun } from './claims/claimed-attempt.js';
 export { withRespelledIds } from './records/id-spellings.js';
 export {
   attemptForAccessor,

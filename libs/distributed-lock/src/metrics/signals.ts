@@ -298,13 +298,17 @@ export const SIGNALS: readonly Signal[] = [
     help:
       'Idempotent calls. The outcome is "first", "replayed" (a duplicate that was prevented), "taken-over" (a rerun ' +
       'after a crash), "in-progress" (a duplicate of a running call), "key-reused" (the same key with other data), ' +
-      'or "outcome-unknown" (an operator must settle the call).',
+      '"outcome-unknown" (an operator must settle the call), or "unprotected" (a run without a record, during an outage).',
     from: {
       'idempotency-claimed': ({ takenOver }) => once({ outcome: takenOver ? 'taken-over' : 'first' }),
       'idempotency-replayed': () => once({ outcome: 'replayed' }),
       'idempotency-in-progress': () => once({ outcome: 'in-progress' }),
       'idempotency-key-reused': () => once({ outcome: 'key-reused' }),
       'idempotency-outcome-unknown': () => once({ outcome: 'outcome-unknown' }),
+      'idempotency-store-unanswered': ({ unprotected }) => ({
+        value: unprotected ? 1 : 0,
+        labels: { outcome: 'unprotected' },
+      }),
     },
   },
   {
@@ -353,7 +357,8 @@ export const SIGNALS: readonly Signal[] = [
     labels: ['template', 'step'],
     help:
       'Idempotency store commands that failed or timed out. The label step names the command: "claim" (before the ' +
-      'work), "renew" (during it), "settle" (storing its outcome) or "journal" (the stored steps of a call).',
+      'work), "renew" (during it), "settle" (storing its outcome) or "journal" (the stored steps of a call). An unprotected ' +
+      'run counts as a failed claim.',
     from: { 'idempotency-store-unanswered': ({ step }) => once({ step }) },
   },
   {

@@ -106,6 +106,13 @@ export const IDEMPOTENCY_WARNINGS = {
     message: ({ method }: Values<'method'>) => `${method} is not idempotent: it sends its own response.`,
     fix: 'Return it, and use @Res({ passthrough: true }).',
   },
+  RUNNING_UNPROTECTED: {
+    message: ({ label, reason }: Values<'label' | 'reason'>) =>
+      `Calls with onUnavailable: 'run', such as ${label}, run without a record, so their retries and duplicates run ` +
+      `again. The idempotency store is unavailable: ${reason}.`,
+    fix: 'Check the server, its password and its free space. Protection returns by itself.',
+    level: 'error',
+  },
   VALUE_TOO_DEEP: {
     message: ({ depth, limit }: Values<'depth' | 'limit'>) =>
       `Idempotent arguments or results are nested deeper than ${depth} levels. Beyond ${limit} levels, arguments are ` +

@@ -48,7 +48,7 @@ export async function claimRunAndSettle<T>(given: RunOnceCall<T>, procedure: Pro
   const call = given.legacyIdentities ? await withExistingRecord(given) : given;
   const { identity, options, leases, lifecycle } = call;
   requireKeyOfRecovery(call);
-  const earlierEndings = leases.earlierEndings(identity.id);
+  const earlierEndings = leases.earlierEndings(call);
   if (earlierEndings) await earlierEndings.catch((cause) => Promise.reject(claimUnconfirmed(call, cause)));
 
   // The record that this call has claimed. It stays undefined with `claim: 'inside'`, because the record is then

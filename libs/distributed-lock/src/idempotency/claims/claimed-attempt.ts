@@ -29,7 +29,15 @@ export interface Procedure<T> {
   proceed(claim: Claim<T>): Promise<T> | T;
   /** Converts the result of `proceed()` if it skipped the work. The converted result is returned, and not stored. */
   onSkipped?(value: T): T;
+  /**
+   * Set with `onUnavailable: 'run'`. It replaces `proceed()` while the store is unavailable, and `run` replaces
+   * `claim.run()`.
+   */
+  readonly proceedUnprotected?: ((run: UnprotectedRun<T>) => Promise<T>) | undefined;
 }
+
+/** Runs the work without a record. */
+export type UnprotectedRun<T> = (work: () => Promise<T>) => Promise<T>;
 
 /** The part of an attempt that implements `attempt.step()`, `attempt.transaction()` and `attempt.resumed`. */
 export interface AttemptSteps extends Pick<Attempt, 'resumed' | 'step' | 'transaction'> {

@@ -50,7 +50,7 @@ export class Claiming {
    * @throws {StoreUnavailableError}
    */
   sendOnce(): Promise<ClaimAnswer | undefined> {
-    const { clock, options, leases, graceOver } = this.call;
+    const { clock, options, leases, local, graceOver } = this.call;
     this.#ownerId = newOwnerId();
     this.#response = undefined;
     this.#wasSent = false;
@@ -60,15 +60,19 @@ export class Claiming {
       throw this.#claimFailure(cause);
     };
     const { pairedLock } = options;
-    const send =
-      pairedLock &&
-      ((one: RecordClaim): Promise<ClaimAnswer> => pairedLock.claim(this.call.store, one, timeoutMs));
+    const send = local.failsOpen
+      ? (one: RecordClaim): Promise<ClaimAnswer> => claimAndNoteRecord(this.call, one, timeoutMs)
+      : pairedLock &&
+        ((one: RecordClaim): Promise<ClaimAnswer> => pairedLock.claim(this.call.store, one, timeoutMs));
     const command = (): Promise<ClaimAnswer> => {
       this.#wasSent = true;
       this.#sentAt = readInstant(clock);
       return (this.#response = sendClaim(this.call, claim, timeoutMs, send));
     };
-    return leases.claimQueue.run(claim.id, timeoutMs, command, { signals: [graceOver], recover });
+    return leases.claimQueue.run(claim.id, local.responseWaitMs(timeoutMs), command, {
+      signals: [graceOver],
+      recover,
+    });
   }
 
   /**
@@ -121,6 +125,17 @@ export class Claiming {
   }
 }
 
+/** Notes an existing record at once, because the response may be overdue, or the read that verifies it may fail. */
+async function claimAndNoteRecord(
+  { store, local }: RunOnceCall,
+  claim: RecordClaim,
+  timeoutMs: number,
+): Promise<ClaimAnswer> {
+  const response = requireClaimResponse(await store.claim(claim, timeoutMs));
+  if (response.kind !== 'claimed') local.hasSeenRecord = true;
+  return response;
+}
+
 /** Repeats a call until `untilMs` while its claim fails because the store is unavailable. Rethrows any other `failure`. */
 export async function retryClaim<T>(
   call: RunOnceCall<T>,
@@ -131,7 +146,7 @@ export async function retryClaim<T>(
   const backoff = new Backoff(CLAIM_BACKOFF);
   for (let error = failure; ;) {
     if (
-      call.local.hasClaimed ||
+      call.local.hasProceeded ||
       !isRetryable(error) ||
       !(await pausedBefore(untilMs, backoff.nextMs(), call))
     )
@@ -141,7 +156,7 @@ export async function retryClaim<T>(
     } catch (next) {
       // If the store is still unavailable, keep the first error, which has the driver's reason. The error of a retry
       // may be a bare timeout.
-      error = !call.local.hasClaimed && isRetryable(next) ? failure : next;
+      error = !call.local.hasProceeded && isRetryable(next) ? failure : next;
     }
   }
 }
@@ -150,7 +165,7 @@ export async function retryClaim<T>(
  * True for a `STORE_UNAVAILABLE` error whose cause is a retryable driver error. An error without a cause is not
  * retried: it means that the store did respond and rejected the command, for example because it is full.
  */
-function isRetryable(error: unknown): boolean {
+export function isRetryable(error: unknown): boolean {
   if (!hasCode(error, 'STORE_UNAVAILABLE')) return false;
   const { cause } = error as { readonly cause?: { readonly retryable?: boolean } };
   return Boolean(cause) && cause?.retryable !== false;

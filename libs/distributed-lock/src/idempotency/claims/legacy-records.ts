@@ -61,11 +61,16 @@ export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOn
   const identities = [current, ...legacyIdentities];
   const timeoutMs = commandTimeoutMs(call.options.leaseMs);
   const readAll = (): Promise<(StoredRecord | null)[]> =>
-    Promise.all(identities.map(({ id }) => call.store.read(id, timeoutMs)));
+    Promise.all(
+      identities.map(({ id }) =>
+        call.local.failsOpen ? readAndNoteRecord(call, id, timeoutMs) : call.store.read(id, timeoutMs),
+      ),
+    );
   const recover = (cause: unknown): never => {
     throw claimUnconfirmed(call, cause);
   };
-  const records = await call.leases.claimQueue.run(current.id, timeoutMs, readAll, { signals: [], recover });
+  const waitMs = call.local.responseWaitMs(timeoutMs);
+  const records = await call.leases.claimQueue.run(current.id, waitMs, readAll, { signals: [], recover });
   // Use the first record that exists. That includes the record of a failed attempt (state `absent`), so that the retry
   // forwards the same idempotency key to other services. Skip a failed record that was stored under another operation
   // name or key template, because several Nest providers may have shared it.
@@ -76,6 +81,17 @@ export async function withExistingRecord<T>(call: RunOnceCall<T>): Promise<RunOn
     if (redirected) return redirected;
   }
   return call;
+}
+
+/** Notes an existing record at once, because another of the reads, or the claim, may fail. */
+async function readAndNoteRecord(
+  { store, local }: RunOnceCall,
+  id: string,
+  timeoutMs: number,
+): Promise<StoredRecord | null> {
+  const record = await store.read(id, timeoutMs);
+  if (record && record.state !== 'absent') local.hasSeenRecord = true;
+  return record;
 }
 
 /**

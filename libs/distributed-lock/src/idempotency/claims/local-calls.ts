@@ -4,11 +4,20 @@
 import { TransientMap, Wait, type Clock, type WaitEnd, type WaitLimit } from '../../core/index.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 
+/** How long a call with `onUnavailable: 'run'` waits for one response, until it has seen its record. */
+export const FAIL_OPEN_TIMEOUT_MS = 1_000;
+
 export class LocalCalls {
   readonly #byRecord = new TransientMap<Set<LocalCall>>();
 
   get keys(): readonly string[] {
     return [...this.#byRecord.values()].flatMap((calls) => [...calls].map(({ identity }) => identity.key));
+  }
+
+  /** Whether a call in progress owns this record. */
+  isClaimed(id: string): boolean {
+    for (const call of this.#byRecord.get(id) ?? []) if (call.hasClaimed) return true;
+    return false;
   }
 
   add(call: LocalCall): void {
@@ -26,6 +35,11 @@ export class LocalCalls {
 
 export class LocalCall {
   hasClaimed = false;
+  /** True with `onUnavailable: 'run'`. The next two fields matter only then. */
+  failsOpen = false;
+  /** True once the call knows that its record exists. From then on, it behaves as without the option. */
+  hasSeenRecord = false;
+  isUnprotected = false;
   #wait: Wait | undefined;
   /**
    * True if the attempt that this duplicate call waits for finished while the call was polling the store. The call then
@@ -34,6 +48,16 @@ export class LocalCall {
   #wasWoken = false;
 
   constructor(readonly identity: RecordIdentity) {}
+
+  /** True once the work may have begun, with or without a record. The call must then not start over. */
+  get hasProceeded(): boolean {
+    return this.hasClaimed || this.isUnprotected;
+  }
+
+  /** How long the call waits for a command that precedes its work. The store itself still gets `timeoutMs`. */
+  responseWaitMs(timeoutMs: number): number {
+    return this.failsOpen && !this.hasSeenRecord ? Math.min(timeoutMs, FAIL_OPEN_TIMEOUT_MS) : timeoutMs;
+  }
 
   pause(clock: Clock, limit: WaitLimit): Promise<WaitEnd> {
     return new Promise((resolve) => {

@@ -276,10 +276,10 @@ export class RecordLeases {
    *
    * Returns undefined if nothing is pending. Rejects if the store does not respond within two seconds.
    */
-  earlierEndings(id: string): Promise<unknown> | undefined {
+  earlierEndings({ identity: { id }, local }: RunOnceCall): Promise<unknown> | undefined {
     const confirmed =
       this.#pendingEndings.served(this.#store, id) ?? this.#lateClaims.undoNow(id, TIMEOUT_MS);
-    return confirmed && withinTime(this.clock, TIMEOUT_MS, () => confirmed);
+    return confirmed && withinTime(this.clock, local.responseWaitMs(TIMEOUT_MS), () => confirmed);
   }
 
   /**

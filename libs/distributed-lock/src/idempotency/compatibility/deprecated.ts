@@ -8,6 +8,7 @@ import {
   LockNotHeldError,
   warnDeprecated,
 } from '../../core/index.js';
+import { isUnprotectedRun } from '../attempts/fail-open.js';
 import { AttemptBody } from '../claims/attempt-body.js';
 import type { Attempt } from '../options/idempotency-options.js';
 
@@ -46,7 +47,9 @@ export function attemptForAccessor(name: string, replacement: string): Attempt {
 
 /** A terminated body still counts. Its code must get its own, lost attempt, and never the key of an outer call. */
 function enclosingAttempt(): Attempt | undefined {
-  return contextChain.parts
+  const { parts } = contextChain;
+  const unprotectedAt = parts.findIndex(isUnprotectedRun); // It has no attempt, and hides those of its callers.
+  return (unprotectedAt < 0 ? parts : parts.slice(0, unprotectedAt))
     .filter((part) => part instanceof AttemptBody)
     .find((body) => !body.over || body.isTerminated)?.attempt;
 }

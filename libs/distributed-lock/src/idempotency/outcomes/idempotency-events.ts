@@ -39,6 +39,8 @@ export type IdempotencyHappening =
       readonly type: 'store-unanswered';
       readonly step: 'claim' | 'renew' | 'settle' | 'journal';
       readonly cause: unknown;
+      /** The method now runs without a record, because it has `onUnavailable: 'run'`. Each run has one such event. */
+      readonly unprotected?: true;
     }
   /**
    * The store has lost its records, so a retry of a completed call runs again. That happened within the last `intactAgoMs`.

@@ -94,6 +94,9 @@ export interface IdempotencyStore {
   close(): Promise<void>;
 }
 
+/** An id that no record has. Reading it shows whether the store responds. */
+export const UNUSED_RECORD_ID = '0'.repeat(43);
+
 /** Ends the stored label of a `perTick` record, so that an operator's `resolve()` does not shorten its retention. */
 export const PER_TICK_SUFFIX = ' (per tick)';
 

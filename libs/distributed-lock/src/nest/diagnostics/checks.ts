@@ -13,6 +13,7 @@ import {
   sendsEvents,
 } from '../framework/nest-internals.js';
 import { notConfigured } from '../idempotent/idempotent-call.js';
+import { checkOnUnavailable } from '../idempotent/on-unavailable.js';
 import { isAccepting, type AcceptingMethod } from '../locked/accept-fencing-token.js';
 import { leadingMethodsOf } from '../locked/leading.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
@@ -104,6 +105,7 @@ function checkAccepting(method: AcceptingMethod, locks: LockService): void {
 function checkIdempotent(method: IdempotentMethod, locks: LockService): void {
   const app = idempotencyOf(locks);
   if (!app) throw notConfigured(method);
+  checkOnUnavailable(method);
   // These stores may get their transactions later: see checkTransactional().
   const transactional =
     !['postgres', 'mysql'].includes(app.service.storeKind) && method.options.transactional;

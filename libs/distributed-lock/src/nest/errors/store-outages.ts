@@ -10,15 +10,13 @@ import {
   type LockService,
   type Timer,
 } from '../../core/index.js';
-import type { IdempotencyService } from '../../idempotency/index.js';
+import { UNUSED_RECORD_ID, type IdempotencyService } from '../../idempotency/index.js';
 import { escapingLogger } from '../framework/loggers.js';
 
 /** A command is retried, so one or two failures are no outage, unless a request fails with them. */
 const FAILURES_OF_OUTAGE = 3;
 const PROBE_PERIOD_MS = 1_000;
 const REMINDER_MS = 5 * 60_000;
-/** An id that no record has. */
-const PROBE_ID = '0'.repeat(43);
 
 /** The stores of all applications in this process whose commands are failing. */
 const failing = new Set<StoreWatch>();
@@ -46,7 +44,7 @@ export function logOutages(locks: LockService, idempotency: IdempotencyService |
   if (!idempotency) return;
   const { storeKind, calls } = idempotency;
   const title = `The idempotency store (${storeKind})`;
-  const ofRecords = new StoreWatch(storeKind, title, () => calls.readRecord(PROBE_ID), closing);
+  const ofRecords = new StoreWatch(storeKind, title, () => calls.readRecord(UNUSED_RECORD_ID), closing);
   idempotency.subscribe((event) => event.type === 'store-unanswered' && ofRecords.noteFailure(event.cause));
 }
 

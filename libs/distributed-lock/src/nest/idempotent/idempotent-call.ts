@@ -24,6 +24,7 @@ import {
   type PairedLock,
   type Procedure,
   type RunOnceOptions,
+  type UnprotectedRun,
 } from '../../idempotency/index.js';
 import { markRetryWithSameKey } from '../errors/lock-problem.js';
 import { isGraphQlMethod } from '../framework/nest-internals.js';
@@ -40,6 +41,7 @@ import { pairedLockOf } from './adjacent-lock.js';
 import { CallIdentity, type RecordAddress } from './call-identity.js';
 import { finalErrorsOfRoute } from './http-failure.js';
 import { LateResultCodec } from './late-result.js';
+import { checkOnUnavailable } from './on-unavailable.js';
 import { stepsOf } from './recoverable.js';
 import { ResponseRecorder } from './stored-response.js';
 
@@ -59,6 +61,7 @@ const POLL_INTERVAL_MS = 50;
  * stored result.
  */
 export class IdempotentMethodCall implements Procedure<unknown> {
+  proceedUnprotected: Procedure<unknown>['proceedUnprotected'];
   readonly #args: readonly unknown[];
   readonly #exchange: HttpExchange | undefined;
   #pairedLock: PairedLock | undefined;
@@ -103,7 +106,10 @@ export class IdempotentMethodCall implements Procedure<unknown> {
       inspection && (await inspection),
     );
     if (isBoundToCredentials) warnOfUnnamedCaller(method);
-    this.#pairedLock = pairedLockOf(this.call, this.#args, locks, app.service);
+    if (method.options.onUnavailable === 'run') {
+      checkOnUnavailable(method);
+      this.proceedUnprotected = (run) => this.#proceedWithoutRecord(run);
+    } else this.#pairedLock = pairedLockOf(this.call, this.#args, locks, app.service);
     this.#toStorable = identity.handled?.toStorable;
     const recorder = (this.#recorder =
       this.#exchange &&
@@ -134,6 +140,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
       for (let waitedMs = 0; ; waitedMs += POLL_INTERVAL_MS) {
         result = await app.service.runProcedure(call, options, this);
         if (!recorder.isPending(result) || waitedMs >= MAX_PENDING_WAIT_MS) break;
+        this.proceedUnprotected = undefined; // The record has shown that the work is done.
         await sleep(POLL_INTERVAL_MS);
       }
     } catch (error) {
@@ -166,6 +173,18 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     return this.#recorder ? new Fallback(value) : value;
   }
 
+  async #proceedWithoutRecord(run: UnprotectedRun<unknown>): Promise<unknown> {
+    const runBody: BodyRunner['runBody'] = (body) =>
+      run(async () => {
+        const value = await body();
+        return this.#recorder && isObservable(value)
+          ? lastValueFrom(value, { defaultValue: undefined })
+          : value;
+      });
+    const result = await this.call.proceed(this.#args, { runBody });
+    return this.#recorder ? new Fallback(result) : result;
+  }
+
   /** A transaction cannot be fingerprinted. The usual advice, to leave it out, would hide the error and lose writes. */
   #addressOf(identity: CallIdentity, hashes: FileHashes | undefined): RecordAddress {
     try {
@@ -193,8 +212,8 @@ export class IdempotentMethodCall implements Procedure<unknown> {
 }
 
 /**
- * Wraps the result of a request whose handler did not run, such as the return value of `onBusy`. Such a result is
- * neither stored nor marked as a replay.
+ * Wraps the result of a request that is neither stored nor marked as a replay: the return value of `onBusy`, or that
+ * of a handler that ran unprotected.
  */
 class Fallback {
   constructor(readonly value: unknown) {}

@@ -134,6 +134,7 @@ const RULES: OptionRules<IdempotentOptions> = {
   tenant: 'any',
   scope: 'any',
   onCrash: ON_CRASH_RULE,
+  onUnavailable: ['throw', 'run'],
   onlyDelegates: 'flag',
   perTick: 'flag',
   outerTransaction: ['ignore'],

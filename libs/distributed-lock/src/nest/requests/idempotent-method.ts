@@ -75,6 +75,18 @@ export interface IdempotentOptions extends Omit<
    */
   readonly required?: boolean;
   /**
+   * `'run'` runs the method unprotected if the idempotency store is unavailable before it starts. Retries and
+   * duplicates then run again, so do not use it for payments. A changed password or a full Redis counts as an outage.
+   * Default `'throw'`: the call fails with `STORE_UNAVAILABLE` (503).
+   *
+   * - The first calls of an outage wait about two seconds, whatever `waitMs` is. Later ones skip the store until it
+   *   responds. A store that takes over a second to respond counts as unavailable.
+   * - A call that has seen its record still fails. So does a lock on the same method, and so does the boot.
+   * - The boot rejects it beside `@CurrentAttempt()`, `@IdempotencyKey()`, `recover`, `transactional`, `perTick`, and an
+   *   `onCrash` other than `'rerun'`.
+   */
+  readonly onUnavailable?: 'throw' | 'run';
+  /**
    * The header or gRPC metadata with the key. Default: `Idempotency-Key`. In a WebSocket gateway it is a field of the
    * message, `idempotencyKey`.
    */
