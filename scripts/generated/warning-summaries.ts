@@ -104,6 +104,8 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   CASCADE_UNGUARDED: 'A foreign key rule writes a fenced table without its lock',
   COMMIT_UNCHECKED: 'The guard cannot see the response to COMMIT, so a rollback could count as a success',
   DATABASE_UNPROTECTED: 'Observing mode found a setting that defeats the guard',
+  ENTITY_CHANGE_NOT_SAVED:
+    'A change to an entity of MikroORM was not saved, because another entity manager has it',
   GUARD_MISSING: 'A fenced entity has no guard, so its stale writes are not rejected',
   IDLE_LIMIT_UNAVAILABLE: 'The idle limit cannot be set, so a frozen owner can block the next ones',
   MYSQL_TLS_IGNORED: 'A MySQL URL asks for TLS, but TypeORM connects without it',
@@ -124,6 +126,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
     'A write to a fenced entity ran in a transaction that its lock does not protect',
   WRITE_UNGUARDABLE: 'A write to a fenced entity, such as raw SQL, could not be checked',
   WRITE_WITHOUT_LOCK: 'A write to a fenced entity did not hold its lock',
+  WRITE_WITHOUT_TX: 'A write during a fenced transaction did not use its `tx`, so it is not fenced',
 
   // Scheduled jobs and leaders
   CRON_JOB_UNREADABLE:

@@ -85,6 +85,7 @@ export class AdapterTransactions<Tx> {
   readonly branches = new Branches<Tx>();
   readonly #byTx = new WeakMap<object, OpenTransaction<Tx>>();
   readonly #warned = new WarnOnce(MOST_WARNINGS);
+  readonly #warnedBypasses = new WarnOnce(MOST_WARNINGS);
   #savepoints = 0;
 
   constructor(
@@ -257,12 +258,12 @@ export class AdapterTransactions<Tx> {
     const afterCommit: (() => unknown)[] = [];
     const metered = this.fence.poolMeter.request();
     try {
-      const onBypass = request.hasRecord ? (operation: string) => this.#warnOfBypass(operation) : undefined;
+      const bypasses = { over: false, report: (operation: string) => this.#warnOfBypass(operation, request) };
       const options: AdapterOptions = {
         isolation: request.isolation,
         guard: scope.guard,
         watch,
-        onBypass,
+        bypasses,
         defer: (unitOfWork) => (scope.unitOfWork = unitOfWork),
         afterCommit: (hook) => afterCommit.push(hook),
       };
@@ -273,7 +274,10 @@ export class AdapterTransactions<Tx> {
         result = scope.run(() => body(open));
         // Avoid an unhandled rejection. scope.run() has recorded the error, and it is thrown below.
         result.catch(() => undefined);
-        return this.#end(open, inner, request);
+        const ended = this.#end(open, inner, request);
+        // The work may outlast a rollback: a write without `tx` can be waiting for this very connection.
+        void Promise.allSettled([result, ended]).then(() => (bypasses.over = true));
+        return ended;
       });
       if (!scope.failure) scope.finish('committed');
     } catch (error) {
@@ -298,9 +302,10 @@ export class AdapterTransactions<Tx> {
     throw scope.sessionError && isSessionError(error) ? scope.sessionError : error;
   }
 
-  #warnOfBypass(operation: string): void {
-    if (!this.#warned.isFirst(operation)) return;
-    warn('WRITE_BYPASSED_TRANSACTION', { operation });
+  #warnOfBypass(operation: string, { hasRecord }: TransactionRequest): void {
+    if (!hasRecord && this.branches.isSeparate) return;
+    const code = hasRecord ? 'WRITE_BYPASSED_TRANSACTION' : 'WRITE_WITHOUT_TX';
+    if (this.#warnedBypasses.isFirst(`${code} ${operation}`)) warn(code, { operation });
   }
 
   #open(tx: Tx, scope: SqlTransactionScope, query: AdapterQuery, needsProbe: boolean): OpenTransaction<Tx> {

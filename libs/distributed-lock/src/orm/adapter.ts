@@ -47,7 +47,7 @@ export interface AdapterOptions {
    */
   readonly watch?: (connection: object) => void;
   /** @internal For a library that shows when the work writes through its main client. */
-  readonly onBypass?: ((operation: string) => void) | undefined;
+  readonly bypasses?: BypassListener;
   /** @internal For a library that writes only when it is flushed. Call it before `work`. */
   readonly defer?: (unitOfWork: UnitOfWork) => void;
   /**
@@ -55,6 +55,12 @@ export interface AdapterOptions {
    * that of COMMIT.
    */
   readonly afterCommit?: (hook: () => unknown) => void;
+}
+
+/** Is told of writes that the work of one transaction sends beside its `tx`. */
+export interface BypassListener {
+  readonly over: boolean;
+  report(operation: string): void;
 }
 
 /** The entities that a library tracks for one transaction. It finds that transaction in the async context. */

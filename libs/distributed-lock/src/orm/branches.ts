@@ -35,6 +35,12 @@ interface Part {
 const chain = new AsyncContext<Part>();
 
 export class Branches<Tx> {
+  /** True if the current code has asked to run without the enclosing transaction, and has begun no other. */
+  get isSeparate(): boolean {
+    const [innermost] = this.#parts();
+    return innermost !== undefined && !innermost.work;
+  }
+
   /** Runs the work of a transaction or a savepoint. */
   async run<T>(tx: Tx, scope: TransactionScope, body: () => Promise<T>): Promise<T> {
     const work: Work<Tx> = { tx, scope, isProtected: isProtected() };

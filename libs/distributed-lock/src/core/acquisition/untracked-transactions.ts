@@ -58,7 +58,7 @@ export class UntrackedTransactions {
     if (api === '@Idempotent') this.#idempotentMethods.add(name);
     return {
       explain: () => warningText(warningFor(api, name, first)),
-      onEnd: () => this.#warnIfOpen(api, name, args),
+      onEnd: () => this.#warnIfOpen(api, name, args, found),
     };
   }
 
@@ -77,18 +77,24 @@ export class UntrackedTransactions {
     return !this.fences.transactions.isInTransaction;
   }
 
-  #warnIfOpen(api: Api, name: string, args: readonly unknown[]): void {
+  #warnIfOpen(api: Api, name: string, args: readonly unknown[], atStart: readonly FoundTransaction[]): void {
     if (api === '@Locked' && this.#idempotentMethods.has(name)) return;
     const [warned, subject] = isDecorator(api)
       ? [this.#warnedMethods, name]
       : [this.#warnedTemplates, `${api} ${name}`];
-    const [open] = warned.isDue(subject) ? this.#find(args) : [];
+    const atEnd = warned.isDue(subject) ? this.#find(args) : [];
+    const open = atEnd.find((last) => atStart.some((first) => spansCall(first, last)));
     if (open && warned.isFirst(subject)) raise(warningFor(api, name, open));
   }
 }
 
 const isLock = (api: Api): boolean => api === '@Locked' || api === 'withLock()';
 const isDecorator = (api: Api): boolean => api.startsWith('@');
+
+/** The flushes of other callers come and go, so a flush counts only if the same one is open at both ends of the call. */
+function spansCall(atStart: FoundTransaction, atEnd: FoundTransaction): boolean {
+  return atStart.root === atEnd.root || (!atStart.mayBeFlush && !atEnd.mayBeFlush);
+}
 
 function warningFor(api: Api, name: string, found: FoundTransaction): Warning {
   const advice = [

@@ -6,6 +6,10 @@ export interface FoundTransaction {
   readonly library: string;
   /** Whether public members of the library prove that the caller's transaction is open. */
   readonly isProven: boolean;
+  /** The object that all views and savepoints of this transaction share, as far as they show one. */
+  readonly root: object;
+  /** True if it may be the short transaction in which another caller flushes a shared unit of work. */
+  readonly mayBeFlush?: boolean;
   /** True if it may be a view or savepoint of a tracked transaction, which its library does not show. */
   readonly hidesRoot?: boolean;
   /** True if the database aborts the second of two transactions that write one document, so that no update is lost. */

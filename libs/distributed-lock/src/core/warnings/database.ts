@@ -26,6 +26,11 @@ export const DATABASE_WARNINGS = {
     level: 'error',
   },
   DATABASE_UNPROTECTED: VIOLATION,
+  ENTITY_CHANGE_NOT_SAVED: {
+    message: ({ change, origin }: Values<'change' | 'origin'>) =>
+      `${change} has not been saved, because the entity belongs to ${origin}.`,
+    fix: ({ fix }: Values<'fix'>) => String(fix),
+  },
   GUARD_MISSING: {
     message: ({ entities }: Values<'entities'>) =>
       `Fencing is off for ${entities}: @FencedBy needs a guard on the DataSource, so stale writes are not rejected.`,
@@ -117,4 +122,11 @@ export const DATABASE_WARNINGS = {
   WRITE_IN_WRONG_TRANSACTION: VIOLATION,
   WRITE_UNGUARDABLE: VIOLATION,
   WRITE_WITHOUT_LOCK: VIOLATION,
+  WRITE_WITHOUT_TX: {
+    message: ({ operation }: Values<'operation'>) =>
+      `${operation} was sent during db.transaction(), but not through its tx. It is not fenced, and a rollback does not undo it.`,
+    fix:
+      'Write through tx. If the write must survive a rollback, give it a db.transaction(work, { independent: true }). If a ' +
+      'queue started this for another caller, wrap the queue where it is made: keepContext(queue).',
+  },
 } satisfies WarningEntries;

@@ -9,6 +9,7 @@ import {
   type TransactionAdapter,
   wrongClient,
 } from '../adapter.js';
+import { BypassWatch, writeIn } from './bypass-watch.js';
 import { type DriverConnection, mysqlCallbackQueryOn, queryOn } from './driver-connections.js';
 
 /** Each transaction and each savepoint has a client of its own. */
@@ -26,6 +27,11 @@ export interface KnexTransaction {
   isCompleted(): boolean;
   commit: () => unknown;
   rollback: () => unknown;
+}
+
+interface KnexEvents {
+  readonly client: KnexClient;
+  on(event: 'query', listener: (statement: object) => unknown): unknown;
 }
 
 interface Knex<Tx> {
@@ -49,12 +55,30 @@ export function knexAdapter<Tx>(knex: Knex<Tx>): TransactionAdapter<Tx> {
   return {
     async transaction(options, work): Promise<void> {
       const isolationLevel = options.isolation?.toLowerCase() as Lowercase<IsolationLevel> | undefined;
-      await knex.transaction(
-        (tx) => guardingKnex(tx as KnexTransaction, options, (query) => work(tx, query)),
-        isolationLevel && { isolationLevel },
-      );
+      const bypasses = BypassWatch.of(knex as unknown as KnexEvents, watchQueries);
+      const run = (tx: Tx): Promise<void> => {
+        (tx as KnexEvents).on('query', (statement) => fencedStatements.add(statement));
+        return guardingKnex(tx as KnexTransaction, options, (query) =>
+          bypasses.during(options, () => work(tx, query)),
+        );
+      };
+      await knex.transaction(run, isolationLevel && { isolationLevel });
     },
   };
+}
+
+const fencedStatements = new WeakSet<object>();
+
+function watchQueries(knex: KnexEvents, bypasses: BypassWatch): void {
+  const dialect = knex.client.dialect === 'postgresql' ? 'postgres' : 'mysql';
+  knex.on('query', (statement) => {
+    const report = bypasses.reporter();
+    if (!report) return;
+    // The root also emits the statements of its transactions, and does so before them.
+    queueMicrotask(() => {
+      if (!fencedStatements.has(statement)) report(writeIn(dialect, sqlOf(statement)));
+    });
+  });
 }
 
 /** Runs `work` in a transaction that Knex has begun. The caller ends it afterwards. */

@@ -2,17 +2,19 @@
 
 import { OutsideTransactionError } from '../../core/index.js';
 import { type AdapterOptions, hasMethod, type TransactionAdapter, wrongClient } from '../adapter.js';
+import { BypassWatch } from './bypass-watch.js';
 import { guardingKnex, type KnexTransaction } from './knex.js';
+import { flushedEntity, type FlushEvent, type TrackingManager, UnsavedChanges } from './mikro-orm-changes.js';
 import { type ControlledTransaction, guardingKysely } from './mikro-orm-kysely.js';
 
-interface EntityManager {
+interface EntityManager extends TrackingManager {
   fork(options: object): EntityManager;
   transactional(work: (em: EntityManager) => Promise<void>, options: object): Promise<void>;
   flush: () => Promise<void>;
   getContext(validate: false): EntityManager;
   getTransactionContext(): KnexTransaction | ControlledTransaction;
-  getUnitOfWork(useContext: false): { getIdentityMap(): Iterable<object> };
   getEventManager(): {
+    registerSubscriber(subscriber: object): void;
     dispatchEvent: (event: string, args: { readonly em: unknown }, ...rest: unknown[]) => unknown;
   };
 }
@@ -20,7 +22,8 @@ interface EntityManager {
 /**
  * Runs fenced transactions with MikroORM 6 or 7. The work gets a fork with an empty identity map, which is flushed
  * before COMMIT. Injected entity managers and repositories use that fork too. **Load your entities inside the work:**
- * one that was loaded earlier is stale, and is not flushed with the transaction.
+ * one that was loaded earlier is stale, and is not flushed with the transaction. No flush saves a later change to an entity
+ * that the work has returned.
  *
  * @example
  * const { MikroORM } = await import('@mikro-orm/postgresql');
@@ -34,18 +37,33 @@ export function mikroOrmAdapter<Tx extends object>(orm: { readonly em: Tx }): Tr
       'a MikroORM instance with the driver for PostgreSQL, MySQL or MariaDB',
     );
   return {
-    transaction: (options, work) =>
+    async transaction(options, work): Promise<void> {
+      const bypasses = BypassWatch.of(root, watchFlushes);
+      const checkChanges = UnsavedChanges.of(root).watch(root.getContext(false));
       // The caller's identity map would answer with entities from before the lock.
-      root.fork({ clear: true, disableTransactions: false }).transactional(
+      await root.fork({ clear: true, disableTransactions: false }).transactional(
         async (em) => {
+          options.afterCommit?.(() => checkChanges(em));
           const trx = em.getTransactionContext();
           const run: Parameters<typeof guardingKnex>[2] = (query) =>
-            withUnitOfWork(root, em, options, () => work(em as Tx, query));
+            withUnitOfWork(root, em, options, () => bypasses.during(options, () => work(em as Tx, query)));
           await ('client' in trx ? guardingKnex(trx, options, run) : guardingKysely(trx, options, run));
         },
         { isolationLevel: options.isolation?.toLowerCase() },
-      ),
+      );
+    },
   };
+}
+
+/** A fork in a transaction of its own is not reported, because it looks like a savepoint of the fenced one. */
+function watchFlushes(root: EntityManager, bypasses: BypassWatch): void {
+  root.getEventManager().registerSubscriber({
+    onFlush({ em }: FlushEvent): void {
+      const report = bypasses.reporter();
+      const entity = report && !em.isInTransaction() && flushedEntity(em);
+      if (entity) report(`A flush of ${entity.constructor.name}`);
+    },
+  });
 }
 
 /**

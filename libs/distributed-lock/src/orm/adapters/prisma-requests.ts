@@ -6,8 +6,9 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
-import { contextChain, OutsideTransactionError, TransientMap } from '../../core/index.js';
+import { OutsideTransactionError, TransientMap } from '../../core/index.js';
 import { type AdapterOptions, hasMethod, sqlOf, wrongClient } from '../adapter.js';
+import { BypassWatch } from './bypass-watch.js';
 
 /** Prisma's handle of an interactive transaction. A nested one has a new handle with the same id. */
 interface InteractiveTransaction {
@@ -75,12 +76,7 @@ export class PrismaRequests {
    * operations.
    */
   readonly #guards = new WeakMap<object, Guard>();
-
-  /**
-   * Callbacks that are told of a write that is made during an open fenced transaction, but not through its `tx`. The
-   * key is the transaction's entry in `contextChain`.
-   */
-  readonly #bypassListeners = new WeakMap<object, (operation: string) => void>();
+  readonly #bypasses = new BypassWatch();
   #savepoints = 0;
 
   /** @throws {LockConfigInvalidError} this is no Prisma client, or its internals are unknown */
@@ -115,7 +111,7 @@ export class PrismaRequests {
   /** Runs `work` while the operations of `tx` go through `guard`. */
   async guarding(
     tx: unknown,
-    { guard, onBypass }: AdapterOptions,
+    options: AdapterOptions,
     work: (raw: RawStatements) => Promise<void>,
   ): Promise<void> {
     const transaction = transactionOf(tx as ClientInternals);
@@ -123,8 +119,8 @@ export class PrismaRequests {
     const own = { ...transaction };
     let isWrapped = false;
     this.#guards.set(own, (send) => ((isWrapped = true), send()));
-    this.#guards.set(transaction, guard);
-    this.#open.set(transaction.id, guard);
+    this.#guards.set(transaction, options.guard);
+    this.#open.set(transaction.id, options.guard);
     const send = async <T>(operation: LazyOperation<T>): Promise<T> => {
       const result = await operation.requestTransaction(own);
       // If the statement has bypassed our wrapper of Prisma's internal methods, as may happen with a future Prisma
@@ -136,12 +132,9 @@ export class PrismaRequests {
       query: (sql, parameters) => send(this.client.$queryRawUnsafe(sql, ...parameters)),
       execute: (sql, parameters) => send(this.client.$executeRawUnsafe(sql, ...parameters)),
     };
-    const part = { over: false };
-    if (onBypass) this.#bypassListeners.set(part, onBypass);
     try {
-      await (onBypass ? contextChain.run(part, () => work(raw)) : work(raw));
+      await this.#bypasses.during(options, () => work(raw));
     } finally {
-      part.over = true;
       this.#open.delete(transaction.id);
     }
   }
@@ -196,9 +189,7 @@ export class PrismaRequests {
     if (guard) return guard(send, sqlOf(Array.isArray(args) ? args[0] : args));
     const fenced = extended.getStore();
     if (transaction && fenced && fenced.model === model && fenced.action === action) throw movedOut(fenced);
-    if (this.#open.size > 0 && model && !READS.test(action))
-      for (const part of contextChain.parts)
-        if (!part.over) this.#bypassListeners.get(part)?.(`${model}.${action}()`);
+    if (model && !READS.test(action)) this.#bypasses.reporter()?.(`${model}.${action}()`);
     return send();
   }
 }

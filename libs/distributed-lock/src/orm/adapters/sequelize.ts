@@ -4,6 +4,7 @@ import type { IsolationLevel } from '../../idempotency/index.js';
 import { driverCode } from '../../sql/index.js';
 import { markTracked } from '../../transaction/index.js';
 import { type AdapterOptions, hasMethod, sqlOf, type TransactionAdapter, wrongClient } from '../adapter.js';
+import { BypassWatch, type ReportBypass, writeIn, writeTo } from './bypass-watch.js';
 import {
   type DriverConnection,
   mariadbQueryOn,
@@ -22,6 +23,14 @@ interface Internals {
   /** `_cls` is set by `Sequelize.useCLS()`. */
   readonly constructor: { readonly _cls?: { set(name: string, value: unknown): unknown } };
   transaction(options: object, work: (tx: SequelizeTransaction) => Promise<void>): Promise<void>;
+  getDialect(): string;
+  addHook(name: string, hook: (options: QueryOptions, query: object) => void): unknown;
+}
+
+interface QueryOptions {
+  readonly transaction?: SequelizeTransaction | null;
+  readonly type?: string;
+  readonly model?: { readonly tableName: string };
 }
 
 interface SequelizeTransaction {
@@ -65,11 +74,33 @@ export function sequelizeAdapter<Tx>(sequelize: Sequelize<Tx>): TransactionAdapt
         const tx = guardedTransaction(real, options);
         const { _cls: cls } = internals.constructor;
         cls?.set('transaction', tx);
-        await work(tx as Tx, ownQueryOn(real.connection));
+        fencedConnections.add(tx.connection);
+        const bypasses = BypassWatch.of(internals, watchQueries);
+        await bypasses.during(options, () => work(tx as Tx, ownQueryOn(real.connection)));
         // After a failure, `tx` stays in the context. Otherwise work that still runs would write without a transaction.
         cls?.set('transaction', real);
       }),
   };
+}
+
+const fencedConnections = new WeakSet<object>();
+
+/** Only `afterQuery` has the SQL. The work may have ended by then, so `beforeQuery` finds its transaction. */
+function watchQueries(sequelize: Internals, bypasses: BypassWatch): void {
+  const dialect = sequelize.getDialect() === 'postgres' ? 'postgres' : 'mysql';
+  const reporters = new WeakMap<object, ReportBypass>();
+  sequelize.addHook('beforeQuery', ({ transaction }, query) => {
+    if (transaction && fencedConnections.has(transaction.connection)) return;
+    // With CLS, `null` leaves the transaction on purpose. Without, it is often the default of a forgotten parameter.
+    if (transaction === null && sequelize.constructor._cls) return;
+    const report = bypasses.reporter();
+    if (report) reporters.set(query, report);
+  });
+  sequelize.addHook('afterQuery', ({ type, model }, query) => {
+    // On PostgreSQL, findOrCreate() hides its INSERT in a function.
+    const inserted = type === 'INSERT' ? model?.tableName : undefined;
+    reporters.get(query)?.(writeIn(dialect, sqlOf(query)) ?? writeTo(inserted));
+  });
 }
 
 /** A view of `real` that stays guarded for ever. Its savepoints inherit its connection. */

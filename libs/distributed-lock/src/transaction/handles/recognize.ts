@@ -20,8 +20,6 @@ export type TransactionLibrary =
 /** A transaction that is open, or may be. */
 export interface Transaction extends FoundTransaction {
   readonly library: TransactionLibrary;
-  /** The object that all views and savepoints of this transaction share, as far as they show one. */
-  readonly root: object;
   /** The DataSource of a TypeORM transaction. */
   readonly dataSource?: unknown;
 }
@@ -93,7 +91,17 @@ function ofQueryRunner(runner: Handle): Transaction | undefined {
 function ofMikroOrm(em: Handle): Transaction | undefined {
   if (!own(em, 'config') || call(em, 'isInTransaction') !== true) return undefined;
   const context = transactionOf(call(em, 'getTransactionContext'));
-  return context && context.library !== 'MongoDB' ? { ...context, library: 'MikroORM' } : context;
+  if (!context) return undefined;
+  const library = context.library === 'MongoDB' ? 'MongoDB' : 'MikroORM';
+  return { ...context, library, ...(isFlushing(em) && { isProven: false, mayBeFlush: true }) };
+}
+
+/** A flush puts its own transaction on the manager, which other callers may share. It computes these changes first. */
+function isFlushing(em: Handle): boolean {
+  const unitOfWork = call(em, 'getUnitOfWork') as Handle;
+  return ['getChangeSets', 'getCollectionUpdates', 'getExtraUpdates'].some(
+    (name) => [...(call(unitOfWork, name) as Iterable<unknown>)].length > 0,
+  );
 }
 
 function ofMongoSession(session: Handle): Transaction | undefined {
