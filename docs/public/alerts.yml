@@ -145,4 +145,4 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: The store "{{ $labels.store }}" has lost its idempotency records.
-          description: It was flushed, or restarted without persistence. Completed calls may run again, so check for duplicates.
+          description: It has evicted keys, was flushed, or restarted without persistence. Completed calls may run again, so check for duplicates.

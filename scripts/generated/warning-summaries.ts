@@ -17,6 +17,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   OPTION_VALUE_INVALID: 'An option has an invalid value',
   PACKAGE_TOO_OLD: 'A feature that you use needs a newer version of a package',
   QUEUE_HOOK_MISSING: 'The shutdown cannot stop the workers of this version of your queue library',
+  REDIS_NOT_CHECKED: 'Redis does not report its eviction policy, so it may evict locks and records',
   SHUTDOWN_HOOKS_OFF: 'Shutdown hooks are off, so a deploy cuts off locked calls',
   STORE_IN_MEMORY: 'A store is in memory, in production or in a cluster worker. No other process sees it',
   STORE_LATE: 'The boot waits for an unavailable store',

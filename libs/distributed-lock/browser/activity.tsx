@@ -18,8 +18,8 @@ export function Activity({ view }: { view: DashboardView }): JSX.Element {
       {recordsLostAgoMs !== undefined && (
         <Section title="Idempotency records lost">
           <p class="small">
-            Detected {ago(recordsLostAgoMs)}. The store was flushed, or restarted without persistence. A retry
-            of a call that completed before then runs again.
+            Detected {ago(recordsLostAgoMs)}. The store has evicted keys, was flushed, or restarted without
+            persistence. A retry of a call that completed before then runs again.
           </p>
         </Section>
       )}

@@ -51,6 +51,8 @@ export interface ServerReport {
   readonly findings: readonly string[];
   /** What only some applications need, and the server lacks. A note is no failure. */
   readonly notes?: readonly string[];
+  /** @internal What could not be checked, and why. That is no failure, and no proof of safety either. */
+  readonly unchecked?: readonly string[];
   /** How far its clock is ahead of the clock of this machine, in milliseconds. */
   readonly clockAheadMs: number;
 }

@@ -275,11 +275,16 @@ async function doctor(args: CliArgs, store: OpenStore): Promise<CommandResult> {
   const inspectedAddresses = [...new Set([address, ...(database ? [withoutPassword(fence)] : [])])].join(
     ' and ',
   );
+  const unchecked = reports.flatMap((report) => report.unchecked ?? []);
+  const verdict =
+    unchecked.length > 0 ? 'no problem was found, but some checks could not run' : 'all is well';
   const text =
     findings.length > 0
       ? findings.map((each) => `- ${each}`).join('\n')
-      : `${inspectedAddresses}: all is well.`;
-  const notes = reports.flatMap((report) => report.notes ?? []).filter((note) => !findings.includes(note));
+      : `${inspectedAddresses}: ${verdict}.`;
+  const notes = [...unchecked, ...reports.flatMap((report) => report.notes ?? [])].filter(
+    (note) => !findings.includes(note),
+  );
   return {
     text: [text, ...notes.map((note) => `Note: ${note}`)].join('\n'),
     data: { findings, ...(notes.length > 0 && { notes }) },

@@ -70,10 +70,17 @@ async function createStores(target: StoreAddress, options: StoresAtOptions): Pro
       };
     }
     case 'redlock': {
-      const { redlockStore } = await import('../stores/redis/index.js');
+      const { inspectRedis, redlockStore } = await import('../stores/redis/index.js');
       return {
         locks: redlockStore({ urls: target.urls, tls, keyPrefix, allowEviction }),
         records: undefined,
+        // A minority may be unavailable, and the advice for a single server does not apply to a Redlock.
+        async inspect(terms) {
+          const reports = await Promise.all(
+            target.urls.map((url) => inspectRedis({ url, tls }, terms).catch(() => [])),
+          );
+          return reports.flat().map((report) => ({ ...report, findings: [], clockAheadMs: 0 }));
+        },
       };
     }
     case 'mongodb': {

@@ -24,6 +24,11 @@ const UNAVAILABLE = 'is unavailable';
 const DIAGNOSES: readonly (readonly [pattern: RegExp, problem: string, advice: string])[] = [
   [/ECONNREFUSED|ENOTFOUND|EAI_AGAIN/, UNAVAILABLE, 'Check that it is running and the URL is correct'],
   [
+    /max number of clients|^53300|ER_CON_COUNT_ERROR|ER_TOO_MANY_USER_CONNECTIONS/,
+    UNAVAILABLE,
+    'It has reached its connection limit. Close unused connections, or raise the limit',
+  ],
+  [
     /certificate|_CERT\b/i,
     'failed the TLS certificate check',
     'Check the host name, the CA (tls.ca) and the client certificate (tls.cert, tls.key). These options take PEM text, not paths',
@@ -96,7 +101,7 @@ export function connectionFailure(
   const [
     ,
     problem = UNAVAILABLE,
-    advice = 'Check that it is running, and whether it requires TLS or a client certificate',
+    advice = 'Check that it is running and below its connection limit, and whether it requires TLS or a client certificate',
   ] = diagnosisOf(cause) ?? [];
   const fix = tlsAdvice && advice.includes('tls.ca') ? tlsAdvice : advice;
   return new StoreUnavailableError(`${server} ${problem}: ${rootCauseMessage(cause, secrets)}. ${fix}.`, {

@@ -67,9 +67,9 @@ export const IDEMPOTENCY_WARNINGS = {
   },
   RECORDS_LOST: {
     message: ({ seconds }: Values<'seconds'>) =>
-      `The idempotency store has lost its records within the last ${seconds} s. It was flushed, or restarted without ` +
+      `The idempotency store has lost its records within the last ${seconds} s. It has evicted keys, was flushed, or restarted without ` +
       'persistence. A retry of a call that completed before then runs again, so check for duplicates.',
-    fix: 'To prevent this, give the records a Redis database of their own with "appendonly yes", or store them in SQL.',
+    fix: 'To prevent this, give the records a Redis server of their own with "maxmemory-policy noeviction" and "appendonly yes", or store them in SQL.',
     level: 'error',
   },
   RECORDS_NOT_RESET: {

@@ -76,6 +76,14 @@ export const SETUP_WARNINGS = {
     fix: ({ library, version }: Values<'library' | 'version'>) => `Install ${library} ${version}.`,
     level: 'error',
   },
+  REDIS_NOT_CHECKED: {
+    message: ({ address }: Values<'address'>) =>
+      `Redis at ${address} could not be checked for eviction, because INFO is forbidden or omits the policy. If it evicts keys, ` +
+      'a lock can have two owners, and a completed call can run again.',
+    fix:
+      "Add +info at the end of the user's ACL. If that is not possible or does not help, check yourself that maxmemory-policy is " +
+      'noeviction, and then skip this check with allowEviction: true.',
+  },
   SHUTDOWN_HOOKS_OFF: {
     message: ({ template }: Values<'template'>) =>
       `Nothing closes this application when it gets SIGTERM, so a deploy cuts off running work, and its keys ("${template}") ` +

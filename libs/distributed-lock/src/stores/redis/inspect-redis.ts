@@ -7,8 +7,11 @@ import {
   linksToMasters,
   connectTo,
   readInfo,
+  reportsEviction,
+  type RedisClient,
   type RedisConnection,
   type RedisTarget,
+  type ServerInfo,
 } from './server/index.js';
 
 const QUERY_TIMEOUT_MS = 5_000;
@@ -37,7 +40,8 @@ async function inspectMaster(
   minReplicas: number,
 ): Promise<ServerReport> {
   const { address } = master;
-  const { aof_enabled: aofEnabled, connected_slaves: replicas = '0' } = await readInfo(master);
+  const info = await readInfo(master);
+  const { aof_enabled: aofEnabled, connected_slaves: replicas } = info;
   const findings: string[] = [];
   if (aofEnabled === '0') {
     findings.push(
@@ -45,7 +49,7 @@ async function inspectMaster(
         'begins while the first one is still running. Set appendonly yes.',
     );
   }
-  if (Number(replicas) < minReplicas) {
+  if (replicas !== undefined && Number(replicas) < minReplicas) {
     findings.push(
       `Redis at ${address} has ${replicas} replicas, and minReplicas is ${minReplicas}. No lock can be taken. Start its replicas, or ` +
         'lower minReplicas.',
@@ -56,12 +60,38 @@ async function inspectMaster(
         'second owner begins. Write redisStore({ url, minReplicas: 1 }), and then: doctor --min-replicas 1.',
     );
   }
-  return { address, findings, clockAheadMs: await clockAheadMs(master) };
+  const aheadMs = await clockAheadMs(master).catch(() => undefined);
+  const unchecked = unreportedSettings(info, address);
+  if (aheadMs === undefined)
+    unchecked.push(`The clock of Redis at ${address} could not be checked, because TIME failed.`);
+  return { address, findings, clockAheadMs: aheadMs ?? 0, ...(unchecked.length > 0 && { unchecked }) };
 }
 
+function unreportedSettings(info: ServerInfo, address: string): string[] {
+  const missing = [
+    !reportsEviction(info) && 'eviction (maxmemory-policy)',
+    info['aof_enabled'] === undefined && 'persistence (appendonly)',
+    info['connected_slaves'] === undefined && 'replicas',
+  ].filter(Boolean);
+  if (missing.length === 0) return [];
+  const advice =
+    Object.keys(info).length === 0
+      ? "INFO is forbidden. Add +info at the end of the user's ACL, or check these yourself."
+      : 'INFO omits that, so ask its provider.';
+  return [`Redis at ${address} could not be checked for: ${missing.join(', ')}. ${advice}`];
+}
+
+interface ClockClient extends RedisClient {
+  time?(): Promise<unknown>;
+}
+
+/** Serverless offers reject a script without a key, so only a client that lacks TIME sends one. */
 async function clockAheadMs(master: Pick<RedisConnection, 'send'>): Promise<number> {
   const sentAtMs = systemClock.wallMs();
-  const time = await master.send(QUERY_TIMEOUT_MS, (client) => client.eval("return redis.call('TIME')", 0));
+  const time = await master.send(
+    QUERY_TIMEOUT_MS,
+    (client: ClockClient) => client.time?.() ?? client.eval("return redis.call('TIME')", 0),
+  );
   const [seconds, micros] = time as [unknown, unknown];
   return Number(seconds) * 1_000 + Number(micros) / 1_000 - (sentAtMs + systemClock.wallMs()) / 2;
 }

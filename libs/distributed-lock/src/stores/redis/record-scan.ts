@@ -1,6 +1,6 @@
 // Scans Redis for the records that are not done. Only an operator's command calls it, through the idempotency store.
 
-import { linksToMasters, type RedisClient, type RedisConnection } from './server/index.js';
+import { linksToMasters, readInfo, type RedisClient, type RedisConnection } from './server/index.js';
 
 const RECORD_ID_LENGTH = 43;
 
@@ -19,7 +19,7 @@ export async function* scanRecords(
   timeoutMs: number,
 ): AsyncIterable<readonly string[]> {
   const pattern = keyPrefix.replace(/[\\*?[\]]/g, '\\$&') + '?'.repeat(RECORD_ID_LENGTH);
-  await link.send(timeoutMs, (client) => client.info()); // A cluster knows its masters after its first command.
+  await readInfo(link); // A cluster knows its masters after its first command.
   for (const master of linksToMasters(link)) {
     let cursor = '0';
     do {

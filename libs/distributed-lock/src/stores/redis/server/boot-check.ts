@@ -11,6 +11,7 @@ import {
   sanitizedError,
   StoreUnavailableError,
   systemClock,
+  warnOnce,
   withinTime,
 } from '../../../core/index.js';
 import { messageOf, type RedisConnection } from './connection.js';
@@ -33,7 +34,7 @@ export interface ServerTerms {
 
 /**
  * Checks the server once, or each master of a cluster. Settings that it does not report are not checked: a managed
- * Redis may forbid INFO.
+ * Redis may forbid INFO. An unknown eviction policy causes a warning.
  *
  * @throws {StoreUnavailableError} it is unreachable, or has too few replicas
  * @throws {LockConfigInvalidError} locks would not be safe on it. The message names the fix
@@ -155,12 +156,17 @@ export function requireUsable(
   if (version !== undefined && Number.parseInt(version, 10) < OLDEST_MAJOR) {
     reject(`it is version ${version}. Version ${OLDEST_MAJOR} or newer is needed.`);
   }
+  if (!allowEviction && !reportsEviction(info)) warnOnce('REDIS_NOT_CHECKED', { address });
   if (!allowEviction && evicts(info)) {
     reject(
       `under memory pressure it may evict locks (maxmemory-policy ${info['maxmemory_policy']}). ` +
         'Set maxmemory-policy noeviction, use another server, or accept it with allowEviction: true.',
     );
   }
+}
+
+export function reportsEviction(info: ServerInfo): boolean {
+  return info['maxmemory_policy'] !== undefined;
 }
 
 /**

@@ -3,6 +3,7 @@ export {
   checkServer,
   linksToMasters,
   readInfo,
+  reportsEviction,
   requireAccepted,
   requireUsable,
   touchKey,
