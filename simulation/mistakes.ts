@@ -159,14 +159,16 @@ export const MISTAKES: readonly Mistake[] = [
     rule: 'a claim without a response is released',
     firstSeed: 6,
     file: 'core/acquisition/attempts.ts',
-    instead: 'this.releaseUnused(claim, cause instanceof ResponseTimeoutError ? command : undefined);',
+    instead:
+      'this.releaseUnused(pending.claim, cause instanceof ResponseTimeoutError ? command : undefined);',
     write: ';',
   },
   {
     rule: 'a claim that arrives after its release is released once more',
     file: 'core/acquisition/attempts.ts',
-    instead: 'this.releaseUnused(claim, cause instanceof ResponseTimeoutError ? command : undefined);',
-    write: 'this.releaseUnused(claim);',
+    instead:
+      'this.releaseUnused(pending.claim, cause instanceof ResponseTimeoutError ? command : undefined);',
+    write: 'this.releaseUnused(pending.claim);',
     among: { payments: 0, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'request-late': 0.1 } },
   },
   {

@@ -16,12 +16,12 @@ import {
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { defer, lastValueFrom } from 'rxjs';
 
-import { describeOnDatabases } from '../../support/databases.js';
+import { describeOnDatabases, describeOnEachDatabase } from '../../support/databases.js';
 import { Opened } from '../../support/opened.js';
 import { seededRandom } from '../../support/seed.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
 import { NEWEST_STRICT } from '../../support/strict.js';
-import { programCount } from '../../support/suites.js';
+import { leaveToMatrix, programCount } from '../../support/suites.js';
 
 const PROGRAMS = programCount({ short: 3, full: 12 });
 const BURSTS = 4;
@@ -36,13 +36,13 @@ const EXCLUSIVE: readonly Kind[] = [
   { name: 'a lock', keys: 1 },
   { name: 'two locks', keys: 2 },
 ];
-const ALL: readonly Kind[] = [
-  ...EXCLUSIVE,
+const SEMAPHORES: readonly Kind[] = [
   { name: 'a semaphore of one', keys: 1, permits: 1 },
   { name: 'a semaphore of three', keys: 1, permits: 3 },
   { name: 'a semaphore of ten', keys: 1, permits: 10 },
   { name: 'two semaphores', keys: 2, permits: 3 },
 ];
+const ALL = [...EXCLUSIVE, ...SEMAPHORES];
 
 type Work = () => Promise<void>;
 type Caller = (id: number, work: Work) => Promise<unknown>;
@@ -159,6 +159,14 @@ describe('calls that arrive together, on a store that reorders commands', () => 
 describeWithServers(['redis'], 'calls that arrive together, on Redis', () => {
   it.each(ALL)('fill exactly the free places of $name', async (kind) => {
     expect(await differences(kind, { store: opened.server(await startRedis()).url })).toEqual([]);
+  });
+});
+
+describeOnEachDatabase('calls that arrive together for permits', (start, dialect) => {
+  leaveToMatrix();
+  it.each(SEMAPHORES)('fill exactly the free places of $name', async (kind) => {
+    const { place } = opened.server(await start());
+    expect(await differences(kind, { store: dialect === 'sqlite' ? `sqlite:${place}` : place })).toEqual([]);
   });
 });
 

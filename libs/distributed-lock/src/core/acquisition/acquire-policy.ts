@@ -2,17 +2,12 @@
 // policy for each call.
 
 import { describeDuration, describeHolder, shellCommand, type CommandFlags } from '../activity/format.js';
-import { longHoldMs } from '../activity/holders.js';
+import { holderFrom, longHoldMs } from '../activity/holders.js';
 import { shuttingDown } from '../context/lifecycle.js';
 import type { HoldOptions } from '../leases/hold-options.js';
 import { backoffMs, jittered, type BackoffPolicy } from '../runtime/backoff.js';
 import type { Clock } from '../runtime/clock.js';
-import {
-  LockTimeoutError,
-  StoreUnavailableError,
-  type LockHolder,
-  RAISE_WAIT_ADVICE,
-} from '../errors/errors.js';
+import { LockTimeoutError, StoreUnavailableError, RAISE_WAIT_ADVICE } from '../errors/errors.js';
 import {
   isUnresponsive,
   ResponseTimeoutError,
@@ -20,7 +15,9 @@ import {
   Wait,
   type WaitLimit,
 } from '../runtime/wait.js';
-import type { Busy, KeyWatch, LockStore } from '../store/store.js';
+import { watchKey } from '../store/permit-slots.js';
+import type { Busy, Holder, KeyWatch, LockStore } from '../store/store.js';
+import { remainingCooldownMs } from './cooldown.js';
 
 /** A lock request with validated, complete options. */
 export interface LockRequest extends HoldOptions {
@@ -66,6 +63,7 @@ export class AcquirePolicy {
     private readonly clock: Clock,
     readonly request: LockRequest,
     private readonly advice: TimeoutAdvice | undefined,
+    private readonly commandsPerAttempt: number = 1,
   ) {}
 
   get waitedMs(): number {
@@ -86,7 +84,7 @@ export class AcquirePolicy {
     const { waitMs, ttlMs } = this.request.timing;
     const budgetMs =
       waitMs === 0 ? SINGLE_ATTEMPT_TIMEOUT_MS : Math.max(this.remainingMs, MIN_ATTEMPT_TIMEOUT_MS);
-    return Math.min(budgetMs, ttlMs / 2, MAX_ATTEMPT_TIMEOUT_MS);
+    return Math.min(budgetMs * this.commandsPerAttempt, ttlMs / 2, MAX_ATTEMPT_TIMEOUT_MS);
   }
 
   /**
@@ -115,23 +113,30 @@ export class AcquirePolicy {
   /**
    * The final error if `waitMs` has passed and the key is still busy.
    *
+   * @param found as for {@link remainingCooldownMs}
    * @param flags the CLI flags that select this store, for the command that the error suggests
    */
-  timedOut(last: Busy, holder: LockHolder | null, flags: CommandFlags): LockTimeoutError {
+  timedOut(last: Busy, found: Holder | null | undefined, flags: CommandFlags): LockTimeoutError {
     const { key, store, mode, timing } = this.request;
     const { waitedMs } = this;
+    const holder = found ? holderFrom(found) : null;
+    const cooldownMs = remainingCooldownMs(this.request, last, found);
     const advice = (typeof this.advice === 'function' ? this.advice() : this.advice) ?? RAISE_WAIT_ADVICE;
     const isLock = mode.isExclusive;
     const busy = isLock ? `Lock "${key}" was still held` : `No permit of "${key}" was free`;
     const who = holder?.token ? `: ${describeHolder(holder, isLock ? 'it' : 'one')}` : '';
-    return new LockTimeoutError(`${busy} after ${this.#waited}${who}. The work did not start. ${advice}`, {
-      key,
-      store,
-      waitedMs,
-      retryAfterMs: retryBusyAfterMs(last.retryAfterMs, timing.ttlMs),
-      holder,
-      help: (holder?.heldMs ?? 0) >= longHoldMs() ? this.#help(last, flags) : null,
-    });
+    const cooldown = cooldownMs > 0 ? ` A cooldown (minHoldMs) ends in ${describeDuration(cooldownMs)}.` : '';
+    return new LockTimeoutError(
+      `${busy} after ${this.#waited}${who}.${cooldown} The work did not start. ${advice}`,
+      {
+        key,
+        store,
+        waitedMs,
+        retryAfterMs: Math.max(retryBusyAfterMs(last.retryAfterMs, timing.ttlMs), cooldownMs),
+        holder,
+        help: (holder?.heldMs ?? 0) >= longHoldMs() ? this.#help(last, flags) : null,
+      },
+    );
   }
 
   /**
@@ -206,7 +211,7 @@ export class AttemptPauses {
   constructor(
     private readonly clock: Clock,
     private readonly store: LockStore,
-    private readonly key: string,
+    private readonly request: LockRequest,
   ) {}
 
   /** Resolves when the next attempt is due, at the latest when the holder's lease expires. */
@@ -238,8 +243,9 @@ export class AttemptPauses {
 
   /** Subscribes to the key's release notifications. This happens only once the call has to wait between attempts. */
   #subscribe(): void {
+    const { qualifiedKey, mode } = this.request;
     try {
-      this.#watch = this.store.watch?.(this.key, () => this.#wake());
+      this.#watch = watchKey(this.store, qualifiedKey, mode.permits, () => this.#wake());
     } catch {
       // Fall back to polling.
     }

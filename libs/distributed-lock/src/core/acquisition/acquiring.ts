@@ -150,9 +150,9 @@ export class StoreLocks {
    * @throws the reason of `request.signal`
    */
   async acquire(request: LockRequest, advice?: TimeoutAdvice): Promise<Hold> {
-    const policy = new AcquirePolicy(this.shared.clock, request, advice);
+    const policy = new AcquirePolicy(this.shared.clock, request, advice, this.#attempts.commandsFor(request));
     const key = this.#keys.get(request.qualifiedKey) ?? this.#newKey(request.qualifiedKey, request.mode);
-    const pauses = new AttemptPauses(this.shared.clock, this.store, request.qualifiedKey);
+    const pauses = new AttemptPauses(this.shared.clock, this.store, request);
     let hold: Hold | undefined;
     let hasTurn = key.turns.tryTake();
     try {
@@ -331,10 +331,7 @@ export class StoreLocks {
   /** The error for a call whose `waitMs` has passed. It names the holder if the store reports one in time. */
   async #timeoutError(last: Busy | FailedAttempt, key: LocalKey, policy: AcquirePolicy): Promise<LockError> {
     if (last.kind === 'failed') return policy.unavailable(last);
-    const { hold } = key;
-    const holder = hold
-      ? heldLock(hold, this.shared.ownerName).holder
-      : await key.lookUpHolder(this.shared.clock, this.store);
+    const holder = key.hold ?? (await key.lookUpHolder(this.shared.clock, this.store));
     return policy.timedOut(last, holder, this.shared.flags);
   }
 

@@ -7,18 +7,21 @@ import { readInstant, type Clock, type Instant } from '../runtime/clock.js';
 import type { ConcurrencyLimit } from '../runtime/concurrency-limit.js';
 import { newOwnerId } from '../runtime/platform.js';
 import { ResponseTimeoutError, withinTime } from '../runtime/wait.js';
+import { hasSlots } from '../store/permit-slots.js';
 import type { Busy, Grant, LockClaim, LockStore } from '../store/store.js';
 import { requireAcquireResponse } from '../store/store-responses.js';
 import type { AcquirePolicy, FailedAttempt, LockRequest } from './acquire-policy.js';
 import { DiscardedAttempts } from './discarded-attempts.js';
 import type { Fences } from './fence.js';
 import type { AcquireCommand, LocalKey, PendingAttempt } from './local-key.js';
+import { SEARCH_COMMANDS, SlotSearches } from './slot-search.js';
 
 /** A placeholder for the response to a claim that has not been sent yet. */
 const NEVER = new Promise<never>(() => undefined);
 
 export class Attempts {
   readonly discarded: DiscardedAttempts;
+  readonly #searches: SlotSearches | undefined;
 
   constructor(
     private readonly store: LockStore,
@@ -32,6 +35,12 @@ export class Attempts {
     private readonly dropIfIdle: (key: LocalKey) => void,
   ) {
     this.discarded = new DiscardedAttempts(shared.clock, store, shared.releases);
+    if (hasSlots(store)) this.#searches = new SlotSearches(store);
+  }
+
+  /** How many consecutive commands the timeout of an attempt has to allow for. */
+  commandsFor({ mode }: LockRequest): number {
+    return this.#searches && !mode.isExclusive ? SEARCH_COMMANDS : 1;
   }
 
   /** Sends an attempt with a new owner id, through the store or through another command. */
@@ -51,6 +60,7 @@ export class Attempts {
       response: NEVER,
       isUnwanted: false,
       hasResponse: false,
+      hasFailed: false,
       isAhead: through !== undefined,
     };
     pending.response = this.#send(
@@ -130,6 +140,8 @@ export class Attempts {
     const send = (): Promise<Grant | Busy> => {
       if (pending.isUnwanted) throw new Error('no caller was waiting for the key any more');
       pending.sentAt = readInstant(this.shared.clock);
+      if (this.#searches && claim.permits)
+        return (command = this.#searches.run(pending, claim.permits, timeoutMs));
       return (command = through?.send(claim) ?? this.store.tryAcquire(claim, timeoutMs));
     };
     const read = (raw: Grant | Busy): Grant | Busy => {
@@ -141,8 +153,9 @@ export class Attempts {
       return response;
     };
     const recover = (cause: unknown): FailedAttempt => {
+      pending.hasFailed = true;
       if (pending.sentAt)
-        this.releaseUnused(claim, cause instanceof ResponseTimeoutError ? command : undefined);
+        this.releaseUnused(pending.claim, cause instanceof ResponseTimeoutError ? command : undefined);
       if (through) this.discarded.add(claim.key);
       return { kind: 'failed', cause };
     };

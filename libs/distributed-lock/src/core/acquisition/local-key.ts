@@ -1,14 +1,13 @@
 // The state of one key in this process: its queue of callers, its holder, and the attempt in flight. `StoreLocks`
 // (acquiring.ts) keeps one for each key in use.
 
-import { holderFrom } from '../activity/holders.js';
 import type { LocalTurn } from '../leases/hold-options.js';
 import type { Hold } from '../leases/lease.js';
 import type { LockMode } from '../options/lock-mode.js';
 import type { Clock, Instant } from '../runtime/clock.js';
 import { TurnQueue } from '../runtime/concurrency-limit.js';
-import type { LockHolder } from '../errors/errors.js';
 import { ResponseTimeoutError, withinTime } from '../runtime/wait.js';
+import { lookAtKey } from '../store/permit-slots.js';
 import type { Busy, LockClaim, Grant, Holder, LockStore } from '../store/store.js';
 import type { FailedAttempt } from './acquire-policy.js';
 import type { LastAttempts } from './last-attempts.js';
@@ -21,7 +20,8 @@ const LOOKUP_TIMEOUT_MS = 250;
  * one inherits the response.
  */
 export interface PendingAttempt {
-  readonly claim: LockClaim;
+  /** A search for a permit replaces it with its claim on a slot. */
+  claim: LockClaim;
   /** Undefined while the claim is queued behind the store's concurrency limit. */
   sentAt: Instant | undefined;
   /** Never rejects. */
@@ -29,6 +29,8 @@ export interface PendingAttempt {
   /** True while no caller waits for the response: the sender has given up, and no other has arrived. */
   isUnwanted: boolean;
   hasResponse: boolean;
+  /** True after an error or a timeout. */
+  hasFailed: boolean;
   /** True if it was sent ahead of its call, with another command. */
   readonly isAhead: boolean;
 }
@@ -45,7 +47,7 @@ export class LocalKey implements LocalTurn {
   lastAttempts: LastAttempts | undefined = undefined;
   #nextResponse: AbortController | undefined = undefined;
   /** The holder lookup in flight, if any. */
-  #lookup: Promise<LockHolder | null> | undefined = undefined;
+  #lookup: Promise<Holder | null | undefined> | undefined = undefined;
 
   constructor(
     readonly name: string,
@@ -80,12 +82,11 @@ export class LocalKey implements LocalTurn {
   }
 
   /** Looks up the holder for a timeout error. Thousands of calls may time out together, so they share one query. */
-  lookUpHolder(clock: Clock, store: LockStore): Promise<LockHolder | null> {
-    const look = async (): Promise<Holder | null> =>
-      (await store.look?.(this.name, LOOKUP_TIMEOUT_MS)) ?? null;
+  lookUpHolder(clock: Clock, store: LockStore): Promise<Holder | null | undefined> {
+    const look = (): Promise<Holder | null | undefined> =>
+      lookAtKey(store, this.name, this.mode.permits, LOOKUP_TIMEOUT_MS);
     return (this.#lookup ??= withinTime(clock, LOOKUP_TIMEOUT_MS, look)
-      .then((found) => found && holderFrom(found))
-      .catch(() => null) // the error then names no holder
+      .catch(() => undefined) // the error then names no holder
       .finally(() => (this.#lookup = undefined)));
   }
 

@@ -37,6 +37,7 @@ import {
 } from '../errors/errors.js';
 import type { LockEventHub, LockSubject } from '../events/events.js';
 import { withinTime } from '../runtime/wait.js';
+import { hasSlots, lookAtKey, MAX_SLOTS } from '../store/permit-slots.js';
 import { probeLock } from '../store/probe.js';
 import type { Holder, LockStore } from '../store/store.js';
 
@@ -183,7 +184,7 @@ export class Inspector {
     const first = await look();
     const found = withToken(first);
     if (!found) return { released: false, holder: first && holderFrom(first) };
-    const { ownerId, permits } = found;
+    const { ownerId, permits, slot } = found;
     const storeId = `${store.kind}:${subject.store}`;
     const fence = { ...subject, storeId, token: token + 1, tokenOrder: store.tokenOrder };
     // Raising a fence ends the holder's transactions. The holder may then release the lock before we do, and later
@@ -194,7 +195,7 @@ export class Inspector {
       throw error;
     };
     const isFenced = !raisesFence || (await this.service.fences.evict(fence).catch(passIfReplaced));
-    const request = { key: qualifiedKey, ownerId, keepForMs: 0, permits };
+    const request = { ...(slot ? { key: slot } : { key: qualifiedKey, permits }), ownerId, keepForMs: 0 };
     const response = await this.#send(
       subject,
       (timeoutMs) => store.release(request, timeoutMs),
@@ -249,8 +250,15 @@ async function stillHeld(
   snapshot: readonly HeldLock[],
   timeoutMs: number,
 ): Promise<readonly HeldLock[]> {
+  // The holders of a semaphore share one lookup.
+  const lookups = new Map<string, Promise<Holder | null | undefined>>();
   const found = await Promise.all(
-    snapshot.map(async ({ qualifiedKey }) => store.look?.(qualifiedKey, timeoutMs)),
+    snapshot.map(({ qualifiedKey, permits }) => {
+      const name = `${permits} ${qualifiedKey}`;
+      const lookup = lookups.get(name) ?? lookAtKey(store, qualifiedKey, permits, timeoutMs);
+      lookups.set(name, lookup);
+      return lookup;
+    }),
   );
   return snapshot.flatMap((lock, i) => {
     const now = ownersIn(found[i]).find(({ token }) => token === lock.holder.token);
@@ -261,6 +269,8 @@ async function stillHeld(
 
 /** @throws {LockConfigInvalidError} this kind of store cannot report holders */
 async function readHolder(store: LockStore, timeoutMs: number, qualifiedKey: string): Promise<Holder | null> {
-  if (store.look) return store.look(qualifiedKey, timeoutMs);
-  throw new LockConfigInvalidError(`A ${store.kind} store cannot report who holds a lock.`);
+  if (!store.look) throw new LockConfigInvalidError(`A ${store.kind} store cannot report who holds a lock.`);
+  const holder = await store.look(qualifiedKey, timeoutMs);
+  if (holder || !hasSlots(store)) return holder;
+  return (await lookAtKey(store, qualifiedKey, MAX_SLOTS, timeoutMs)) ?? null;
 }

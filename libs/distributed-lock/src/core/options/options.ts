@@ -17,6 +17,8 @@ export interface LockDefaults {
   /**
    * How long a call waits for a busy lock before it throws `LOCK_TIMEOUT`. 0 tries once, and `Infinity` has no limit.
    * Default 5 000.
+   *
+   * A scheduled run waits without a limit, unless its own `@Locked` sets this option.
    */
   readonly waitMs?: number;
   /**
@@ -30,13 +32,19 @@ export interface LockDefaults {
 export interface LockOptions extends LockDefaults {
   /**
    * Makes the key a semaphore with this many concurrent holders. All callers must use the same number. Permits do not
-   * fence writes, so use them to limit load, not to protect rows. Redis and memory stores only. Default: one holder.
+   * fence writes, so use them to limit load, not to protect rows. At most 1 000 on Redis and in memory, and 100 on SQL
+   * without session locks. Other stores reject it. Default: one holder.
+   *
+   * A call whose `waitMs` ends asks the store once more, so it may overtake others or fail slightly late. To combine two
+   * limits, put the narrower `@Locked` on top, so that a waiting call occupies no permit of the wider one.
    */
   readonly permits?: number;
   /**
-   * How long the lock stays taken from its acquisition, even if the work ends sooner. It must not exceed `ttlMs`. To
-   * run a method at most once a minute, set `{ minHoldMs: 60_000, ttlMs: 60_000, onBusy: 'skip' }`. `@Cron` does not
-   * need this option. On etcd, ZooKeeper and Consul, it causes `LOCK_CONFIG_INVALID`. Default 0.
+   * A cooldown: how long the lock stays taken from its acquisition, even if the work ends sooner. To run a method at
+   * most once a minute, set `{ minHoldMs: 60_000, onBusy: 'skip' }`. etcd, ZooKeeper and Consul reject it. Default 0.
+   *
+   * It raises the default `ttlMs`, so that a crash cannot shorten the cooldown. A lower `ttlMs` on the same lock is
+   * rejected. The `retryAfterMs` of a `LOCK_TIMEOUT` covers the rest of the cooldown. `@Cron` does not need this option.
    */
   readonly minHoldMs?: number;
   /** A name from `forRoot({ stores })`. Default `default`, which is `forRoot({ store })`. */
@@ -126,23 +134,25 @@ export interface LockTiming {
  */
 export function resolveTiming(options: LockOptions, defaults: LockDefaults, store: LockStore): LockTiming {
   if (options.permits !== undefined) requirePermits(options.permits, store);
-  const ttlMs = NUMBERS.ttlMs.resolve(options.ttlMs, defaults.ttlMs, {
+  const configuredTtlMs = NUMBERS.ttlMs.resolve(options.ttlMs, defaults.ttlMs, {
     atLeast: store.minTtlMs,
     atMost: store.maxTtlMs,
   });
   const waitMs = NUMBERS.waitMs.resolve(options.waitMs, defaults.waitMs);
   const minHoldMs = NUMBERS.minHoldMs.resolve(options.minHoldMs);
   const maxHoldMs = NUMBERS.maxHoldMs.resolve(options.maxHoldMs, defaults.maxHoldMs);
-  if (minHoldMs > ttlMs) {
-    throw new LockConfigInvalidError(
-      `minHoldMs (${minHoldMs}) is longer than ttlMs (${ttlMs}): a crash would free the key too early. ` +
-        'Raise ttlMs to at least minHoldMs.',
-    );
-  }
   if (minHoldMs > 0 && !store.keepsReleasedKeys) {
     throw new LockConfigInvalidError(
       `A ${store.kind} store cannot keep a key after its release, as minHoldMs requires. Omit minHoldMs, or name another store.`,
     );
   }
-  return { ttlMs, waitMs, minHoldMs, maxHoldMs };
+  if (minHoldMs <= configuredTtlMs) return { ttlMs: configuredTtlMs, waitMs, minHoldMs, maxHoldMs };
+  if (options.ttlMs !== undefined) {
+    throw new LockConfigInvalidError(
+      `minHoldMs (${minHoldMs}) is longer than ttlMs (${configuredTtlMs}): a crash would free the key too early. ` +
+        'Raise ttlMs to at least minHoldMs, or omit ttlMs.',
+    );
+  }
+  NUMBERS.minHoldMs.check(minHoldMs, { atLeast: 0, atMost: store.maxTtlMs });
+  return { ttlMs: minHoldMs, waitMs, minHoldMs, maxHoldMs };
 }

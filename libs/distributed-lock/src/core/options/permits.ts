@@ -1,12 +1,13 @@
 // Validation and errors for the `permits` option, which makes a key a semaphore. `resolveTiming()`, `StoreLocks` and
 // `Lease` use them.
 //
-// With `permits: 5`, a key has up to five concurrent owners, which the store counts atomically with each grant. Each
+// With `permits: 5`, a key has up to five concurrent owners. The store counts them, or has a slot for each. Each
 // owner has its own lease, which is renewed, lost and released like that of a lock, so a crash frees the permit. There
 // are two differences: an owner does not block the next caller in its process, and it has no fencing token.
 
 import { LockConfigInvalidError } from '../errors/errors.js';
 import { NumberRule } from '../validation/option-rules.js';
+import { hasSlots, MAX_SLOTS } from '../store/permit-slots.js';
 import type { LockStore } from '../store/store.js';
 import type { LockMode } from './lock-mode.js';
 
@@ -19,12 +20,19 @@ export const PERMITS_RULE = new NumberRule('permits', {
   advice: 'Omit it to allow one call at a time.',
 });
 
-/** @throws {LockConfigInvalidError} the number is invalid, or the store does not support permits */
-export function requirePermits(permits: number, { kind, offersPermits }: LockStore): void {
+/** @throws {LockConfigInvalidError} the number is invalid, or the store does not support that many */
+export function requirePermits(permits: number, store: LockStore): void {
   PERMITS_RULE.check(permits);
+  const { kind, offersPermits } = store;
   if (offersPermits) return;
+  if (hasSlots(store)) {
+    if (permits <= MAX_SLOTS) return;
+    throw new LockConfigInvalidError(
+      `A ${kind} store allows at most ${MAX_SLOTS} permits, not ${permits}. Lower the number, or name a store on Redis: { store: 'redis' }.`,
+    );
+  }
   throw new LockConfigInvalidError(
-    `A ${kind} store has no permits: it allows one call at a time. Omit permits, or name a store on Redis: { store: 'redis' }.`,
+    `A ${kind} store has no permits: it allows one call at a time. Omit permits, or name a store on Redis or SQL (without session locks): { store: 'redis' }.`,
   );
 }
 

@@ -60,7 +60,7 @@ export interface LockStore {
   readonly renewsTogether?: number;
   /** True if every response arrives in the same event-loop tick. The core then sets no timeouts. */
   readonly answersAtOnce?: boolean;
-  /** True if the store supports semaphores: see {@link LockClaim.permits}. Otherwise permits are rejected. */
+  /** True if the store counts permits: see {@link LockClaim.permits}. A custom store without it has no semaphores. */
   readonly offersPermits?: boolean;
   /**
    * The maximum of concurrent `tryAcquire` calls. The others wait, and their timeout starts when they are sent. Absent:
@@ -82,6 +82,11 @@ export interface LockStore {
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer>;
   /** Reads the current holder, or null if the key is free. Locks work without it, but scheduled jobs fail. */
   look?(key: string, timeoutMs: number): Promise<Holder | null>;
+  /**
+   * @internal As {@link look} for each key, from one snapshot. A store that has it gets permits without counting them:
+   * see permit-slots.ts.
+   */
+  lookAtSlots?(keys: readonly string[], timeoutMs: number): Promise<readonly (Holder | null)[]>;
   /**
    * Calls `wake` whenever `key` may have become free, and once when the subscription becomes active. It must not call
    * `wake` before `watch()` has returned. A wake-up is only a hint: the core then tries to acquire the key again, and
@@ -172,6 +177,8 @@ export interface Holder {
   readonly permits?: number | undefined;
   /** For a semaphore, the holders of the key's other permits. */
   readonly others?: readonly Holder[];
+  /** @internal For a permit that is stored as a lock of its own, the key of that lock. */
+  readonly slot?: string | undefined;
 }
 
 /** A registry with one report per process, which all processes can read. */

@@ -31,7 +31,8 @@ export interface LeaseStatements {
   renew(session: Session, claims: readonly LockClaim[]): Promise<ReadonlySet<string>>;
   /** True if the grant existed and is now released. */
   release(session: Session, request: ReleaseRequest): Promise<boolean>;
-  look(session: Session, key: string): Promise<Holder | null>;
+  /** The holder of each key, from one statement. */
+  look(session: Session, keys: readonly string[]): Promise<readonly (Holder | null)[]>;
   updateWaitQueue(session: Session, change: WaitQueueChange): Promise<WaitQueueState>;
   /** The rows of free keys whose token is older than {@link RETENTION_MICROS}. */
   readonly oldRows: OldRows;
@@ -84,22 +85,30 @@ export function grantOf(token: unknown, waiters: unknown): Grant {
 }
 
 /**
- * SQL for {@link holderIn}. `remainingMs` is an expression. Numbers are read as text, so the driver's configuration
- * does not affect them.
+ * Implements {@link LeaseStatements.look}. `remainingMs` is an expression. Numbers are read as text, so the driver's
+ * configuration does not affect them.
  */
-export function lookStatement(dialect: Dialect, table: string, remainingMs: string): string {
+export function holderLookup(dialect: Dialect, table: string, remainingMs: string): LeaseStatements['look'] {
   const text = (expression: string): string =>
     `CAST(${expression} AS ${dialect === 'mysql' ? 'CHAR' : 'TEXT'})`;
-  const key = dialect === 'mysql' ? '`key`' : 'key';
-  return withPlaceholders(
-    dialect,
-    `SELECT owner_id, ${text('token')} AS token, ${text(remainingMs)} AS remaining_ms, ${text(NOW_MICROS[dialect])} AS now_us ` +
-      `FROM ${table} WHERE ${key} = ?`,
-  );
+  const column = dialect === 'mysql' ? '`key`' : 'key';
+  const select =
+    `SELECT ${column}, owner_id, ${text('token')} AS token, ${text(remainingMs)} AS remaining_ms, ` +
+    `${text(NOW_MICROS[dialect])} AS now_us FROM ${table}`;
+  return async (session, keys) => {
+    const sql = withPlaceholders(dialect, `${select} WHERE ${column} IN (${keys.map(() => '?').join(', ')})`);
+    const rows = await rowsOf(
+      session,
+      sql,
+      keys.map((key) => (dialect === 'mysql' ? Buffer.from(key) : key)),
+    );
+    const rowsByKey = new Map(rows.map((row) => [String(row['key']), row]));
+    return keys.map((key) => holderIn(rowsByKey.get(key)));
+  };
 }
 
 /** Null if the key is free: there is no row, or it has expired. */
-export function holderIn([row]: readonly Row[]): Holder | null {
+function holderIn(row: Row | undefined): Holder | null {
   const remainingMs = Number(row?.['remaining_ms']);
   if (!row || remainingMs <= 0) return null;
   if (row['owner_id'] === null) return { ownerId: '', token: null, heldMs: null, remainingMs };

@@ -6,10 +6,9 @@ import {
   acquireResponseOf,
   type BatchedLeases,
   grantName,
-  holderIn,
+  holderLookup,
   RETENTION_MICROS,
   type LeaseStatements,
-  lookStatement,
   type Row,
   rowsOf,
 } from './lease-statements.js';
@@ -47,13 +46,7 @@ export function mysqlStatements(name: string): LeaseStatements {
       return acquireResponseOf(row && asSeenBy(ownerId, row));
     },
     updateWaitQueue: (session, change) => updateWaitQueue(session, 'mysql', table, change),
-    async look(session, key) {
-      return holderIn(
-        await rowsOf(session, lookStatement('mysql', table, `(expires_at_us - ${NOW}) / ${MICROS_PER_MS}`), [
-          Buffer.from(key),
-        ]),
-      );
-    },
+    look: holderLookup('mysql', table, `(expires_at_us - ${NOW}) / ${MICROS_PER_MS}`),
     async renew(session, claims) {
       await session.query(renewStatement(table, claims.length), claims.flatMap(parametersOf));
       const owned = claims.map(() => '(`key` = ? AND owner_id = ?)').join(' OR ');

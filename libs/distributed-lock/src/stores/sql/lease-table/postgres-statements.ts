@@ -6,10 +6,9 @@ import {
   acquireResponseOf,
   type BatchedLeases,
   grantName,
-  holderIn,
+  holderLookup,
   RETENTION_MICROS,
   type LeaseStatements,
-  lookStatement,
   rowsOf,
 } from './lease-statements.js';
 import { updateWaitQueue, waitersOf } from './wait-queue.js';
@@ -72,9 +71,7 @@ export function postgresStatements(table: string): LeaseStatements {
       return acquireResponseOf(row);
     },
     updateWaitQueue: (session, change) => updateWaitQueue(session, 'postgres', table, change),
-    async look(session, key) {
-      return holderIn(await rowsOf(session, lookStatement('postgres', table, REMAINING_MS), [key]));
-    },
+    look: holderLookup('postgres', table, REMAINING_MS),
     async renew(session, claims) {
       const columns = [claims.map((c) => c.key), claims.map((c) => c.ownerId), claims.map((c) => c.ttlMs)];
       const rows = await rowsOf(session, renewStatement(table), columns);

@@ -150,8 +150,13 @@ export class LeaseTableStore implements LockStore {
     return this.#pool.run(timeoutMs, (session) => this.#statements.updateWaitQueue(session, stored));
   }
 
-  look(key: string, timeoutMs: number): Promise<Holder | null> {
-    return this.#pool.run(timeoutMs, (session) => this.#statements.look(session, storedKey(key)));
+  async look(key: string, timeoutMs: number): Promise<Holder | null> {
+    const [holder = null] = await this.lookAtSlots([key], timeoutMs);
+    return holder;
+  }
+
+  lookAtSlots(keys: readonly string[], timeoutMs: number): Promise<readonly (Holder | null)[]> {
+    return this.#pool.run(timeoutMs, (session) => this.#statements.look(session, keys.map(storedKey)));
   }
 
   async close(): Promise<void> {

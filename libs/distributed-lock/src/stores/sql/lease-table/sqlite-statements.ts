@@ -5,10 +5,9 @@ import {
   busyFor,
   grantName,
   grantOf,
-  holderIn,
+  holderLookup,
   RETENTION_MICROS,
   type LeaseStatements,
-  lookStatement,
   rowsOf,
 } from './lease-statements.js';
 import { updateWaitQueue, waitersOf } from './wait-queue.js';
@@ -41,9 +40,7 @@ export function sqliteStatements(table: string): LeaseStatements {
       return row ? grantOf(row['token'], row['waiters']) : busyFor(null);
     },
     updateWaitQueue: (session, change) => updateWaitQueue(session, 'sqlite', table, change),
-    async look(session, key) {
-      return holderIn(await rowsOf(session, lookStatement('sqlite', table, `expires_at_ms - ${NOW}`), [key]));
-    },
+    look: holderLookup('sqlite', table, `expires_at_ms - ${NOW}`),
     async renew(session, claims) {
       const list = claims.map(({ key, ownerId, ttlMs }) => ({ key, ownerId, ttlMs: Math.ceil(ttlMs) }));
       const rows = await rowsOf(session, renewStatement(table), [JSON.stringify(list)]);

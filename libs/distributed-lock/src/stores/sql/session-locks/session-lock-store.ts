@@ -136,8 +136,11 @@ export class SessionLockStore implements LockStore {
     return this.#queryPool.run(timeoutMs, (session) => this.#leases.updateWaitQueue(session, stored));
   }
 
-  look(key: string, timeoutMs: number): Promise<Holder | null> {
-    return this.#queryPool.run(timeoutMs, (session) => this.#leases.look(session, storedKey(key)));
+  async look(key: string, timeoutMs: number): Promise<Holder | null> {
+    const [holder = null] = await this.#queryPool.run(timeoutMs, (session) =>
+      this.#leases.look(session, [storedKey(key)]),
+    );
+    return holder;
   }
 
   watch(key: string, wake: () => void): KeyWatch {
