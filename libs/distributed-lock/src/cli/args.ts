@@ -3,6 +3,7 @@
 import { parseArgs } from 'node:util';
 
 import { fromPrintable, keyInLogLine } from '../core/index.js';
+import type { WriteTriggerOptions } from '../sql/write-trigger/index.js';
 
 /** The command line is invalid. The message says how to correct it. */
 export class UsageError extends Error {}
@@ -45,6 +46,8 @@ export interface CliArgs {
   /** For `schema`: the PostgreSQL schema, and whether to drop the tables. */
   readonly schema: string | undefined;
   readonly down: boolean;
+  /** For `schema`: the write trigger to print in place of the tables. */
+  readonly trigger?: WriteTriggerOptions & { readonly table: string };
   readonly json: boolean;
   readonly help: boolean;
 }
@@ -77,6 +80,11 @@ const OPTIONS = {
   'pool-size': text,
   'app-pool-size': text,
   schema: text,
+  trigger: text,
+  key: text,
+  columns: { type: 'string', multiple: true },
+  inserts: { type: 'boolean' },
+  observe: { type: 'boolean' },
   down: { type: 'boolean' },
   json: { type: 'boolean' },
   help: { type: 'boolean', short: 'h' },
@@ -131,6 +139,7 @@ export function parseCliArgs(argv: readonly string[]): CliArgs {
     poolSize: wholeNumber('pool-size', values['pool-size']),
     appPoolSize: wholeNumber('app-pool-size', values['app-pool-size']),
     schema: values.schema,
+    trigger: triggerOf(command, values),
     down: values.down ?? false,
     json: json ?? false,
     help: help ?? false,
@@ -151,6 +160,16 @@ function parseOptions(argv: readonly string[]) {
       : '';
     throw new UsageError(`${problem}.${hint} See --help.`);
   }
+}
+
+function triggerOf(command: string, values: ReturnType<typeof parseOptions>['values']): CliArgs['trigger'] {
+  const { trigger: table, key, inserts, observe } = values;
+  const columns = values.columns?.flatMap((list) => list.split(',')).map((name) => name.trim());
+  if (command === 'schema' && table !== undefined) return { table, key, columns, inserts, observe };
+  const stray = ['trigger', 'key', 'columns', 'inserts', 'observe'].find((name) => name in values);
+  if (stray && !values.help)
+    throw new UsageError(`--${stray} applies only to: schema DIALECT --trigger TABLE. See --help.`);
+  return undefined;
 }
 
 function wholeNumber(option: string, value: string | undefined): number | undefined {

@@ -32,7 +32,12 @@ const FLAG_TEXTS: Readonly<Record<Exclude<FlagName, 'help'>, readonly [value: st
   'pool-size': ['N', 'doctor: the poolSize of store and guard'],
   'app-pool-size': ['N', "doctor: your own pool's size. Default 10"],
   schema: ['NAME', 'schema: a PostgreSQL schema'],
-  down: ['', 'schema: drop the tables'],
+  trigger: ['TABLE', "schema: print this table's write trigger"],
+  key: ['TEMPLATE', "--trigger: a row's lock, with column names: 'account:<id>'"],
+  columns: ['A,B', '--trigger: check only the updates that change these, or the key'],
+  inserts: ['', '--trigger: check inserts too'],
+  observe: ['', "--trigger: only warn, in PostgreSQL's log"],
+  down: ['', 'schema: drop the tables, or only the trigger'],
   json: ['', 'Print JSON'],
 };
 
@@ -54,6 +59,7 @@ export const HELP = `Who holds a lock, and how to free it. Which calls are unfin
   npx nestjs-distributed-lock doctor          what makes locks unsafe on this server
   npx nestjs-distributed-lock audit FILE      what makes locked methods unsafe. FILE is the compiled root module: dist/app.module.js
   npx nestjs-distributed-lock schema DIALECT  the SQL that creates the tables, for postgres, mysql or sqlite
+  npx nestjs-distributed-lock schema DIALECT --trigger TABLE --key TEMPLATE
 
 Write ids in KEY and PREFIX as they are: 'invoice:GTC/2025/0003'. KEY may also be a line of the log, in single quotes.
 For a call, KEY may also be its id. show prints the revision: if the call has moved on since, nothing is changed.

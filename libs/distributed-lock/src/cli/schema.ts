@@ -1,9 +1,11 @@
-// The `schema` command, which prints the DDL of the library's tables. `run()` calls it.
+// The `schema` command, which prints the DDL of the library's tables, or of a write trigger. `run()` calls it.
 
 import type { Dialect } from '../sql/index.js';
+import { installWriteTriggerSql, removeWriteTriggerSql } from '../sql/write-trigger/index.js';
 import { createLockTablesSql, dropLockTablesSql } from '../stores/sql/setup/index.js';
 import { type CliArgs, UsageError } from './args.js';
 import type { CommandResult } from './commands.js';
+import { triggerScript } from './trigger-script.js';
 
 const DIALECTS = new Map<string, Dialect>([
   ['postgres', 'postgres'],
@@ -13,14 +15,23 @@ const DIALECTS = new Map<string, Dialect>([
   ['sqlite', 'sqlite'],
 ]);
 
-/** The SQL that creates or drops the tables. It needs no connection and no driver. */
-export function schemaSql({ key = '', schema, down }: CliArgs): CommandResult {
+/** The SQL that creates or drops the tables or a trigger. It needs no connection and no driver. */
+export function schemaSql({ key = '', schema, down, trigger }: CliArgs): CommandResult {
   const dialect = DIALECTS.get(key.toLowerCase());
   // The argument is not echoed: it may be a URL with a password.
   if (!dialect) throw new UsageError('Name the dialect: schema postgres, schema mysql or schema sqlite.');
   if (schema !== undefined && dialect !== 'postgres')
     throw new UsageError('--schema applies to PostgreSQL only.');
   if (schema === '') throw new UsageError('--schema is empty. Name a schema, or omit the option.');
+  if (trigger) {
+    const { table, ...options } = trigger;
+    // Without a key, the trigger would reject every transaction of FencedDatabase.
+    if (!down && !options.key)
+      throw new UsageError("Name the lock of a row, with column names: --key 'account:<id>'.");
+    const sqlOf = down ? removeWriteTriggerSql : installWriteTriggerSql;
+    const statements = sqlOf(dialect, schema ? `${schema}.${table}` : table, options);
+    return { text: triggerScript(dialect, statements), data: statements, isFine: true };
+  }
   const sqlOf = down ? dropLockTablesSql : createLockTablesSql;
   const statements = [...sqlOf(dialect, { schema }), ...sqlOf(dialect, { schema, only: 'journal' })];
   return {

@@ -24,6 +24,7 @@ import {
   TenantKeys,
 } from '../sql/fence/index.js';
 import { isBehindPooler, requireUsableTable, type SqlDatabase, type SqlSession } from '../sql/index.js';
+import { keyDigests } from '../sql/write-trigger/index.js';
 import { SessionWatch } from '../transaction/index.js';
 import type { Nesting } from './nesting.js';
 import type { Owners } from './owners.js';
@@ -134,13 +135,29 @@ export class AdapterFence extends DatabaseFence {
   /**
    * Checks the owner's token in this transaction, and locks its fence row until the transaction ends.
    *
+   * @returns `superseded` if the key has a newer owner, and the transaction goes on without it
    * @throws {FencedOutError} the key has a newer owner, and the transaction still needs this lock
    */
-  async pin(session: SqlSession, owner: PinOwner, isNeeded = (): boolean => true): Promise<void> {
+  async pin(
+    session: SqlSession,
+    owner: PinOwner,
+    isNeeded = (): boolean => true,
+  ): Promise<'pinned' | 'superseded'> {
     const rejection = await this.tryPin(session, owner);
-    if (!rejection || !isNeeded()) return;
+    if (!rejection) return 'pinned';
+    if (!isNeeded()) return 'superseded';
     await this.#emitStale(owner);
     throw rejection;
+  }
+
+  /** What tells the write trigger that a transaction runs under these keys. */
+  digestsOf(owners: readonly PinOwner[]): string {
+    let digests = '';
+    for (const { key } of owners) {
+      const template = this.#templateOf(key);
+      if (template) digests += keyDigests(template, key);
+    }
+    return digests;
   }
 
   async #emitStale(owner: PinOwner): Promise<void> {

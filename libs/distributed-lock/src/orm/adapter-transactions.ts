@@ -202,11 +202,17 @@ export class AdapterTransactions<Tx> {
     if (isPinned) scope.noteRead();
     const oneSnapshot = await this.protocol.begin(session, {
       leases: [...scope.owners],
+      digests: this.fence.digestsOf(owners),
       idleLimitMs,
       isPinned,
     });
     scope.oneSnapshot = oneSnapshot ?? (isolation && !isolation.startsWith('READ'));
-    for (const owner of owners) await this.fence.pin(session, owner, () => isNeeded(owner, request));
+    const pinned: PinOwner[] = [];
+    for (const owner of owners)
+      if ((await this.fence.pin(session, owner, () => isNeeded(owner, request))) === 'pinned')
+        pinned.push(owner);
+    // An enclosing call has released its lock to a new owner, whose rows the write trigger must protect from this work.
+    if (pinned.length < owners.length) await this.protocol.publishOnly(session, this.fence.digestsOf(pinned));
     // Check the locks again: locking the fence row of a lock that was released in the meantime proves nothing.
     await assertNotLost(request.inherited ?? []);
     assertHeld(request);
@@ -215,14 +221,19 @@ export class AdapterTransactions<Tx> {
   /**
    * Handles locks that were acquired inside the transaction: the transaction fails if one is lost, and its idle timeout
    * is lowered to what they need. Such a lock is released before the transaction ends only by an explicit `release()`,
-   * which does not fail the transaction.
+   * which does not fail the transaction. It also publishes their keys, and those of `tokens`.
    */
-  async #adopt(open: OpenTransaction<Tx>, leases: readonly Lease[]): Promise<void> {
+  async #adopt(
+    open: OpenTransaction<Tx>,
+    leases: readonly Lease[],
+    tokens: readonly PinOwner[],
+  ): Promise<void> {
     const { scope, ownSession } = open;
     this.#watchLocks(scope, { owners: leases, outer: leases });
     const idleLimitMs = this.#limitOf(leases, scope.activity?.limitMs);
     this.#noteLimit(open, idleLimitMs);
-    const settings = { leases: [...scope.owners], idleLimitMs, isPinned: true };
+    const digests = this.fence.digestsOf([...leases, ...tokens]);
+    const settings = { leases: [...scope.owners], digests, idleLimitMs, isPinned: true };
     scope.oneSnapshot = (await this.protocol.limit(ownSession, settings)) ?? scope.oneSnapshot;
   }
 
@@ -320,12 +331,11 @@ export class AdapterTransactions<Tx> {
 
   #innerCalls(open: OpenTransaction<Tx>, { owners }: Owners): InnerCalls {
     const { fence, nesting } = this;
-    const adopt = (leases: readonly Lease[]): Promise<void> => this.#adopt(open, leases);
     const inner = new InnerCalls(open.scope, open.ownSession, {
       fence,
       nesting,
       owners,
-      adopt,
+      adopt: (leases, tokens) => this.#adopt(open, leases, tokens),
       warned: this.#warned,
     });
     open.scope.beforeStatement = (sql, effect) => {

@@ -22,3 +22,8 @@ export {
   FencedDatabase,
   type FencedDatabaseOptions,
 } from './fenced-database.js';
+export {
+  installWriteTriggerSql,
+  removeWriteTriggerSql,
+  type WriteTriggerOptions,
+} from '../sql/write-trigger/index.js';

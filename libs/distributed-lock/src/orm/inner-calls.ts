@@ -29,8 +29,8 @@ interface Dependencies {
   readonly warned: WarnOnce;
   /** What the transaction has pinned at its start. */
   readonly owners: readonly PinOwner[];
-  /** Makes the loss of these locks fail the transaction, and gives its session their idle limit and mark. */
-  readonly adopt: (leases: readonly Lease[]) => Promise<void>;
+  /** Makes the loss of these locks fail the transaction, and gives its session their idle limit, mark and keys. */
+  readonly adopt: (leases: readonly Lease[], tokens: readonly PinOwner[]) => Promise<void>;
 }
 
 export class InnerCalls {
@@ -40,6 +40,8 @@ export class InnerCalls {
   readonly #checked = new Set<Lease>();
   /** The tokens that were received inside the transaction. They are pinned before COMMIT. */
   readonly #tokens: PinOwner[] = [];
+  /** Those whose keys the session lacks. A rollback to a savepoint may withdraw keys. */
+  #unpublished: PinOwner[] = [];
   /** The latest check. Checks are chained, so that our statements are sent one at a time. */
   #checking: Promise<unknown> = Promise.resolve();
 
@@ -48,7 +50,10 @@ export class InnerCalls {
     private readonly session: SqlSession,
     private readonly dependencies: Dependencies,
   ) {
-    scope.end.savepointListeners.push(() => this.#checked.clear());
+    scope.end.savepointListeners.push(() => {
+      this.#checked.clear();
+      this.#unpublished = [...this.#tokens];
+    });
   }
 
   /**
@@ -66,11 +71,14 @@ export class InnerCalls {
     noteWrite(() =>
       (given ?? sql?.effect) === 'write' ? (sql?.writes[0]?.table.join('.') ?? 'the database') : undefined,
     );
-    for (const token of fence.receivedTokens())
-      if (!includesOwner([...owners, ...this.#tokens], token)) this.#tokens.push(token);
+    for (const token of fence.receivedTokens()) {
+      if (includesOwner([...owners, ...this.#tokens], token)) continue;
+      this.#tokens.push(token);
+      this.#unpublished.push(token);
+    }
     const leases = [...new Set([...nesting.leasesInside(scope), ...scope.deferredLeases])];
     const calls = nesting.callsInside(scope);
-    if (leases.length === 0 && calls.length === 0) return undefined;
+    if (leases.length === 0 && calls.length === 0 && this.#unpublished.length === 0) return undefined;
     const effect = given ?? sql?.effect ?? 'unknown';
     for (const lease of leases)
       if (nesting.retainersOf(lease).some((other) => other !== scope)) throw retainedElsewhere(lease);
@@ -83,11 +91,12 @@ export class InnerCalls {
       lease.hold.resumption?.unconfirmed.delete(scope.end.locks);
     }
     for (const lease of stronger) this.#effects.set(lease, effect);
-    if (added.length === 0 && stronger.length === 0) return undefined;
+    const tokens = this.#unpublished.splice(0);
+    if (added.length === 0 && stronger.length === 0 && tokens.length === 0) return undefined;
     const fenced = added.filter((lease) => fence.concerns(lease));
     // This enters the connection's queue before the statement. Otherwise an owner that freezes now would keep its row
-    // locks, in a session without a limit or a mark.
-    const adopted = fenced.length > 0 ? this.dependencies.adopt(fenced) : undefined;
+    // locks, in a session without a limit or a mark. And the write trigger would reject the statement.
+    const adopted = fenced.length + tokens.length > 0 ? this.dependencies.adopt(fenced, tokens) : undefined;
     const checked = Promise.all([adopted, this.#checking])
       .then(() => this.#check(new Set([...added, ...stronger]), new Set(added)))
       .catch((error: unknown) => {

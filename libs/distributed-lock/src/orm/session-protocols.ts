@@ -17,12 +17,15 @@ import {
   postgresIdleLimit,
   type SqlSession,
 } from '../sql/index.js';
+import { KEYS_SETTING, KEYS_VARIABLE } from '../sql/write-trigger/index.js';
 import type { AdapterQuery } from './adapter.js';
 
 export interface SessionSettings {
   /** Undefined: the session is neither limited nor marked. */
   readonly idleLimitMs: number | undefined;
   readonly leases: readonly Lease[];
+  /** The digests of the keys to publish for the write trigger, beside those that the transaction already has. */
+  readonly digests: string;
   /** False for a transaction that begins without a lock or a record. */
   readonly isPinned: boolean;
 }
@@ -35,6 +38,8 @@ export interface SessionProtocol {
   begin(session: SqlSession, settings: SessionSettings): Promise<boolean | undefined>;
   /** Like `begin`, for the locks that the transaction has used since it began. */
   limit(session: SqlSession, settings: SessionSettings): Promise<boolean | undefined>;
+  /** Withdraws all published keys but these. */
+  publishOnly(session: SqlSession, digests: string): Promise<unknown>;
   /** @throws {RolledBackAtCommitError} this is no longer the transaction that pinned the fence */
   requireIntact(session: SqlSession): Promise<void>;
   /** Present if the transaction must end before the adapter ends it. */
@@ -42,6 +47,8 @@ export interface SessionProtocol {
 }
 
 const MARKER = 'nestjs_distributed_lock.fenced';
+/** In a subquery, so that it runs once, and not for each row. */
+const PUBLISH = `(SELECT set_config('${KEYS_SETTING}', concat(current_setting('${KEYS_SETTING}', true), $1::text), true) IS NULL)`;
 const IN_FAILED_TRANSACTION = '25P02';
 
 export const POSTGRES: SessionProtocol = {
@@ -67,16 +74,21 @@ export const POSTGRES: SessionProtocol = {
     return undefined;
   },
 
-  async limit(session, { idleLimitMs, leases }): Promise<boolean> {
+  async limit(session, { idleLimitMs, leases, digests }): Promise<boolean> {
     const owners = idleLimitMs === undefined ? [] : leases.slice(0, MOST_MARKED_KEYS);
-    let columns = `, current_setting('transaction_isolation') AS level, set_config('${MARKER}', 'on', true) AS marker`;
+    let columns = `, current_setting('transaction_isolation') AS level, set_config('${MARKER}', 'on', true) AS marker, ${PUBLISH} AS keys`;
     if (owners.length > 0)
       columns += `, set_config('application_name', ${markedNameSql(owners)}, true) AS name`;
-    const [row] = (await session.query(...postgresIdleLimit(idleLimitMs, columns))) as { level: string }[];
+    const [row] = (await session.query(...postgresIdleLimit(idleLimitMs, columns, [digests]))) as {
+      level: string;
+    }[];
     const marks = advisoryMarks(owners);
     if (marks) await session.query(marks);
     return !row?.level.startsWith('read');
   },
+
+  publishOnly: (session, digests) =>
+    session.query(`SELECT set_config('${KEYS_SETTING}', $1, true)`, [digests]),
 
   async requireIntact(session): Promise<void> {
     const [row] = (await session.query(`SELECT current_setting('${MARKER}', true) AS marker`)) as {
@@ -107,15 +119,21 @@ export const MYSQL: SessionProtocol = {
     },
   }),
 
-  async begin(session, { idleLimitMs }): Promise<undefined> {
+  async begin(session, { idleLimitMs, digests }): Promise<undefined> {
     const limit = mysqlIdleLimit(idleLimitMs === undefined ? undefined : mysqlIdleSeconds(idleLimitMs));
-    await session.query(`${limit}, @lock_autocommit = @@SESSION.autocommit, SESSION autocommit = 0`);
+    await session.query(
+      `${limit}, @lock_autocommit = @@SESSION.autocommit, SESSION autocommit = 0, ${KEYS_VARIABLE} = ?`,
+      [digests],
+    );
     await session.query('SAVEPOINT lock_fenced');
   },
 
-  async limit(session, { idleLimitMs }): Promise<undefined> {
-    if (idleLimitMs !== undefined) await session.query(mysqlIdleLimit(mysqlIdleSeconds(idleLimitMs)));
+  async limit(session, { idleLimitMs, digests }): Promise<undefined> {
+    const set = idleLimitMs === undefined ? 'SET' : `${mysqlIdleLimit(mysqlIdleSeconds(idleLimitMs))},`;
+    await session.query(`${set} ${KEYS_VARIABLE} = CONCAT(${KEYS_VARIABLE}, ?)`, [digests]);
   },
+
+  publishOnly: (session, digests) => session.query(`SET ${KEYS_VARIABLE} = ?`, [digests]),
 
   async requireIntact(session): Promise<void> {
     await session.query('RELEASE SAVEPOINT lock_fenced').catch((error: unknown) => {
@@ -126,13 +144,15 @@ export const MYSQL: SessionProtocol = {
     });
   },
 
-  /** The idle limit must last as long as the pin, and be gone before the adapter returns the connection to its pool. */
+  /** The idle limit and the keys must last as long as the pin, and be gone before the adapter returns the connection to its pool. */
   async end(session, statement): Promise<void> {
     if (statement === 'COMMIT') await session.query(statement);
     try {
       if (statement === 'ROLLBACK') await session.query(statement);
       const autocommit = 'CAST(IFNULL(@lock_autocommit, @@SESSION.autocommit) AS SIGNED)';
-      await session.query(`${mysqlIdleLimit(undefined)}, SESSION autocommit = ${autocommit}`);
+      await session.query(
+        `${mysqlIdleLimit(undefined)}, SESSION autocommit = ${autocommit}, ${KEYS_VARIABLE} = NULL`,
+      );
     } catch {
       // The settings were not restored. If the connection still works, its next user would lose writes.
       await session.query('KILL CONNECTION_ID()').catch(() => undefined);

@@ -83,3 +83,4 @@ export {
   withMysqlLockLimit,
 } from './waiting-limits.js';
 export { isMissingTable, resetTable, withResetAdvice } from './test-resets.js';
+export { checkedName, tableName } from './table-names.js';

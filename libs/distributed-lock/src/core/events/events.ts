@@ -128,6 +128,15 @@ export type LockEventDetails =
   /** A write broke a rule of the guard and was not rejected, for example in observing mode. */
   | {
       readonly type: 'guard-violation';
+      /**
+       * - `no-lock`: the write did not hold its row's lock.
+       * - `unguardable`: the guard cannot add its check to the statement, as with raw SQL.
+       * - `stale-read`: the write followed a read before the lock.
+       * - `stale-write`: the writer had lost its lock. This needs no fix: the enforcing guard rejects such a write.
+       * - `transaction`: the write ran in a transaction that its lock does not protect, or bypassed the open one.
+       * - `cascade`: an `ON DELETE` or `ON UPDATE` rule changes fenced rows without their lock.
+       * - `setup`: a setting would fail the boot of the enforcing guard.
+       */
       readonly kind:
         'no-lock' | 'unguardable' | 'stale-read' | 'stale-write' | 'transaction' | 'cascade' | 'setup';
       readonly entity: string;

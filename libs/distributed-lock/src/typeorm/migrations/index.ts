@@ -6,11 +6,9 @@ export {
   runStatements,
   type TokenColumnOptions,
 } from './token-column.js';
+export { installWriteTrigger, markGuardedWrites, removeWriteTrigger } from './write-trigger.js';
 export {
-  installWriteTrigger,
   installWriteTriggerSql,
-  markGuardedWrites,
-  removeWriteTrigger,
   removeWriteTriggerSql,
   type WriteTriggerOptions,
-} from './write-trigger.js';
+} from '../../sql/write-trigger/index.js';

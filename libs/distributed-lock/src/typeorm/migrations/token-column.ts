@@ -1,12 +1,9 @@
-// Adds and drops the token column of a table, and validates and quotes names for that. Applications call it in their
-// migrations.
-
-import { createHash } from 'node:crypto';
+// Adds and drops the token column of a table. Applications call it in their migrations.
 
 import type { EntityMetadata, QueryRunner } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import { isMissingTable, quoteName as quoteAnyName, type Dialect } from '../../sql/index.js';
+import { isMissingTable, checkedName, tableName, type Dialect } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
 
 /** The name of the token column. */
@@ -118,7 +115,7 @@ export function addLockTokenColumnSql(
   table: string,
   { column = DEFAULT_COLUMN }: TokenColumnOptions = {},
 ): string[] {
-  const name = quoteName(dialect, column);
+  const name = checkedName(dialect, column);
   return [
     `ALTER TABLE ${tableName(dialect, table).quoted} ADD COLUMN ${dialect === 'postgres' ? 'IF NOT EXISTS ' : ''}${name} bigint NOT NULL DEFAULT 0`,
   ];
@@ -136,7 +133,7 @@ export function dropLockTokenColumnSql(
   { column = DEFAULT_COLUMN }: TokenColumnOptions = {},
 ): string[] {
   return [
-    `ALTER TABLE ${tableName(dialect, table).quoted} DROP COLUMN ${dialect === 'postgres' ? 'IF EXISTS ' : ''}${quoteName(dialect, column)}`,
+    `ALTER TABLE ${tableName(dialect, table).quoted} DROP COLUMN ${dialect === 'postgres' ? 'IF EXISTS ' : ''}${checkedName(dialect, column)}`,
   ];
 }
 
@@ -148,60 +145,8 @@ export async function runStatements(
   for (const statement of statements(dialectOf(dataSourceOf(runner)))) await runner.query(statement);
 }
 
-const NAME = /^[\p{L}_][\p{L}\p{N}_$-]*$/u;
-/** PostgreSQL truncates longer names, and MySQL and MariaDB reject them. */
-const LONGEST_NAME_BYTES = 63;
-const DIGEST_CHARACTERS = 16;
-
-/** The name of an application's table, in the SQL of one dialect. */
-export interface TableName {
-  readonly name: string;
-  readonly schema: string | undefined;
-  /** Quoted, with its schema where one is given. */
-  readonly quoted: string;
-  /** Quotes the name of another object in the schema of the table. */
-  beside(name: string): string;
-}
-
-/**
- * Reads `invoice` or `billing.invoice`.
- *
- * @throws {LockConfigInvalidError} it is neither
- */
-export function tableName(dialect: Dialect, table: string): TableName {
-  const [name, schema, more] = String(table).split('.').reverse();
-  if (name === undefined || more !== undefined) reject(table);
-  const quotedSchema = schema === undefined ? '' : `${quoteName(dialect, schema)}.`;
-  return {
-    name,
-    schema,
-    quoted: `${quotedSchema}${quoteName(dialect, name)}`,
-    beside: (other) => `${quotedSchema}${quoteName(dialect, other)}`,
-  };
-}
-
 /** The table as `runner` finds it: in the schema of its DataSource, unless another one is given. */
 export function tableOf(runner: QueryRunner, table: string): string {
   const { schema } = dataSourceOf(runner).options as { readonly schema?: string };
   return schema === undefined || table.includes('.') ? table : `${schema}.${table}`;
-}
-
-/** @throws {LockConfigInvalidError} the name cannot be used */
-export function quoteName(dialect: Dialect, name: string): string {
-  if (!NAME.test(name) || Buffer.byteLength(name) > LONGEST_NAME_BYTES) reject(name);
-  return quoteAnyName(dialect, name);
-}
-
-/** A name for an object that belongs to a table. It uses a hash if the plain name would be too long. */
-export function derivedName(prefix: string, name: string): string {
-  const plain = `${prefix}_${name}`;
-  if (Buffer.byteLength(plain) <= LONGEST_NAME_BYTES) return plain;
-  return `${prefix}_${createHash('sha256').update(name).digest('hex').slice(0, DIGEST_CHARACTERS)}`;
-}
-
-function reject(name: string): never {
-  throw new LockConfigInvalidError(
-    `${JSON.stringify(name)} cannot name a table, schema or column here. Write "invoice" or "billing.invoice", in letters, ` +
-      'digits, underscores and hyphens, of at most 63 bytes.',
-  );
 }

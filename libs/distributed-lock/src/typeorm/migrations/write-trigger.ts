@@ -4,38 +4,43 @@
 import type { DataSource, QueryRunner } from 'typeorm';
 
 import { escapePattern } from '../../core/index.js';
-import { classify, type Dialect, type DriverQuery, textOf, withText } from '../../sql/index.js';
+import { classify, type Dialect, type DriverQuery, tableName, textOf, withText } from '../../sql/index.js';
+import {
+  CONNECTION_MARK,
+  installWriteTriggerSql,
+  removeWriteTriggerSql,
+  STATEMENT_MARK,
+  type WriteTriggerOptions,
+} from '../../sql/write-trigger/index.js';
 import { dialectOf, MethodLayer, dataSourceOf } from '../database/index.js';
-import { derivedName, quoteName, runStatements, tableName, type TableName, tableOf } from './token-column.js';
-
-/** What the trigger has to know about the table. */
-export interface WriteTriggerOptions {
-  /** The primary key columns. Only SQLite needs them, to detect an `INSERT OR REPLACE` of an existing row. */
-  readonly primaryKey?: readonly string[];
-}
+import { runStatements, tableOf } from './token-column.js';
 
 /**
  * Makes the database reject each UPDATE and DELETE of the table that does not come through the guards, and on
  * PostgreSQL also TRUNCATE. So nothing bypasses the locks: no other program, no `psql` session, and no
- * application without guards.
+ * application without guards. With the option `key`, it also accepts `FencedDatabase` under the row's lock.
  *
  * Install it when all applications that write the table are guarded. The error names the rejected operation,
- * and the statement changes nothing. Inserts pass. So does all that a guarded DataSource sends, also in
+ * and the statement changes nothing. Inserts pass by default. So does all that a guarded DataSource sends, also in
  * `unfenced()`. It does not help to name the right token. To install it twice does no harm.
  *
  * It stops accidents, not intent: any user who may write the table can also imitate the mark of the guards,
- * or drop the trigger. docs/write-trigger.md says what the trigger of each database cannot see.
+ * or drop the trigger. docs/fencing/write-trigger.md says what the trigger of each database cannot see.
  *
  * @example
  * await installWriteTrigger(runner, 'invoice');
  *
  * @param table e.g. `invoice` or `billing.invoice`
- * @throws {LockConfigInvalidError} the database is not supported, or a name is not usable
+ * @throws {LockConfigInvalidError} the database is not supported, or a name or an option is not usable
  */
-export async function installWriteTrigger(runner: QueryRunner, table: string): Promise<void> {
-  const primaryKey = await primaryKeyOf(runner, table);
+export async function installWriteTrigger(
+  runner: QueryRunner,
+  table: string,
+  options: WriteTriggerOptions = {},
+): Promise<void> {
+  const primaryKey = options.primaryKey ?? (await primaryKeyOf(runner, table));
   await runStatements(runner, (dialect) =>
-    installWriteTriggerSql(dialect, tableOf(runner, table), { primaryKey }),
+    installWriteTriggerSql(dialect, tableOf(runner, table), { ...options, primaryKey }),
   );
 }
 
@@ -49,30 +54,6 @@ export function removeWriteTrigger(runner: QueryRunner, table: string): Promise<
   return runStatements(runner, (dialect) => removeWriteTriggerSql(dialect, tableOf(runner, table)));
 }
 
-/**
- * The SQL that {@link installWriteTrigger} runs, for migrations without TypeORM.
- *
- * @example
- * console.log(installWriteTriggerSql('postgres', 'invoice').join(';\n'));
- */
-export function installWriteTriggerSql(
-  dialect: Dialect,
-  table: string,
-  { primaryKey = [] }: WriteTriggerOptions = {},
-): string[] {
-  return [...WRITE_TRIGGERS[dialect](tableName(dialect, table), primaryKey).install];
-}
-
-/**
- * The SQL that {@link removeWriteTrigger} runs, for migrations without TypeORM.
- *
- * @example
- * console.log(removeWriteTriggerSql('postgres', 'invoice').join(';\n'));
- */
-export function removeWriteTriggerSql(dialect: Dialect, table: string): string[] {
-  return [...WRITE_TRIGGERS[dialect](tableName(dialect, table), []).remove];
-}
-
 async function primaryKeyOf(runner: QueryRunner, table: string): Promise<string[]> {
   if (dialectOf(dataSourceOf(runner)) !== 'sqlite') return [];
   const { name } = tableName('sqlite', table);
@@ -81,99 +62,6 @@ async function primaryKeyOf(runner: QueryRunner, table: string): Promise<string[
   }[];
   return rows.map((column) => column.name);
 }
-
-/** The statements that install and remove the trigger of one table. */
-interface WriteTriggerSql {
-  readonly install: readonly string[];
-  readonly remove: readonly string[];
-}
-
-/** @param primaryKey columns; without them SQLite does not notice `INSERT OR REPLACE` */
-type WriteTriggerBuilder = (table: TableName, primaryKey: readonly string[]) => WriteTriggerSql;
-
-/** The SQLSTATE on PostgreSQL. Its class is otherwise unused, so applications can distinguish it from other errors. */
-const REJECTED_SQLSTATE = 'LOCK1';
-/** MySQL's limit for an error message, in characters. */
-const LONGEST_MESSAGE = 128;
-
-function rejectionMessage(verb: string, { name }: TableName): string {
-  return `Rejected, nothing was changed: ${verb} of table ${name} did not come through the guards of its application`;
-}
-
-/** The mark is in the text of the statement, which a trigger of PostgreSQL can read. */
-const postgres: WriteTriggerBuilder = (table) => {
-  const fn = table.beside(derivedName('lock_guard', table.name));
-  const unmarked = `WHEN (strpos(coalesce(current_query(), ''), '${STATEMENT_MARK}') = 0) EXECUTE FUNCTION ${fn}()`;
-  const remove = [
-    `DROP TRIGGER IF EXISTS "lock_guard_rows" ON ${table.quoted}`,
-    `DROP TRIGGER IF EXISTS "lock_guard_truncate" ON ${table.quoted}`,
-  ];
-  return {
-    install: [
-      `CREATE OR REPLACE FUNCTION ${fn}() RETURNS trigger LANGUAGE plpgsql AS $lock$
-BEGIN
-  RAISE EXCEPTION '${rejectionMessage('%', table).replace(table.name, '%')}', TG_OP, TG_TABLE_NAME
-    USING ERRCODE = '${REJECTED_SQLSTATE}', HINT = 'Write through a guarded DataSource under the lock of the row, or inside unfenced(); '
-      'for a manual repair, remove the trigger first: see node_modules/nestjs-distributed-lock/docs/write-trigger.md.';
-END $lock$`,
-      ...remove,
-      `CREATE TRIGGER "lock_guard_rows" BEFORE UPDATE OR DELETE ON ${table.quoted} FOR EACH ROW ${unmarked}`,
-      `CREATE TRIGGER "lock_guard_truncate" BEFORE TRUNCATE ON ${table.quoted} FOR EACH STATEMENT ${unmarked}`,
-    ],
-    remove: [...remove, `DROP FUNCTION IF EXISTS ${fn}()`],
-  };
-};
-
-/** The mark is a database named `CONNECTION_MARK`, attached to the connection. */
-const sqlite: WriteTriggerBuilder = (table, primaryKey) => {
-  const trigger = (verb: string): string =>
-    table.beside(derivedName(`lock_guard_${verb.toLowerCase()}`, table.name));
-  const outside = `NOT EXISTS (SELECT 1 FROM pragma_database_list WHERE name = '${CONNECTION_MARK}')`;
-  const create = (verb: string, event: string, when: string): string =>
-    `CREATE TRIGGER ${trigger(verb)} BEFORE ${event} ON ${quoteName('sqlite', table.name)} WHEN ${outside}${when} ` +
-    `BEGIN SELECT RAISE(ABORT, '${rejectionMessage(verb, table)}'); END`;
-  const isThere = primaryKey
-    .map((column) => quoteName('sqlite', column))
-    .map((column) => `${column} = NEW.${column}`)
-    .join(' AND ');
-  const replaced = ` AND EXISTS (SELECT 1 FROM ${quoteName('sqlite', table.name)} WHERE ${isThere})`;
-  const remove = ['UPDATE', 'DELETE', 'REPLACE'].map((verb) => `DROP TRIGGER IF EXISTS ${trigger(verb)}`);
-  return {
-    install: [
-      ...remove,
-      create('UPDATE', 'UPDATE', ''),
-      create('DELETE', 'DELETE', ''),
-      ...(primaryKey.length > 0 ? [create('REPLACE', 'INSERT', replaced)] : []),
-    ],
-    remove,
-  };
-};
-
-/**
- * Rejects UPDATE and DELETE on a connection that has not set the user variable `CONNECTION_MARK`. MySQL and MariaDB need
- * one trigger for each kind of statement.
- */
-const mysql: WriteTriggerBuilder = (table) => {
-  const trigger = (verb: string): string =>
-    table.beside(derivedName(`lock_guard_${verb.toLowerCase()}`, table.name));
-  const create = (verb: string): string =>
-    `CREATE TRIGGER ${trigger(verb)} BEFORE ${verb} ON ${table.quoted} FOR EACH ROW IF @${CONNECTION_MARK} IS NULL THEN ` +
-    `SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '${rejectionMessage(verb, table).slice(0, LONGEST_MESSAGE)}'; END IF`;
-  const verbs = ['UPDATE', 'DELETE'];
-  const remove = verbs.map((verb) => `DROP TRIGGER IF EXISTS ${trigger(verb)}`);
-  return { install: [...remove, ...verbs.map(create)], remove };
-};
-
-const WRITE_TRIGGERS: Readonly<Record<Dialect, WriteTriggerBuilder>> = {
-  postgres,
-  sqlite,
-  mysql,
-};
-
-/** Ends the text of every statement by which a guarded DataSource may write a fenced table, on PostgreSQL. */
-const STATEMENT_MARK = '/*guarded by nestjs-distributed-lock*/';
-/** Identifies a connection of a guarded DataSource on databases whose triggers cannot see the statement. */
-const CONNECTION_MARK = 'nestjs_distributed_lock';
 
 interface SqliteHandle {
   exec(sql: string): unknown;

@@ -1,0 +1,21 @@
+// Joins the statements of the write trigger into one script, which clients and migration tools all run unchanged.
+
+import type { Dialect } from '../sql/index.js';
+
+/** drizzle-kit sends the text between two of these as one statement. To all others it is a comment. */
+const BREAKPOINT = '-- --> statement-breakpoint';
+
+export function triggerScript(dialect: Dialect, statements: readonly string[]): string {
+  if (dialect !== 'mysql') return statements.map((sql) => `${sql};`).join('\n\n');
+  return statements
+    .map((sql) => (sql.includes(';') ? `${delimiter('%%')} ${sql} ${delimiter(';')};` : `${sql};`))
+    .join(`\n${BREAKPOINT}\n`);
+}
+
+/**
+ * The command-line client would cut a trigger at its inner semicolon, but the server knows no `DELIMITER`. The client
+ * also obeys the short form of that command in a comment for a future version, which the server skips.
+ */
+function delimiter(text: string): string {
+  return `/*!999999 \\d ${text} */`;
+}

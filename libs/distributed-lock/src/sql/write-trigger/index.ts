@@ -1,0 +1,3 @@
+export { CONNECTION_MARK, STATEMENT_MARK } from './guard-trigger.js';
+export { keyDigests, KEYS_SETTING, KEYS_VARIABLE } from './published-keys.js';
+export { installWriteTriggerSql, removeWriteTriggerSql, type WriteTriggerOptions } from './trigger-sql.js';
