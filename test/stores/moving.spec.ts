@@ -70,7 +70,7 @@ describeWithServers(['redis', 'etcd', 'postgres'], 'an application that moves fr
     await expect(work(etcdStore({ hosts: etcd.url }))).rejects.toMatchObject({ code: 'FENCED_OUT' });
   });
 
-  /** The recipe of docs/production/stores.md: returns the largest token, and records the move in the fences. */
+  /** The recipe of docs/production/moving.md: returns the largest token, and records the move in the fences. */
   async function moveFences(from: string, to: string): Promise<number> {
     const [row] = await operator.query('SELECT max(token) AS largest FROM lock_fence WHERE store_id = $1', [
       from,

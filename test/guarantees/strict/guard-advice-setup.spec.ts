@@ -197,7 +197,7 @@ const STORES: Setup[] = [
     replica: (owners, isFixed) => (isFixed ? owners.add() : inDatabase(owners)),
   },
   {
-    advice: 'docs/production/stores.md#move-to-another-store',
+    advice: 'docs/production/moving.md#move-to-another-store',
     prepare: (owners) => inDatabase(owners).then(charge),
     migrate: (owners) =>
       migration(

@@ -129,7 +129,7 @@ describeWithServers(['postgres'], 'a failover of PostgreSQL to its standby', () 
     await pair.promote();
   }
 
-  /** The recipe of docs/production/store/sql.md. */
+  /** The recipe of docs/production/moving.md. */
   async function raiseTokensToThoseElsewhere(): Promise<void> {
     const [fence] = await asOperator(elsewhere.url, 'SELECT max(token) AS largest FROM lock_fence');
     const raised = `greatest(token, ${String(fence?.['largest'])})`;

@@ -111,6 +111,7 @@ export abstract class LockError extends Error {
   /** HTTP status. It is 4xx only if the work surely did not run, because payment clients read 4xx as "not executed". */
   abstract readonly statusCode: number;
   readonly [BRAND] = true;
+  /** This key and those of events may contain line breaks, so escape them before you log them. `message` is escaped. */
   readonly key?: string;
   readonly store?: string;
   readonly waitedMs?: number;

@@ -162,7 +162,8 @@ export class LockService {
    * Runs `work` while holding `key`, and resolves with its result.
    *
    * With several keys, `work` runs when all of them are held: `withLock(['account:1', 'account:2'], …)`. They
-   * are always acquired in the same order, so two transfers never deadlock.
+   * are always acquired in the same order, so two transfers never deadlock. Under many keys, write the rows with
+   * one `save(rows)`, because each write checks all tokens.
    *
    * Nested work on the same key has to be passed the lease: `withLock(key, { lease }, …)`. Otherwise it waits
    * like any other call.

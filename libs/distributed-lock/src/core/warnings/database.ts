@@ -60,7 +60,7 @@ export const DATABASE_WARNINGS = {
       "they can overwrite each other's updates.",
     fix:
       'Give all programs that write the same data one namespace and one lock store. A new namespace finds no earlier record, so follow ' +
-      'node_modules/nestjs-distributed-lock/docs/production/deploying.md#merging-namespaces. If each row belongs to one namespace, as with a ' +
+      'node_modules/nestjs-distributed-lock/docs/production/moving.md#merging-namespaces. If each row belongs to one namespace, as with a ' +
       "namespace per tenant, write forRoot({ otherNamespaces: 'ignore' }).",
   },
   READ_BEFORE_LOCK: VIOLATION,

@@ -25,7 +25,7 @@ export function ownerRejection(
     return new LockConfigInvalidError(
       `Lock "${key}" is of the store "${storeId}", and the database knows this key from the store "${row.storeId}". Tokens of two stores ` +
         'do not compare, so stale writes could not be rejected. The work did not start. If you have moved to another store, follow ' +
-        'node_modules/nestjs-distributed-lock/docs/production/stores.md#move-to-another-store. If not, give all processes the same store.',
+        'node_modules/nestjs-distributed-lock/docs/production/moving.md#move-to-another-store. If not, give all processes the same store.',
       { key, store },
     );
   const newest = row ? ` (token ${row.token})` : '';
