@@ -1,8 +1,11 @@
 // The rules of `onUnavailable: 'run'`, with faults at exact commands. store-outages.full.spec.ts has real servers.
 import { Controller, Injectable, Logger, Post } from '@nestjs/common';
+import { Test } from '@nestjs/testing';
+import fc from 'fast-check';
 import {
   CurrentAttempt,
   IdempotencyKey,
+  IdempotencyService,
   Idempotent,
   Locked,
   LockContext,
@@ -11,8 +14,9 @@ import {
   type IdempotencyStore,
   type IdempotentOptions,
 } from 'nestjs-distributed-lock';
+import { LockMetricsModule } from 'nestjs-distributed-lock/metrics';
 import { LockTesting, ManualClock } from 'nestjs-distributed-lock/testing';
-import fc from 'fast-check';
+import { Registry } from 'prom-client';
 
 import { SEED } from '../../support/seed.js';
 import { leaveToMatrix, programCount } from '../../support/suites.js';
@@ -109,7 +113,7 @@ describe("a method with onUnavailable: 'run'", () => {
   const stop = () => replica.finish(LockTesting.uninstall());
   beforeEach(() => void (replica = new Replica()));
   afterEach(stop);
-  beforeAll(() => Logger.overrideLogger(false));
+  beforeAll(() => void jest.spyOn(Logger.prototype, 'error').mockImplementation(() => undefined));
 
   it.each(['refused', 'silent', 'lost reply'] as const)(
     'waits only in the first call of an outage (%s), and is protected again afterwards',
@@ -275,6 +279,30 @@ describe("onUnavailable: 'run' in an application", () => {
       ]);
       expectReplay((await app().twice('/', { key: 'a' }))[1]);
     });
+
+    it('does not bypass a record that it has read before its claim', async () => {
+      await app().send('/', { key: 'a' });
+      jest
+        .spyOn(app().nest.get(IdempotencyService).store, 'claim')
+        .mockRejectedValue(new Error('ECONNRESET'));
+      expect(await app().send('/', { key: 'a' })).toMatchObject({ status: 503 });
+      expect(app().calls.count).toBe(1);
+    });
+  });
+
+  it('counts each unprotected run, and no call that has failed', async () => {
+    const registry = new Registry();
+    const imports = [LockTesting.module(), LockMetricsModule.forRoot({ registry })];
+    const app = await (await Test.createTestingModule({ imports, providers: [Comments] }).compile()).init();
+    const comments = app.get(Comments);
+    await LockTesting.unavailable(() =>
+      Promise.allSettled([comments.add('1'), comments.add('1'), comments.pay('1')]),
+    );
+    const text = await registry.metrics();
+    await app.close();
+    expect(text.match(/^\w.*"unprotected"} [^0]/gm)).toEqual([
+      'idempotency_calls_total{template="comment:<id>",outcome="unprotected"} 2',
+    ]);
   });
 
   const none: ParameterDecorator = () => undefined;
