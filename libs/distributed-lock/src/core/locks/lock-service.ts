@@ -177,6 +177,12 @@ export class LockService {
    * @throws {LockKeyInvalidError | LockConfigInvalidError} the key or an option is wrong; `work` did not run
    */
   async withLock<T>(key: KeysInput, work: LockedWork<T>): Promise<T>;
+  // Options of the type `any` match the first overload that takes options, so it must be one without `onBusy`.
+  async withLock<T>(
+    key: KeysInput,
+    options: WithLockOptions & { readonly onBusy?: undefined },
+    work: LockedWork<T>,
+  ): Promise<T>;
   /**
    * With `onBusy: 'skip'`, a call whose key is busy resolves with undefined. It does not wait, unless you set `waitMs`.
    * With a function, the call waits for `waitMs`, and then gets what the function returns or throws.
@@ -583,7 +589,8 @@ export class LockService {
     const requests = keys.map((key) => this.#requestFor(key, options, releasedBy));
     if (requests.length === 0)
       throw new LockKeyInvalidError(
-        'The list of keys is empty. Nothing was locked, and the work did not run.',
+        'The list of keys is empty. Nothing was locked, and the work did not run. If the list may be empty, check ' +
+          'that in the caller, and skip the call.',
       );
     const byKey = new Map(requests.map((request) => [request.qualifiedKey, request]));
     return [...byKey.keys()].sort().map((key) => byKey.get(key) as LockRequest);

@@ -253,7 +253,6 @@ function explorersOf(modules: ModulesContainer): NestProvider[] {
 
 interface SchedulerRegistry {
   getCronJobs(): Map<string, { readonly _callbacks?: object[] }>;
-  addCronJob: (this: unknown, ...args: unknown[]) => unknown;
 }
 
 function registriesOf(modules: ModulesContainer): SchedulerRegistry[] {
@@ -280,14 +279,20 @@ export function hasUnreadableCronJob(modules: ModulesContainer): boolean {
   );
 }
 
-/** Calls `listener` before each further job is added to the `SchedulerRegistry`. */
+/**
+ * Calls `listener` before each further job is added to the `SchedulerRegistry`. It hooks into the registry's map, because
+ * tests spy on `addCronJob()`.
+ */
 export function onCronJobAdded(modules: ModulesContainer, listener: () => void): void {
   for (const registry of registriesOf(modules)) {
-    const { addCronJob } = registry;
-    registry.addCronJob = function (...args) {
+    const jobs = registry.getCronJobs();
+    if (typeof jobs.set !== 'function') continue; // a test has mocked `getCronJobs()`
+    const set = jobs.set.bind(jobs);
+    const value: typeof set = (name, job) => {
       listener();
-      return addCronJob.apply(this, args);
+      return set(name, job);
     };
+    Object.defineProperty(jobs, 'set', { value, configurable: true, writable: true });
   }
 }
 
