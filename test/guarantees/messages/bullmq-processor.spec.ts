@@ -19,7 +19,7 @@ const paid: string[] = [];
 /** A processor like that of docs/idempotency/bullmq.md. */
 @Processor('payouts')
 class PayoutsProcessor extends WorkerHost {
-  @Idempotent('payout:<job.data.id>', { fingerprint: (job: Job) => job.data as object })
+  @Idempotent('payout:<job.data.id>')
   @Locked('invoice:<job.data.id>')
   async process(job: PayoutJob): Promise<string> {
     paid.push(job.data.id);
@@ -96,6 +96,25 @@ describeWithServers(['redis'], 'a processor of @nestjs/bullmq', () => {
     expect(await first?.waitUntilFinished(queueEvents)).toBe('paid 1');
     expect(await second?.waitUntilFinished(queueEvents)).toBe('paid 1');
     expect(paid).toEqual(['1']);
+  });
+
+  it('replays a job that is delivered again', async () => {
+    const job = await queueOf('payouts').add('payout', { id: '3' });
+    await job.waitUntilFinished(events[0] as QueueEvents);
+    await job.retry('completed');
+    expect(await job.waitUntilFinished(events[0] as QueueEvents)).toBe('paid 3');
+    expect(paid).toEqual(['3']);
+  });
+
+  it.each([
+    ['name', 'refund', {}],
+    ['data', 'payout', { cents: 1 }],
+  ])('rejects a job with the same key and another %s', async (id, name, more) => {
+    const [queue, queueEvents] = [queueOf('payouts'), events[0] as QueueEvents];
+    await (await queue.add('payout', { id })).waitUntilFinished(queueEvents);
+    const other = await queue.add(name, { id, ...more });
+    await expect(other.waitUntilFinished(queueEvents)).rejects.toThrow('was used before for another request');
+    expect(paid).toEqual([id]);
   });
 
   it('puts a job off while its lock is busy, without using up an attempt', async () => {

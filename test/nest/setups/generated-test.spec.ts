@@ -54,3 +54,25 @@ describe.each([Billing, BillingPerRequest, Payments])('a testing module with onl
     expect(body).toHaveBeenCalledTimes(1);
   });
 });
+
+describe('an idempotent controller whose dependencies are all mocked', () => {
+  const deepMock = (): object =>
+    new Proxy(jest.fn(), { get: (_, name) => (name === 'then' ? undefined : deepMock()) });
+  const create = async () =>
+    (
+      await Test.createTestingModule({ controllers: [Payments] })
+        .useMocker(deepMock)
+        .compile()
+    ).get(Payments);
+
+  it('is advised to call LockTesting.setup(), and runs after that', async () => {
+    await expect((await create()).run()).rejects.toThrow(
+      /testing module has no locks.*LockTesting\.setup\(\)/,
+    );
+    const mocked = await create();
+    LockTesting.setup({ afterEach: () => undefined });
+    await mocked.run();
+    await (await create()).run();
+    expect(body).toHaveBeenCalledTimes(2);
+  });
+});

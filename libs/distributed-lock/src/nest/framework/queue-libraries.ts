@@ -43,6 +43,20 @@ export interface AmqpConnection {
   wrapConsumer?: (consume: Handler) => Handler;
 }
 
+interface QueueJob {
+  readonly name: string;
+  readonly data: unknown;
+  /** The token of this delivery, which BullMQ also passes to the processor. */
+  readonly token?: string;
+}
+
+/** Whether this is a `Job` of BullMQ or Bull. Parsed data has no functions, so it cannot pass for one. */
+export function isQueueJob(value: unknown): value is QueueJob {
+  if (typeof value !== 'object' || value === null || !('moveToFailed' in value)) return false;
+  const { toKey, attemptsMade } = value as Readonly<Record<string, unknown>>;
+  return typeof toKey === 'function' && typeof attemptsMade === 'number';
+}
+
 /** Passes the worker of each `@Processor()` to `listener`, also one that is registered later. */
 export function onBullMqWorkers(modules: ModulesContainer, listener: (worker: BullMqWorker) => void): void {
   for (const host of bullMqHostsOf(modules)) {

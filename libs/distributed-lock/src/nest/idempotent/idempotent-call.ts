@@ -28,7 +28,7 @@ import {
 } from '../../idempotency/index.js';
 import { markRetryWithSameKey } from '../errors/lock-problem.js';
 import { isGraphQlMethod } from '../framework/nest-internals.js';
-import { idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
+import { dropMockedLocks, idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
 import type { BodyRunner, MethodCall } from '../methods/method-plan.js';
 import { readerOf } from '../requests/callers.js';
 import { inspectUploads, mayHaveUploads, type FileHashes } from '../requests/http-payload.js';
@@ -40,6 +40,7 @@ import type { IncomingCall } from '../transports/transport.js';
 import { pairedLockOf } from './adjacent-lock.js';
 import { CallIdentity, type RecordAddress } from './call-identity.js';
 import { finalErrorsOfRoute } from './http-failure.js';
+import { withJobFingerprint } from './job-fingerprint.js';
 import { LateResultCodec } from './late-result.js';
 import { checkOnUnavailable } from './on-unavailable.js';
 import { stepsOf } from './recoverable.js';
@@ -86,7 +87,8 @@ export class IdempotentMethodCall implements Procedure<unknown> {
   async #claimAndRun(): Promise<unknown> {
     const { method, self } = this.call;
     const app = idempotencyFor(method, self);
-    const identity = new CallIdentity(method, app, self, this.#args, this.#exchange);
+    const identified = this.#exchange ? method : withJobFingerprint(method, this.#args);
+    const identity = new CallIdentity(identified, app, self, this.#args, this.#exchange);
     const { isUnkeyed, failsFast } = identity;
     if (isUnkeyed && !needsAttempt(this.call)) return this.call.proceed(this.#args, WITHOUT_RECORD);
     const locks = locksFor(method, self);
@@ -294,6 +296,7 @@ function warnOfUnnamedCaller(method: IdempotentMethod): void {
 function idempotencyFor(method: IdempotentMethod, self: unknown): AppIdempotency {
   const app = idempotencyOf(locksFor(method, self));
   if (app) return app;
+  if (dropMockedLocks(self as object)) return idempotencyFor(method, self);
   throw notConfigured(method);
 }
 

@@ -135,6 +135,15 @@ export function locksFor(method: DecoratedMethod, self: unknown): LockService {
   throw locks === null ? missingInTest(method) : madeOutsideNest(method);
 }
 
+/**
+ * Removes what an automatic mocker has injected in place of the `LockService`, so that `LockTesting` can serve the
+ * object. False if there is no such mock.
+ */
+export function dropMockedLocks(self: object): boolean {
+  const isMock = (locks: Partial<LockService>): boolean => !(locks.lifecycle?.closing instanceof AbortSignal);
+  return servicesOf(self).some(isMock) && Reflect.set(self, LOCKS_PROPERTY, null);
+}
+
 function theRunningOne({ label }: DecoratedMethod, { services }: SharedBetween): LockService {
   const running = services.filter((locks) => !retired.has(locks));
   const [only = services.at(-1)] = running;

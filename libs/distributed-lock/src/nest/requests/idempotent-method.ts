@@ -101,9 +101,12 @@ export interface IdempotentOptions extends Omit<
   /** @deprecated Use `caller`. For `'global'`, use `caller: 'anybody', tenant: null`. */
   readonly scope?: 'global' | ((...args: never[]) => string | undefined);
   /**
-   * A function that gets the method's arguments, and returns the data that a retry must match: `(job) => job.data`. A
+   * A function that gets the method's arguments, and returns the data that a retry must match: `(dto) => dto.cart`. A
    * call with the same key and other values throws `IDEMPOTENCY_KEY_REUSED`. `false` compares nothing. Default: route
-   * parameters, query, body and files over HTTP, otherwise all arguments except Nest contexts.
+   * parameters, query, body and files over HTTP, otherwise all arguments except Nest contexts. With a business key, a
+   * job of BullMQ or Bull is compared by its name and data.
+   *
+   * If you change or remove the function, retries of stored calls fail with `IDEMPOTENCY_KEY_REUSED`.
    */
   readonly fingerprint?: false | UserFunction<unknown>;
 }
