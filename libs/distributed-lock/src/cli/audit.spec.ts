@@ -25,7 +25,7 @@ class Careful {
   @Idempotent('payment:<id>')
   @Locked('account:<id>')
   async charge(id: string, @IdempotencyKey() key?: string, @CurrentLease() lease?: Lease): Promise<unknown> {
-    const { signal } = lease as Lease;
+    const signal = AbortSignal.any([(lease as Lease).signal, AbortSignal.timeout(10_000)]);
     await fetch('https://bank.example', { signal, headers: { key: String(key) } });
     return rows.save({ id });
   }
@@ -132,7 +132,7 @@ describe('the audit of an application', () => {
     expect(warnings.sort()).toEqual([
       expect.stringMatching(/^- Careless\.payOne: all calls wait .*'invoices:<id>'/),
       expect.stringMatching(/^- Careless\.save: it writes.*@FencedBy\('order:<id>'\)/),
-      expect.stringMatching(/^- Careless\.send: it calls fetch.*lease\.signal/),
+      expect.stringMatching(/^- Careless\.send: it calls fetch.*AbortSignal\.timeout/),
       expect.stringMatching(/^- Orders\.pay: .*@Idempotent\(\)/),
     ]);
   });

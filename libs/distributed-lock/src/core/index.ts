@@ -30,6 +30,7 @@ export {
   FencedOutError,
   hasCode,
   isLockError,
+  keepNames,
   LeaseLostError,
   LeaseUncertainError,
   LockConfigInvalidError,
@@ -215,6 +216,7 @@ export { NEWEST_STRICT, readStrict, Strictness, type StrictVersion } from './val
 export { checkNumbersIn } from './keys/unsafe-numbers.js';
 export { WarnOnce } from './warnings/warn-once.js';
 export {
+  deferEarlyWarnings,
   inform,
   logWarningsWith,
   onWarning,

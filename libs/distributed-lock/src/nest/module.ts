@@ -34,9 +34,11 @@ import {
 } from './module-options.js';
 import { openLocks } from './open-stores.js';
 import { ApplicationWarnings } from './providers/application-warnings.js';
+import { expectApplication, holdEarlyWarnings } from './providers/early-warnings.js';
 import { LockLifecycle, SHUTDOWN_MODULES } from './shutdown.js';
 
 explainMissingModule();
+holdEarlyWarnings();
 
 /**
  * Gives an application its locks: `@Locked`, `LockService`, `LockContext` and `LockEvents` work in every module.
@@ -86,6 +88,7 @@ export class DistributedLockModule {
 }
 
 function registration(options: readonly Provider[], given: StaticLockOptions): DynamicModule {
+  expectApplication();
   const { filter, convertErrors } = staticOptions(given);
   return {
     module: DistributedLockModule,

@@ -469,6 +469,29 @@ export class TokenInvalidError extends LockError {
   }
 }
 
+keepNames({
+  LockTimeoutError,
+  LeaseLostError,
+  LeaseUncertainError,
+  FencedOutError,
+  UnfencedWriteError,
+  OutsideTransactionError,
+  LockInsideTransactionError,
+  LockNotHeldError,
+  StoreUnavailableError,
+  LockKeyInvalidError,
+  LockConfigInvalidError,
+  ShuttingDownError,
+  StaleTokenError,
+  TokenRequiredError,
+  TokenInvalidError,
+});
+
+/** Restores the names of error classes, which logs show. A minifier renames classes, but not the keys of an object. */
+export function keepNames(classes: Readonly<Record<string, object>>): void {
+  for (const [value, type] of Object.entries(classes)) Object.defineProperty(type, 'name', { value });
+}
+
 /** The fields of a lease that the errors below report. */
 interface LeaseFacts {
   readonly key: string;

@@ -41,6 +41,7 @@ const listeners = new Set<WarningListener>();
 const warned = new WarnOnce(1_000);
 let log: ((line: LogLine) => void) | undefined;
 let isLogEnough: (() => boolean) | undefined;
+let defer: ((print: () => void) => void) | undefined;
 
 /** Raises the warning that the catalogue has under `code`. */
 export function warn<Code extends WarningCode>(code: Code, ...rest: Arguments<Code>): void {
@@ -83,9 +84,15 @@ export function warningText({ message, fix }: LogLine): string {
 export function raise(warning: Warning): void {
   const { code } = warning;
   const { process: released }: WarningEntry = WARNINGS[code as WarningCode];
-  if (released && (released.type === 'DeprecationWarning' || !isLogEnough?.()))
-    emitProcessWarning(warningText(warning), { ...released, detail: detailOf(code, released.type) });
-  else if (!log) emitProcessWarning(warningText(warning), { type: 'LockWarning', code });
+  const print = (): void =>
+    emitProcessWarning(
+      warningText(warning),
+      released ? { ...released, detail: detailOf(code, released.type) } : { type: 'LockWarning', code },
+    );
+  const printUnlessLogged = (): void => void (isLogEnough?.() || print());
+  if (released?.type === 'DeprecationWarning') print();
+  else if (!log && defer && early.length < MAX_EARLY_WARNINGS) defer(printUnlessLogged);
+  else if (!log || released) printUnlessLogged();
   if (released && isSilenced(released.type)) return;
   if (log) deliver(warning, log);
   else if (early.length < MAX_EARLY_WARNINGS) early.push(warning);
@@ -109,6 +116,11 @@ export function logWarningsWith(logger: (line: LogLine) => void, isEnough?: () =
   log = logger;
   isLogEnough = isEnough;
   for (const warning of early.splice(0)) deliver(warning, logger);
+}
+
+/** Lets `hook` delay the process warnings that precede the logger. `print` does nothing if the log has them by then. */
+export function deferEarlyWarnings(hook: (print: () => void) => void): void {
+  defer = hook;
 }
 
 /** The listener gets each warning that is logged. Returns the function that ends the subscription. */

@@ -1,4 +1,5 @@
 export {
+  deferEarlyWarnings,
   inform,
   logWarningsWith,
   onWarning,

@@ -10,7 +10,7 @@ export const LOCK_WARNINGS = {
   FETCH_WITHOUT_TIMEOUT: {
     message: ({ method }: Values<'method'>) =>
       `${method}: it calls fetch() without a timeout, so one unresponsive server keeps the lock for an hour.`,
-    fix: 'Write fetch(url, { signal: lease.signal }).',
+    fix: 'Write fetch(url, { signal: AbortSignal.timeout(10_000) }). lease.signal alone sets no timeout.',
   },
   KEY_DEFAULT_UNKNOWN: {
     message: ({ place, placeholder }: Values<'place' | 'placeholder'>) =>

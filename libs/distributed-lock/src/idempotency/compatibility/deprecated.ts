@@ -4,6 +4,7 @@
 import {
   contextChain,
   contextLeases,
+  keepNames,
   LockError,
   LockNotHeldError,
   warnDeprecated,
@@ -75,6 +76,8 @@ export class IdempotencyReentrantError extends LockError {
     return isRetiredError(this, value, 'IdempotencyInProgressError');
   }
 }
+
+keepNames({ SelfDeadlockError, IdempotencyReentrantError });
 
 /** Programs use these classes with `instanceof`, so that is where they warn. */
 function isRetiredError(type: { readonly name: string }, value: unknown, replacement: string): boolean {

@@ -2,6 +2,7 @@
 // throw them.
 
 import {
+  keepNames,
   LockError,
   retryBusyAfterMs,
   shuttingDown,
@@ -160,6 +161,16 @@ export class IdempotencyResultOmittedError extends IdempotencyError<'IDEMPOTENCY
     super('IDEMPOTENCY_RESULT_OMITTED', message, details);
   }
 }
+
+keepNames({
+  IdempotencyInProgressError,
+  IdempotencyKeyReusedError,
+  IdempotencyKeyInvalidError,
+  IdempotencyOutcomeUnknownError,
+  IdempotencyUnfinishedError,
+  IdempotencyLeaseLostError,
+  IdempotencyResultOmittedError,
+});
 
 /** The part of a call that the functions below need. */
 interface FailedCall {

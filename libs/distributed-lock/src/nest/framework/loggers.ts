@@ -24,3 +24,8 @@ const CONTEXT = 'DistributedLock';
 export const logger = new Logger(CONTEXT);
 /** For messages that contain keys or reasons. */
 export const escapingLogger = new EscapingLogger(CONTEXT);
+
+/** The logger that gets a line now. With `bufferLogs` it is `'buffer'`, and Nest passes the line on later. */
+export function currentLogTarget(): unknown {
+  return Reflect.get(Logger, 'isBufferAttached') ? 'buffer' : logger.localInstance;
+}

@@ -1,6 +1,11 @@
 // Sends the library's warnings to the application's logger, and turns them into the `warning` events of `LockEvents`.
 
-import { Injectable, type ConsoleLogger, type OnApplicationBootstrap } from '@nestjs/common';
+import {
+  Injectable,
+  type ConsoleLogger,
+  type OnApplicationBootstrap,
+  type OnModuleInit,
+} from '@nestjs/common';
 
 import {
   emitSafely,
@@ -11,7 +16,8 @@ import {
   type LogLine,
   type Warning,
 } from '../../core/index.js';
-import { logger } from '../framework/loggers.js';
+import { currentLogTarget, logger } from '../framework/loggers.js';
+import { mayObserveProcessWarnings, releaseEarlyWarnings } from './early-warnings.js';
 
 /** A warning. It belongs to no lock, so `key`, `template` and `store` are empty. */
 export interface WarningEvent extends Warning, LockSubject {
@@ -23,19 +29,29 @@ const MAX_BOOT_WARNINGS = 1_000;
 
 /** Collects the warnings of one application. The module's options depend on it, so Nest creates it before the boot can warn. */
 @Injectable()
-export class ApplicationWarnings implements OnApplicationBootstrap {
+export class ApplicationWarnings implements OnModuleInit, OnApplicationBootstrap {
   readonly #listeners = new Set<(event: WarningEvent) => void>();
   /** The warnings of the boot wait until the application's providers have subscribed. */
   #waiting: Warning[] | undefined = [];
+  /** The logger that each warning of the boot went to. */
+  readonly #targets = new Map<Warning, unknown>();
   readonly stop: () => void = onWarning((warning) => this.#emit(warning));
 
   constructor() {
     logWarningsWith(log, isLogEnough);
+    releaseEarlyWarnings();
+  }
+
+  /** `app.useLogger()` comes after `NestFactory.create()`, so its logger has missed the warnings until then. */
+  onModuleInit(): void {
+    for (const [warning, target] of this.#targets)
+      if (target !== 'buffer' && target !== currentLogTarget()) emitSafely(log, warning);
   }
 
   onApplicationBootstrap(): void {
     const waiting = this.#waiting ?? [];
     this.#waiting = undefined;
+    this.#targets.clear();
     for (const warning of waiting) this.#emit(warning);
   }
 
@@ -46,7 +62,9 @@ export class ApplicationWarnings implements OnApplicationBootstrap {
 
   #emit(warning: Warning): void {
     if (this.#waiting) {
-      if (this.#waiting.length < MAX_BOOT_WARNINGS) this.#waiting.push(warning);
+      if (this.#waiting.length >= MAX_BOOT_WARNINGS) return;
+      this.#waiting.push(warning);
+      if (!isTestingLogger()) this.#targets.set(warning, currentLogTarget());
       return;
     }
     const event: WarningEvent = { type: 'warning', ...warning, key: '', template: '', store: '' };
@@ -59,14 +77,14 @@ function log(warning: LogLine): void {
   logger[level](`[${code}] ${warningText(warning)}`, ...(cause === undefined ? [] : [cause]));
 }
 
-/**
- * True if the logger prints warnings, and only Node's own printer listens for process warnings. Tests keep theirs:
- * they may spy on `process.emitWarning`, and the logger of a testing module drops warnings.
- */
+/** True if the logger prints warnings, and no code needs them as process warnings. */
 function isLogEnough(): boolean {
   const target = logger.localInstance as Partial<ConsoleLogger> | undefined;
   if (!target || target.isLevelEnabled?.('warn') === false) return false;
-  if (process.env['NODE_ENV'] === 'test' || target.constructor?.name === 'TestingLogger') return false;
-  const [first, another] = process.listeners('warning');
-  return !another && (!first || first.name === 'onWarning');
+  return !isTestingLogger() && !mayObserveProcessWarnings();
+}
+
+/** The logger of a testing module drops warnings. */
+function isTestingLogger(): boolean {
+  return (logger.localInstance as object | undefined)?.constructor?.name === 'TestingLogger';
 }
