@@ -113,7 +113,11 @@ describe("a method with onUnavailable: 'run'", () => {
   const stop = () => replica.finish(LockTesting.uninstall());
   beforeEach(() => void (replica = new Replica()));
   afterEach(stop);
-  beforeAll(() => void jest.spyOn(Logger.prototype, 'error').mockImplementation(() => undefined));
+  beforeAll(() => {
+    jest.spyOn(Logger.prototype, 'error').mockImplementation(() => undefined);
+    jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
+  });
+  afterAll(() => jest.restoreAllMocks());
 
   it.each(['refused', 'silent', 'lost reply'] as const)(
     'waits only in the first call of an outage (%s), and is protected again afterwards',
