@@ -73,9 +73,12 @@ const INTRODUCTIONS = new Map([
   ],
 ]);
 
-/** Options whose details warn of a silent loss of data. The page shows their whole docstring. */
+/** Options whose details warn of a silent loss of data, or define the default. The page shows their whole docstring. */
 const SHOWN_WHOLE = [
   'caller',
+  'currentManager',
+  'finalErrors',
+  'idleLimitMs',
   'findLegacyRecords',
   'name',
   'onUnavailable',

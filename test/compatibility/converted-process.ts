@@ -1,4 +1,4 @@
-// A payment as 0.4 makes it, and the same one converted to steps as docs/upgrading/index.md says.
+// A payment as 0.4 makes it, and the same one converted to steps as docs/upgrading/older.md says.
 import 'reflect-metadata';
 
 import { type INestApplicationContext, Injectable, Module } from '@nestjs/common';

@@ -18,7 +18,7 @@ const DIRECTIONS = RELEASES.flatMap((release) => [
 ]);
 const BEFORE_0_4 = ['0.1', '0.2', '0.3'];
 const INSTANCES = ['entity', 'decimals', 'cycle'] as const;
-/** Matches the test cases that release 0.1 cannot handle. docs/upgrading/index.md lists these limits. */
+/** Matches the test cases that release 0.1 cannot handle. docs/upgrading/older.md lists these limits. */
 const UNKNOWN_TO_0_1 = /registered class|capitals|accent/;
 const UNCOMPARED_BY_0_1 = /written key on a route|fingerprint of its own/;
 

@@ -61,7 +61,9 @@ export interface ServerReport {
 export interface StoreUrlOptions {
   /**
    * Enables TLS regardless of the URL, with these options of `node:tls`: `{ ca }` for a private CA, and `{ cert, key }`
-   * for a client certificate. The values are PEM text, not paths. `{}` trusts Node's default CAs.
+   * for a client certificate.
+   *
+   * The values are PEM text, not paths. `{}` trusts Node's default CAs.
    */
   readonly tls?: ConnectionOptions;
   /** Redis, Redlock, etcd, Consul: replaces the default key prefix. Idempotency records go under `<keyPrefix>idempotency:`. */
@@ -72,14 +74,16 @@ export interface StoreUrlOptions {
    */
   readonly allowEviction?: boolean;
   /**
-   * Redis: how many replicas of the Redis server must acknowledge each acquisition and renewal. If fewer acknowledge an
-   * acquisition, the call fails with `STORE_UNAVAILABLE`. Default 0.
+   * Redis: how many replicas of the Redis server must acknowledge each acquisition and renewal.
+   *
+   * If fewer acknowledge an acquisition, the call fails with `STORE_UNAVAILABLE`. Default 0.
    */
   readonly minReplicas?: number;
   /**
    * etcd, ZooKeeper, Consul: added to every fencing token. After a move from another store or a restore, set it above
-   * the highest earlier token, or your database rejects the writes of new owners as stale. With fenced tables,
-   * `SELECT max(token) FROM lock_fence` shows that token.
+   * the highest earlier token, or your database rejects the writes of new owners as stale.
+   *
+   * With fenced tables, `SELECT max(token) FROM lock_fence` shows that token.
    */
   readonly tokenOffset?: number;
   /**
@@ -94,9 +98,10 @@ export interface StoreUrl extends StoreUrlOptions {
   /** The store's URL, such as `redis://localhost:6379`. Undefined or blank is the same as omitting `store`. */
   readonly url: string | undefined;
   /**
-   * SQL: creates the store's missing tables at boot, so that your migrations can run under a lock. With `false`, create
-   * them in a migration, or the boot fails. `npx nestjs-distributed-lock schema postgres` (or `mysql`) prints their
-   * SQL. SQLite always creates them. Default: true, unless `NODE_ENV` is `production`.
+   * SQL: creates the store's missing tables at boot, so that your migrations can run under a lock.
+   *
+   * With `false`, create them in a migration, or the boot fails. `npx nestjs-distributed-lock schema postgres` (or
+   * `mysql`) prints their SQL. SQLite always creates them. Default: true, unless `NODE_ENV` is `production`.
    */
   readonly createTables?: boolean;
 }

@@ -25,19 +25,23 @@ export interface LockMetricsOptions {
   /** The `Registry` of `prom-client` that gets the metrics. Default: its global `register`. */
   readonly registry?: PrometheusRegistry;
   /**
-   * Sends metrics to OpenTelemetry instead of Prometheus. Pass a meter from `metrics.getMeter(name)`, or `'global'` for
-   * the global provider. Start the OpenTelemetry SDK before Nest.
+   * Sends metrics to OpenTelemetry instead of Prometheus.
+   *
+   * Pass a meter from `metrics.getMeter(name)`, or `'global'` for the global provider. Start the OpenTelemetry SDK
+   * before Nest.
    */
   readonly meter?: OpenTelemetryMeter | 'global';
   /**
-   * Creates OpenTelemetry spans for lock waits, lock holds and steps. Pass a tracer from `trace.getTracer(name)`, or
-   * `'global'` for the global provider. Default: no spans.
+   * Creates OpenTelemetry spans for lock waits, lock holds and steps.
+   *
+   * Pass a tracer from `trace.getTracer(name)`, or `'global'` for the global provider. Default: no spans.
    */
   readonly tracer?: OpenTelemetryTracer | 'global';
   /**
    * Adds a `tenant` label to the counters and histograms that have a `template` label (the key template).
-   * docs/reference/metrics.md lists the labels of each metric. Each tenant adds time series, so tenants beyond about 200 share
-   * the value `other`. Default false.
+   *
+   * docs/reference/metrics.md lists the labels of each metric. Each tenant adds time series, so tenants beyond about
+   * 200 share the value `other`. Default false.
    */
   readonly tenants?: boolean;
 }

@@ -24,16 +24,18 @@ import type { IdempotencyModuleOptions } from './methods/app-services.js';
 export interface DistributedLockOptions {
   /**
    * The lock store: a URL such as `redis://localhost:6379`, an object `{ url, ...options }`, or a store such as
-   * `redisStore({ client })`. Redis, SQL databases and MongoDB also store idempotency records. Default: the memory of
-   * this process. With `strict` or `NODE_ENV=production`, the boot fails without a store, so write `'memory:'` if you
-   * want the in-memory store.
+   * `redisStore({ client })`.
+   *
+   * Redis, SQL databases and MongoDB also store idempotency records. Default: the memory of this process. With `strict`
+   * or `NODE_ENV=production`, the boot fails without a store, so write `'memory:'` if you want the in-memory store.
    */
   readonly store?: StoreSource | undefined;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'0.8'` in a new application. Each
-   * value names a fixed list of checks, and includes those of the lower values. docs/reference/strict.md lists the checks. An
-   * explicit option, such as `readBeforeLock: 'warn'`, overrides the check of the same mistake. Default: none, so that
-   * existing programs keep working.
+   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'0.8'` in a new application.
+   *
+   * Each value names a fixed list of checks, and includes those of the lower values. docs/reference/strict.md lists the
+   * checks. An explicit option, such as `readBeforeLock: 'warn'`, overrides the check of the same mistake. Default:
+   * none, so that existing programs keep working.
    */
   readonly strict?: '0.5' | '0.6' | '0.7' | '0.8' | false | undefined; // not `StrictVersion`, so that a compiler error lists the sets
   /**
@@ -65,13 +67,19 @@ export interface DistributedLockOptions {
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /**
-   * Returns the current tenant, which becomes part of every key. If it returns undefined, the call fails with
-   * `LOCK_KEY_INVALID`. For a method that has no tenant, set `tenant: null` in its decorator.
+   * Returns the current tenant, which becomes part of every key.
+   *
+   * If it returns undefined, the call fails with `LOCK_KEY_INVALID`. For a method that has no tenant, set
+   * `tenant: null` in its decorator.
    */
   readonly tenant?: () => string | undefined;
   /** @deprecated Use `tenant`. */
   readonly scope?: () => string | undefined;
-  /** The default `{ ttlMs, waitMs, maxHoldMs }` of all locks. An option of a single call overrides its default. */
+  /**
+   * The default `{ ttlMs, waitMs, maxHoldMs }` of all locks.
+   *
+   * An option of a single call overrides its default.
+   */
   readonly defaults?: LockDefaults;
   /**
    * Where and how `@Idempotent` stores results, such as `{ store: process.env.DATABASE_URL }`. See
@@ -89,8 +97,9 @@ export interface DistributedLockOptions {
    */
   readonly script?: boolean;
   /**
-   * How long the boot waits for a store that is unavailable. After that, the boot fails. A wrong password or
-   * certificate fails at once. Default 30 000.
+   * How long the boot waits for a store that is unavailable.
+   *
+   * After that, the boot fails. A wrong password or certificate fails at once. Default 30 000.
    */
   readonly bootWaitMs?: number;
   /**
@@ -115,15 +124,17 @@ export type StoreSource = string | StoreUrl | LockStore | (() => LockStore);
 /** The options that cannot come from a factory. */
 export interface StaticLockOptions {
   /**
-   * Whether the module registers a global exception filter that sends the responses for this library's errors. With
-   * `false`, your own filter must send them, and can get their status and body from `toHttpException(error)`. Default
-   * true.
+   * Whether the module registers a global exception filter that sends the responses for this library's errors.
+   *
+   * With `false`, your own filter must send them, and can get their status and body from `toHttpException(error)`.
+   * Default true.
    */
   readonly filter?: boolean;
   /**
    * Whether your catch-all exception filters get this library's 4xx errors and busy locks as an `HttpException`, so
-   * that they do not report them as server faults. With `false`, they get the library's own error classes. Default
-   * true.
+   * that they do not report them as server faults.
+   *
+   * With `false`, they get the library's own error classes. Default true.
    */
   readonly convertErrors?: boolean;
 }

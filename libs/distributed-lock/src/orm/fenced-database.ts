@@ -70,9 +70,10 @@ export interface FencedDatabaseOptions<Tx> {
    */
   readonly idleLimitMs?: number | false;
   /**
-   * The connection limit of the separate pool that writes fencing tokens to the database. One connection is usually
-   * enough. A new owner occupies a further one while it waits for an open transaction of the previous owner. Raise the
-   * limit only if many locks wait like that at once. Default 10.
+   * The connection limit of the separate pool that writes fencing tokens to the database.
+   *
+   * One connection is usually enough. A new owner occupies a further one while it waits for an open transaction of the
+   * previous owner. Raise the limit only if many locks wait like that at once. Default 10.
    */
   readonly poolSize?: number;
 }

@@ -56,9 +56,10 @@ export function typeormStore(given: TypeOrmStoreOptions): LockStore {
 /** Options of {@link typeormIdempotencyStore}. */
 export interface TypeOrmIdempotencyStoreOptions {
   /**
-   * The store copies the settings of this DataSource for its own connections, and never closes it. If you use
-   * `@Idempotent({ transactional: true })`, those calls run on the DataSource itself. It must then be initialised, and
-   * guarded by `DistributedLockTypeOrmModule` or `guardDataSource()`.
+   * The store copies the settings of this DataSource for its own connections, and never closes it.
+   *
+   * If you use `@Idempotent({ transactional: true })`, those calls run on the DataSource itself. It must then be
+   * initialised, and guarded by `DistributedLockTypeOrmModule` or `guardDataSource()`.
    */
   readonly dataSource: DataSource;
   /** The table created by `createIdempotencyTable(dataSource)`. Default `idempotency_record`. */

@@ -188,7 +188,8 @@ export function hasCode<C extends LockErrorCode>(error: unknown, ...codes: reado
  *
  * async function process(job: Job<{ id: string }>, token?: string) {
  *   try {
- *     await locks.withLock(`invoice:${job.data.id}`, () => invoices.update(job.data.id, { status: 'READY' }));
+ *     const key = lockKey('invoice:<id>')({ id: job.data.id });
+ *     await locks.withLock(key, () => invoices.update(job.data.id, { status: 'READY' }));
  *   } catch (error) {
  *     if (!didNotRun(error) || Date.now() - job.timestamp > 86_400_000) throw error; // give up after a day
  *     await job.moveToDelayed(Date.now() + 1_000, token);

@@ -13,8 +13,10 @@ export interface KeySpaceOptions {
    */
   readonly namespace?: string;
   /**
-   * Returns the current tenant, which becomes part of every key. If it returns undefined, the call fails with
-   * `LOCK_KEY_INVALID`. For a method that has no tenant, set `tenant: null` in its decorator.
+   * Returns the current tenant, which becomes part of every key.
+   *
+   * If it returns undefined, the call fails with `LOCK_KEY_INVALID`. For a method that has no tenant, set
+   * `tenant: null` in its decorator.
    */
   readonly tenant?: () => string | undefined;
   /** @deprecated Use `tenant`. */

@@ -19,10 +19,11 @@ export interface LockServiceOptions extends KeySpaceOptions {
   /** The stores by name. `default` is used when a call names none. */
   readonly stores: Readonly<Record<string, LockStore>>;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'0.8'` in a new application. Each
-   * value names a fixed list of checks, and includes those of the lower values. docs/reference/strict.md lists the checks. An
-   * explicit option, such as `readBeforeLock: 'warn'`, overrides the check of the same mistake. Default: none, so that
-   * existing programs keep working.
+   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'0.8'` in a new application.
+   *
+   * Each value names a fixed list of checks, and includes those of the lower values. docs/reference/strict.md lists the
+   * checks. An explicit option, such as `readBeforeLock: 'warn'`, overrides the check of the same mistake. Default:
+   * none, so that existing programs keep working.
    */
   readonly strict?: StrictVersion | false | undefined;
   /**
@@ -63,11 +64,12 @@ export interface WithLockOptions extends LockOptions {
    */
   readonly lease?: Lease | undefined;
   /**
-   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. If you take a lock inside a
-   * transaction, and the work uses that transaction, the lock stays held until COMMIT or ROLLBACK. Pass this option in
-   * each such call, so that a second call for the same key reuses the lock. Without it, the second call may wait for
-   * its own transaction, and fail with `LOCK_TIMEOUT`. With `@Locked`, pass the manager as an argument of the method
-   * instead.
+   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses.
+   *
+   * If you take a lock inside a transaction, and the work uses that transaction, the lock stays held until COMMIT or
+   * ROLLBACK. Pass this option in each such call, so that a second call for the same key reuses the lock. Without it,
+   * the second call may wait for its own transaction, and fail with `LOCK_TIMEOUT`. With `@Locked`, pass the manager as
+   * an argument of the method instead.
    */
   readonly transaction?: object | undefined;
 }

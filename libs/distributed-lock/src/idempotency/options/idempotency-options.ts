@@ -142,8 +142,10 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly onlyDelegates?: boolean;
   /**
    * `true` adds the planned time of the current scheduled run to the key. The work then runs once for each planned time
-   * (tick), even if another replica repeats that tick. The record is kept while the tick can be repeated, even if
-   * `retentionMs` is shorter. A call outside a scheduled run fails with `IDEMPOTENCY_KEY_INVALID`. Default false.
+   * (tick), even if another replica repeats that tick.
+   *
+   * The record is kept while the tick can be repeated, even if `retentionMs` is shorter. A call outside a scheduled run
+   * fails with `IDEMPOTENCY_KEY_INVALID`. Default false.
    */
   readonly perTick?: boolean;
   /**
@@ -157,8 +159,9 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly finalErrors?: FinalErrors;
   /**
    * The classes allowed in the result, besides TypeORM entities, BSON values and the `Decimal` of Prisma or decimal.js.
-   * List them as `{ Money: { type: Money } }`. Records store the entry's name, so never change it. A replay restores
-   * the enumerable properties, without calling the constructor. If the class has private fields, add
+   * List them as `{ Money: { type: Money } }`. Records store the entry's name, so never change it.
+   *
+   * A replay restores the enumerable properties, without calling the constructor. If the class has private fields, add
    * `store: (money) => (money as Money).cents` and `revive: (cents: number) => new Money(cents)` to its entry. A result
    * with instances of unlisted classes is not stored, so retries get `IDEMPOTENCY_RESULT_OMITTED`. A route's response
    * is stored as the bytes that were sent, so it needs no entry.
@@ -166,15 +169,17 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
   readonly classes?: ResultClasses;
   /**
    * Wraps the work, usually in a lock: `(work) => locks.withLock(key, work)`. A replay does not call this function, so
-   * it does not wait for the lock. If the function never calls `work`, as when the lock stays busy, the attempt does
-   * not count towards `maxAttempts`.
+   * it does not wait for the lock.
+   *
+   * If the function never calls `work`, as when the lock stays busy, the attempt does not count towards `maxAttempts`.
    */
   readonly around?: (work: () => Promise<T>) => Promise<T>;
   /**
-   * Commits the work and its result in one transaction, so its writes happen exactly once. Write through a parameter
-   * `@CurrentManager() manager?: EntityManager`. In `runOnce()`, write through `managerOf(attempt)`, from
-   * `nestjs-distributed-lock/typeorm`. The idempotency store must be the database that the work writes.
-   * docs/fencing/transactions.md has the imports and the setup. Pass `true`, or an object such as
+   * Commits the work and its result in one transaction, so its writes happen exactly once.
+   *
+   * Write through a parameter `@CurrentManager() manager?: EntityManager`. In `runOnce()`, write through
+   * `managerOf(attempt)`, from `nestjs-distributed-lock/typeorm`. The idempotency store must be the database that the
+   * work writes. docs/fencing/transactions.md has the imports and the setup. Pass `true`, or an object such as
    * `{ claim: 'inside', isolation: 'SERIALIZABLE' }`. Default false.
    */
   readonly transactional?: boolean | TransactionalOptions;
@@ -191,8 +196,9 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
 /** Options that can be set once for all idempotent calls. Durations are milliseconds. */
 export interface IdempotencyDefaults {
   /**
-   * How long retries are blocked if this process crashes. A running call renews its lease every third of this time, so
-   * work may run longer. Default 30 000.
+   * How long retries are blocked if this process crashes.
+   *
+   * A running call renews its lease every third of this time, so work may run longer. Default 30 000.
    */
   readonly leaseMs?: number;
   /**
@@ -213,8 +219,10 @@ export interface IdempotencyDefaults {
    */
   readonly waitMs?: number;
   /**
-   * After this many attempts, a crashed call is not run again and its outcome stays unknown. An operator must then
-   * check what the call did, and settle it. `npx nestjs-distributed-lock show KEY` prints how. Default 5.
+   * After this many attempts, a crashed call is not run again and its outcome stays unknown.
+   *
+   * An operator must then check what the call did, and settle it. `npx nestjs-distributed-lock show KEY` prints how.
+   * Default 5.
    */
   readonly maxAttempts?: number;
   /**

@@ -29,10 +29,11 @@ export interface StepOptions<T> {
    */
   readonly onUnknown: 'rerun' | 'reject' | ((key: string) => StepVerdict<T> | Promise<StepVerdict<T>>);
   /**
-   * The classes of the errors that prove that this request had no effect, such as `[CardDeclined, RateLimited]`. Such
-   * an error is called a refusal. A retry sends a refused step again, with a new key. A rerun gets the stored refusal
-   * instead if it is a recovery, or if the method caught the refusal and went on to another step or transaction. That
-   * error keeps its class, so `instanceof` works.
+   * The classes of the errors that prove that this request had no effect, such as `[CardDeclined, RateLimited]`.
+   *
+   * Such an error is called a refusal. A retry sends a refused step again, with a new key. A rerun gets the stored
+   * refusal instead if it is a recovery, or if the method caught the refusal and went on to another step or
+   * transaction. That error keeps its class, so `instanceof` works.
    *
    * - If a request times out and its repeat is refused, the step stays unknown, because the first request may have
    *   succeeded. If the provider stores an error under the key and replays it, as with a card decline, return true for
@@ -46,16 +47,19 @@ export interface StepOptions<T> {
    */
   readonly isRefusal?: (error: unknown) => boolean;
   /**
-   * Returns true for an error that the provider stores under the key and replays, such as a card decline. Such an error
-   * proves that earlier requests with the key had no effect either, even one that timed out. Default: false for every
-   * error.
+   * Returns true for an error that the provider stores under the key and replays, such as a card decline.
+   *
+   * Such an error proves that earlier requests with the key had no effect either, even one that timed out. Default:
+   * false for every error.
    */
   readonly isStoredRefusal?: (error: unknown) => boolean;
   /**
    * How long the provider remembers an idempotency key. Set it a little below the time that the provider documents, or
-   * to `Infinity` for an effect that may repeat, such as a mail. After this time, `onUnknown: 'rerun'` acts as
-   * `'reject'`, because the provider would not recognise the duplicate. Default 23 hours. With `strict: '0.6'` or
-   * higher, a step with `'rerun'` must set this option, or it fails with `LOCK_CONFIG_INVALID` before it is sent.
+   * to `Infinity` for an effect that may repeat, such as a mail.
+   *
+   * After this time, `onUnknown: 'rerun'` acts as `'reject'`, because the provider would not recognise the duplicate.
+   * Default 23 hours. With `strict: '0.6'` or higher, a step with `'rerun'` must set this option, or it fails with
+   * `LOCK_CONFIG_INVALID` before it is sent.
    */
   readonly keyTtlMs?: number;
   /**

@@ -38,9 +38,10 @@ import type { Fits } from './method-types.js';
 /** Where a call carries its fencing token, and which store issued it. */
 export interface AcceptFencingTokenOptions<From extends TokenSource = TokenSource> {
   /**
-   * The lock store in which the caller holds its lock. Tokens of different stores cannot be compared. If this service
-   * uses that store too, give its name from `forRoot({ stores })`. Otherwise write `{ elsewhere: 'billing' }`, with a
-   * name of your choice for that store. Default: the store of `forRoot({ store })`.
+   * The lock store in which the caller holds its lock. Tokens of different stores cannot be compared.
+   *
+   * If this service uses that store too, give its name from `forRoot({ stores })`. Otherwise write
+   * `{ elsewhere: 'billing' }`, with a name of your choice for that store. Default: the store of `forRoot({ store })`.
    */
   readonly store?: TokenOrigin;
   /**

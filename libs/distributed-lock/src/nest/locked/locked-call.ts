@@ -47,13 +47,15 @@ export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOp
    */
   readonly catchUpMs?: number;
   /**
-   * Returns the caller's lease from the method's arguments, so that the method reuses a lock that its caller holds. Use
-   * it where the lease cannot be a `@CurrentLease()` parameter, as on a command bus: `(command) => command.lease`.
+   * Returns the caller's lease from the method's arguments, so that the method reuses a lock that its caller holds.
+   *
+   * Use it where the lease cannot be a `@CurrentLease()` parameter, as on a command bus: `(command) => command.lease`.
    */
   readonly lease?: LeaseSource;
   /**
-   * What the method returns, so that the lock lasts until a stream has ended. Usually this is detected. Without
-   * detection, the call fails, and its error names this option. Set it in two cases:
+   * What the method returns, so that the lock lasts until a stream has ended. Usually this is detected.
+   *
+   * Without detection, the call fails, and its error names this option. Set it in two cases:
    *
    * - `'observable'`: the method returns an Observable, but does not declare that return type, or imports `Observable`
    *   with `import type`.

@@ -216,9 +216,11 @@ export interface IdempotencyModuleOptions {
    */
   readonly defaults?: IdempotencyDefaults;
   /**
-   * Encrypts stored results with your functions `{ encrypt, decrypt }`. Each gets `(text, recordId)`, and returns a
-   * string or a promise of one. `encrypt` must return text without NUL characters, such as base64. Use `recordId` as
-   * additional authenticated data, as the example in docs/idempotency/methods.md does.
+   * Encrypts stored results with your functions `{ encrypt, decrypt }`.
+   *
+   * Each gets `(text, recordId)`, and returns a string or a promise of one. `encrypt` must return text without NUL
+   * characters, such as base64. Use `recordId` as additional authenticated data, as the example in
+   * docs/idempotency/methods.md does.
    */
   readonly encryption?: ResultEncryption;
   /**
@@ -231,6 +233,7 @@ export interface IdempotencyModuleOptions {
   readonly caller?: CallerFunction | 'anybody';
   /**
    * Restores the tenant of a recovered call. `@Idempotent({ recover: true })` needs it in an application with tenants.
+   *
    * Call `run` in a context where `forRoot({ tenant })` returns this tenant, and return the result of `run`. With an
    * `AsyncLocalStorage`: `(tenant, run) => storage.run(tenant, run)`.
    */
@@ -246,13 +249,17 @@ export interface IdempotencyModuleOptions {
    */
   readonly findLegacyRecords?: boolean;
   /**
-   * Receives each event of an idempotent call, for your own logs or metrics. An event has the call's `key`, and a
-   * `type` such as `'claimed'` or `'replayed'`. Errors that the function throws are ignored.
+   * Receives each event of an idempotent call, for your own logs or metrics.
+   *
+   * An event has the call's `key`, and a `type` such as `'claimed'` or `'replayed'`. Errors that the function throws
+   * are ignored.
    */
   readonly onEvent?: IdempotencyListener;
   /**
-   * How often one process deletes expired records from a SQL store. It also deletes expired markers, the rows that
-   * prove that an `attempt.transaction()` has committed. `Infinity` disables the purge. Default one hour.
+   * How often one process deletes expired records from a SQL store.
+   *
+   * It also deletes expired markers, the rows that prove that an `attempt.transaction()` has committed. `Infinity`
+   * disables the purge. Default one hour.
    */
   readonly purgeEveryMs?: number;
 }

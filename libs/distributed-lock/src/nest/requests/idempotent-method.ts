@@ -32,9 +32,10 @@ export interface IdempotentOptions extends Omit<
 > {
   /**
    * Lets a replica finish a call that stopped halfway through its steps, even if no client retries. The arguments are
-   * stored while the call is unfinished, so pass ids. The method must be in a singleton service, and have a
-   * `@CurrentAttempt()` parameter. It also needs a business key, which is a key written in the decorator:
-   * `@Idempotent('payment:<id>')`. Default false.
+   * stored while the call is unfinished, so pass ids.
+   *
+   * The method must be in a singleton service, and have a `@CurrentAttempt()` parameter. It also needs a business key,
+   * which is a key written in the decorator: `@Idempotent('payment:<id>')`. Default false.
    */
   readonly recover?: boolean;
   /**
@@ -61,8 +62,9 @@ export interface IdempotentOptions extends Omit<
   readonly caller?: 'anybody' | UserFunction<string | number | undefined>;
   /**
    * Declares that another method has the same key template on purpose, such as `'order:<id>'`. For each key, only the
-   * method that is called first then runs, and the other replays its result. Set it on both methods. Without it, the
-   * boot warns with `BUSINESS_KEY_SHARED`, or fails under `strict`. Default false.
+   * method that is called first then runs, and the other replays its result. Set it on both methods.
+   *
+   * Without it, the boot warns with `BUSINESS_KEY_SHARED`, or fails under `strict`. Default false.
    */
   readonly sharedKey?: boolean;
   /**

@@ -26,9 +26,10 @@ export interface SqlDatabaseOptions {
   /** PostgreSQL only: the schema of the tables. Default: `?schema=` in the URL, or else the `search_path`. */
   readonly schema?: string;
   /**
-   * Enables TLS for a URL, even if the URL does not ask for it. With a pool it throws, so configure TLS on the pool. It
-   * takes the options of `node:tls`: `{ ca }` for a private CA, and `{ cert, key }` for a client certificate. The
-   * values are PEM text, not paths. `{}` trusts Node's default CAs.
+   * Enables TLS for a URL, even if the URL does not ask for it.
+   *
+   * With a pool it throws, so configure TLS on the pool. It takes the options of `node:tls`: `{ ca }` for a private CA,
+   * and `{ cert, key }` for a client certificate. The values are PEM text, not paths. `{}` trusts Node's default CAs.
    */
   readonly tls?: ConnectionOptions;
   /**

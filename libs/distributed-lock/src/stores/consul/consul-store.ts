@@ -51,27 +51,34 @@ export interface ConsulStoreOptions {
   /** An ACL token with write access to `keyPrefix` and to sessions on the agent's node. */
   readonly token?: string;
   /**
-   * Enables TLS, also for an `http://` URL. It takes the options of `node:tls`: `{ ca }` for a private CA, and
-   * `{ cert, key }` for a client certificate. The values are PEM text, not paths. `{}` trusts Node's default CAs.
+   * Enables TLS, also for an `http://` URL.
+   *
+   * It takes the options of `node:tls`: `{ ca }` for a private CA, and `{ cert, key }` for a client certificate. The
+   * values are PEM text, not paths. `{}` trusts Node's default CAs.
    */
   readonly tls?: TlsOptions;
   /** The key prefix: letters, digits, `_`, `-` and `/`. Default `lock/`. */
   readonly keyPrefix?: string;
   /**
-   * How long a key stays locked after its holder's session has expired, in addition to the TTL. A normal release frees
-   * the key at once. The delay gives a holder that has lost its lock time to stop before the next one starts. Set it
-   * only if the work writes to a resource that cannot check fencing tokens. Default 0, at most 60 000.
+   * How long a key stays locked after its holder's session has expired, in addition to the TTL.
+   *
+   * A normal release frees the key at once. The delay gives a holder that has lost its lock time to stop before the
+   * next one starts. Set it only if the work writes to a resource that cannot check fencing tokens. Default 0, at most
+   * 60 000.
    */
   readonly lockDelayMs?: number;
   /**
-   * The connection limit of this process, at least 2. A Consul agent normally accepts 200 connections from one host, so
-   * lower it if more than ten processes share a host. Default 20.
+   * The connection limit of this process, at least 2.
+   *
+   * A Consul agent normally accepts 200 connections from one host, so lower it if more than ten processes share a host.
+   * Default 20.
    */
   readonly maxConnections?: number;
   /**
    * Added to every fencing token. After a move from another store or a restore, set it above the highest earlier token,
-   * or your database rejects the writes of new owners as stale. With fenced tables, `SELECT max(token) FROM lock_fence`
-   * shows that token. Default 0.
+   * or your database rejects the writes of new owners as stale.
+   *
+   * With fenced tables, `SELECT max(token) FROM lock_fence` shows that token. Default 0.
    */
   readonly tokenOffset?: number;
 }

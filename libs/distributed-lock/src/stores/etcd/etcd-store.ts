@@ -37,14 +37,17 @@ export interface EtcdStoreOptions {
   /** The `{ username, password }` of a user with read and write access to `keyPrefix`. */
   readonly auth?: EtcdCredentials;
   /**
-   * Enables TLS, also for an `http://` URL. It takes the options of `node:tls`: `{ ca }` for a private CA, and
-   * `{ cert, key }` for a client certificate. The values are PEM text, not paths. `{}` trusts Node's default CAs.
+   * Enables TLS, also for an `http://` URL.
+   *
+   * It takes the options of `node:tls`: `{ ca }` for a private CA, and `{ cert, key }` for a client certificate. The
+   * values are PEM text, not paths. `{}` trusts Node's default CAs.
    */
   readonly tls?: TlsOptions;
   /**
    * Added to every fencing token. After a move from another store or a restore, set it above the highest earlier token,
-   * or your database rejects the writes of new owners as stale. With fenced tables, `SELECT max(token) FROM lock_fence`
-   * shows that token. Default 0.
+   * or your database rejects the writes of new owners as stale.
+   *
+   * With fenced tables, `SELECT max(token) FROM lock_fence` shows that token. Default 0.
    */
   readonly tokenOffset?: number;
 }

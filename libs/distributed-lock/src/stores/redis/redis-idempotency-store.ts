@@ -48,8 +48,9 @@ import {
 
 interface RecordKeyPrefix {
   /**
-   * The prefix of the store's Redis keys. If your `client` has a `keyPrefix` too, that one comes first. Default
-   * `idempotency:`.
+   * The prefix of the store's Redis keys.
+   *
+   * If your `client` has a `keyPrefix` too, that one comes first. Default `idempotency:`.
    */
   readonly keyPrefix?: string;
 }

@@ -52,8 +52,9 @@ import { queueBeside, queueInMessage, updateWaitQueue } from './wait-queue.js';
 
 interface RedisStoreSettings {
   /**
-   * The prefix of the store's Redis keys. If your `client` has a `keyPrefix` too, that one comes first. Default
-   * `lock:`.
+   * The prefix of the store's Redis keys.
+   *
+   * If your `client` has a `keyPrefix` too, that one comes first. Default `lock:`.
    */
   readonly keyPrefix?: string;
   /**

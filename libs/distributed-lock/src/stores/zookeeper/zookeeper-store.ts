@@ -53,20 +53,24 @@ export interface ZooKeeperStoreOptions {
    */
   readonly auth?: ZkAuth;
   /**
-   * Enables TLS. Each entry of `hosts` must then have the server's `secureClientPort`. It takes the options of
-   * `node:tls`: `{ ca }` for a private CA, and `{ cert, key }` for a client certificate. The values are PEM text, not
-   * paths. `{}` trusts Node's default CAs.
+   * Enables TLS. Each entry of `hosts` must then have the server's `secureClientPort`.
+   *
+   * It takes the options of `node:tls`: `{ ca }` for a private CA, and `{ cert, key }` for a client certificate. The
+   * values are PEM text, not paths. `{}` trusts Node's default CAs.
    */
   readonly tls?: ConnectionOptions;
   /**
-   * The connection limit of this process, at least 1. A ZooKeeper server normally accepts 60 connections from one host,
-   * so lower it if more than three processes share a host. Default 20.
+   * The connection limit of this process, at least 1.
+   *
+   * A ZooKeeper server normally accepts 60 connections from one host, so lower it if more than three processes share a
+   * host. Default 20.
    */
   readonly maxConnections?: number;
   /**
    * Added to every fencing token. After a move from another store or a restore, set it above the highest earlier token,
-   * or your database rejects the writes of new owners as stale. With fenced tables, `SELECT max(token) FROM lock_fence`
-   * shows that token. Default 0.
+   * or your database rejects the writes of new owners as stale.
+   *
+   * With fenced tables, `SELECT max(token) FROM lock_fence` shows that token. Default 0.
    */
   readonly tokenOffset?: number;
 }

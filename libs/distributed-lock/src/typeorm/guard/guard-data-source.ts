@@ -94,7 +94,9 @@ export interface GuardOptions {
   /**
    * `'enforce'` (default) rejects unsafe writes of `@FencedBy` entities. `'observe'` lets them pass, and reports them
    * in the log, on the dashboard and as `guard-violation` events. Use it to find the code that lacks a lock before you
-   * enforce. While you observe, a write costs up to two more reads, and `idleLimitMs` defaults to `false`.
+   * enforce.
+   *
+   * While you observe, a write costs up to two more reads, and `idleLimitMs` defaults to `false`.
    */
   readonly mode?: 'enforce' | 'observe';
   /**
@@ -158,9 +160,10 @@ export interface GuardOptions {
    */
   readonly idleLimitMs?: number | false;
   /**
-   * The connection limit of the separate pool that writes fencing tokens to the database. One connection is usually
-   * enough. A new owner occupies a further one while it waits for an open transaction of the previous owner. Raise the
-   * limit only if many locks wait like that at once. Default 10.
+   * The connection limit of the separate pool that writes fencing tokens to the database.
+   *
+   * One connection is usually enough. A new owner occupies a further one while it waits for an open transaction of the
+   * previous owner. Raise the limit only if many locks wait like that at once. Default 10.
    */
   readonly poolSize?: number;
   /**
@@ -184,8 +187,10 @@ export interface GuardOptions {
   readonly preparedStatements?: boolean;
   /**
    * Saves two round trips on PostgreSQL, MariaDB and MySQL: if a `save()` of a fenced entity needs only one UPDATE, it
-   * is sent without BEGIN and COMMIT, as `update()` is. The transaction stays if code of yours runs inside it after the
-   * UPDATE, such as an entity listener. Set `false` if you rely on each `save()` having a transaction. Default true.
+   * is sent without BEGIN and COMMIT, as `update()` is.
+   *
+   * The transaction stays if code of yours runs inside it after the UPDATE, such as an entity listener. Set `false` if
+   * you rely on each `save()` having a transaction. Default true.
    */
   readonly singleStatementSave?: boolean;
   /**

@@ -113,8 +113,10 @@ export function freeRows<E extends ObjectLiteral>(
 export interface LeaseBatchOptions<E extends ObjectLiteral> extends BatchChoice<E>, DataSourceChoice {
   /**
    * How long the returned rows are reserved for this worker. After that, another worker may take them. The time is not
-   * renewed automatically. If a returned job takes longer, call `job.extend()` before the time is up, which reserves
-   * its row for another `ttlMs`.
+   * renewed automatically.
+   *
+   * If a returned job takes longer, call `job.extend()` before the time is up, which reserves its row for another
+   * `ttlMs`.
    */
   readonly ttlMs: number;
 }

@@ -18,9 +18,10 @@ import { guardOf } from '../guard/index.js';
 /** The lock wait timeout of a primitive, in milliseconds. */
 export interface TimeoutOption {
   /**
-   * How long to wait for a database lock before the call fails with `LOCK_TIMEOUT`. 0 tries once. MariaDB and MySQL
-   * round up to whole seconds, and MySQL waits at least one second. The wait for a pool connection is limited to
-   * `timeoutMs` or one second, whichever is longer. Default 5 000.
+   * How long to wait for a database lock before the call fails with `LOCK_TIMEOUT`. 0 tries once.
+   *
+   * MariaDB and MySQL round up to whole seconds, and MySQL waits at least one second. The wait for a pool connection is
+   * limited to `timeoutMs` or one second, whichever is longer. Default 5 000.
    */
   readonly timeoutMs?: number;
 }

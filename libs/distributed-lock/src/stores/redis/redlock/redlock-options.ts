@@ -21,7 +21,9 @@ interface RedlockSettings {
   readonly allowEviction?: boolean;
   /**
    * Enables TLS to all `urls`, with these options of `node:tls`: `{ ca }` for a private CA, and `{ cert, key }` for a
-   * client certificate. The values are PEM text, not paths. `{}` trusts Node's default CAs.
+   * client certificate.
+   *
+   * The values are PEM text, not paths. `{}` trusts Node's default CAs.
    */
   readonly tls?: ConnectionOptions;
 }

@@ -28,8 +28,9 @@ export interface RedisAddress {
 export type RedisTarget = RedisTopology & {
   /**
    * Enables TLS on every connection, including those to sentinels, with these options of `node:tls`: `{ ca }` for a
-   * private CA, and `{ cert, key }` for a client certificate. The values are PEM text, not paths. `{}` trusts Node's
-   * default CAs.
+   * private CA, and `{ cert, key }` for a client certificate.
+   *
+   * The values are PEM text, not paths. `{}` trusts Node's default CAs.
    */
   readonly tls?: ConnectionOptions;
 };
@@ -62,10 +63,11 @@ type RedisTopology =
       /** The master name configured in Sentinel. */
       readonly name: string;
       /**
-       * The login and TLS for the data nodes of `sentinels` or `cluster`: `{ username, password, tls }`. With Sentinel,
-       * it also takes the database number `db`, and `sentinelUsername`, `sentinelPassword` and `sentinelTls` for the
-       * sentinels. Both TLS fields take the same values as the store's `tls` option, which overrides them where both
-       * set a value.
+       * The login and TLS for the data nodes of `sentinels` or `cluster`: `{ username, password, tls }`.
+       *
+       * With Sentinel, it also takes the database number `db`, and `sentinelUsername`, `sentinelPassword` and
+       * `sentinelTls` for the sentinels. Both TLS fields take the same values as the store's `tls` option, which
+       * overrides them where both set a value.
        */
       readonly access?: RedisAccess;
       readonly client?: undefined;

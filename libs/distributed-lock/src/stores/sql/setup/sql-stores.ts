@@ -11,8 +11,9 @@ import { advisoryLockStore, namedLockStore } from '../session-locks/index.js';
 /** Options of {@link sqlStore}. */
 export interface SqlStoreOptions {
   /**
-   * A URL, your pool of `pg` or `mysql2`, or the result of `sqlDatabase()`. The store copies the settings of a pool,
-   * and opens its own connections. It neither uses nor closes your pool.
+   * A URL, your pool of `pg` or `mysql2`, or the result of `sqlDatabase()`.
+   *
+   * The store copies the settings of a pool, and opens its own connections. It neither uses nor closes your pool.
    */
   readonly database: SqlSource;
   /** The table of leases and tokens. Default `lock_lease`. */
