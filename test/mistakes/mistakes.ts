@@ -1,5 +1,6 @@
 import type { SourceChange } from '../../simulation/load-world.js';
 import { JOB_MISTAKES } from './job-mistakes.js';
+import { PERMIT_MISTAKES } from './permit-mistakes.js';
 import { STEP_MISTAKES } from './step-mistakes.js';
 
 /** A mistake in SQL, the guard or a store, and the test that finds it. Those in the core are in simulation/mistakes.ts. */
@@ -41,6 +42,7 @@ const EARLY_READS = {
 };
 
 export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
+  ...PERMIT_MISTAKES,
   ...STEP_MISTAKES,
   ...JOB_MISTAKES,
   {

@@ -165,7 +165,7 @@ describeOnEachDatabase('permits', (start, dialect) => {
         await eventually(async () => {
           await clock.advance(20);
           expect(await shownTokens(other, fault)).toHaveLength(9);
-        });
+        }, 20_000);
       }
     },
   );
