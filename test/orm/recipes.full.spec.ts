@@ -109,7 +109,11 @@ describeOnDatabases(['postgres'], 'the recipes', () => {
     ['the rollback', "'ROLLBACK'", "'COMMIT'", ['rolls back']],
     ['the error', 'throw error;', '', ['rolls back', 'passes parameters', 'rejects if the server']],
   ])('show an adapter in which the conformance suite finds %s missing', async (_name, from, to, expected) => {
-    const load = write(GUIDE.map((one) => ({ ...one, code: one.code.replace(from, to) })));
+    const load = write(
+      stepsOf('docs/reference/extending.md')
+        .flat()
+        .map((one) => ({ ...one, code: one.code.replace(from, to) })),
+    );
     const pool = new pg.Pool({ connectionString: bank.url, max: 2 });
     bank.afterTest(() => pool.end());
     const adapter = (await load('runner-adapter')).runnerAdapter(pool);
