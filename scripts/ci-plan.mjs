@@ -5,6 +5,7 @@ import { createHash } from 'node:crypto';
 export const ALWAYS = [
   'test/architecture',
   'test/compatibility',
+  'test/newest',
   'test/orm',
   'test/packaging/nest-versions.full.spec.ts',
   'test/packaging/tracing-agents.full.spec.ts',

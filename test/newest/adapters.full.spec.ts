@@ -1,0 +1,24 @@
+import type * as Contract from '../orm/contract.js';
+import type * as Libraries from '../orm/libraries.js';
+import type * as Rules from '../orm/transaction-rules.js';
+import { describeWithNewest, include } from './releases.js';
+
+describeWithNewest(['kysely', 'kysely-postgres-js', 'postgres', 'mysql2', 'mariadb'], () => {
+  const { adapterContract } = jest.requireActual<typeof Contract>('../orm/contract');
+  const { driver, LIBRARIES } = jest.requireActual<typeof Libraries>('../orm/libraries');
+  const { innerCalls, endedSessions } = jest.requireActual<typeof Rules>('../orm/transaction-rules');
+
+  for (const [name, kind] of [
+    ['Kysely', 'postgres'],
+    ['Kysely', 'mariadb'],
+    ['Kysely over postgres.js', 'postgres'],
+    ['Drizzle over postgres.js', 'postgres'],
+    ['Sequelize', 'mariadb'],
+    ['the driver', 'mysql'],
+  ] as const) {
+    const library = LIBRARIES[name] ?? driver;
+    adapterContract(name, library, [kind]);
+    if (kind === 'postgres') adapterContract(name, library, [kind], [innerCalls, endedSessions]);
+  }
+  include('orm/kysely-statements');
+});

@@ -1,0 +1,5 @@
+import { describeWithNewest, include } from './releases.js';
+
+describeWithNewest(['ioredis'], () =>
+  include('stores/redis/conformance', 'stores/redis/conformance-idempotency', 'stores/redis/server'),
+);
