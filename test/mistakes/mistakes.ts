@@ -2,6 +2,7 @@ import type { SourceChange } from '../../simulation/load-world.js';
 import { JOB_MISTAKES } from './job-mistakes.js';
 import { PERMIT_MISTAKES } from './permit-mistakes.js';
 import { STEP_MISTAKES } from './step-mistakes.js';
+import { TRIGGER_MISTAKES } from './trigger-mistakes.js';
 
 /** A mistake in SQL, the guard or a store, and the test that finds it. Those in the core are in simulation/mistakes.ts. */
 export interface PlantedMistake extends SourceChange {
@@ -45,6 +46,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   ...PERMIT_MISTAKES,
   ...STEP_MISTAKES,
   ...JOB_MISTAKES,
+  ...TRIGGER_MISTAKES,
   {
     name: 'a call runs unprotected although it has seen its record',
     file: 'idempotency/claims/claiming.ts',

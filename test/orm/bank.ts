@@ -84,7 +84,12 @@ export class Bank {
     const events: LockEvent[] = [];
     locks.events.subscribe((event) => events.push(event));
     const store = sqlIdempotencyStore({ database: sqlDatabase(recordsUrl, { createTables: true }) });
-    const idempotency = new IdempotencyService({ store, fences: locks.fences, strict: locks.strict.version });
+    const idempotency = new IdempotencyService({
+      store,
+      namespace: service?.namespace,
+      fences: locks.fences,
+      strict: locks.strict.version,
+    });
     const client = await this.library(clientUrl, this.kind, poolSize);
     this.afterTest(() => Promise.all([locks.close(0), idempotency.close({ graceMs: 0 }), client.close()]));
     const database = sqlDatabase(this.url, { createTables: true });

@@ -5,6 +5,7 @@ import { startProxy } from '../support/servers/tcp-proxy.js';
 import { untilSessionsWait } from '../support/waiting-sessions.js';
 import { acquireShort, Bank, deposit, gate, urlOf } from './bank.js';
 import type { Library } from './libraries.js';
+import { writeTrigger } from './write-trigger/contract.js';
 
 const ROLLED_BACK = { name: 'RolledBackAtCommitError' };
 const DECLINED = new Error('declined');
@@ -14,7 +15,8 @@ export function adapterContract(
   name: string,
   library: Library,
   kinds: readonly DatabaseKind[],
-  parts = [conformance, transactions, idempotentCalls, pausedOwners],
+  // The trigger stays installed, so its part is last.
+  parts = [conformance, transactions, idempotentCalls, pausedOwners, writeTrigger],
 ): void {
   describeOnDatabases(kinds, `fenced transactions with ${name}`, (_start, _dialect, kind) => {
     const bank = new Bank(kind, library);

@@ -7,8 +7,9 @@ import { startStopping } from '../support/processes/stopping-process.js';
 import { Bank } from './bank.js';
 import type { FrozenOrder, Moment } from './frozen-process.js';
 import { driver, LIBRARIES, runsOn } from './libraries.js';
+import { install } from './write-trigger/outcome.js';
 
-const MOMENTS: readonly Moment[] = ['before', 'inside', 'at the end'];
+const MOMENTS: readonly Moment[] = ['before', 'inside', 'at the end', 'without tx'];
 const KINDS = ['postgres', 'mariadb', 'mysql'] as const;
 
 describeOnDatabases(KINDS, 'two processes with each library', (_start, _dialect, kind) => {
@@ -40,6 +41,13 @@ describeOnDatabases(KINDS, 'two processes with each library', (_start, _dialect,
         frozen: await Promise.all(MOMENTS.map(async (moment) => ({ moment, id: await newId() }))),
       })),
     );
+    // The trigger stops only the write without tx. It accepts the others, which the fence must stop.
+    await bank.admin.query('ALTER TABLE account ADD library_id int');
+    for (const [i, { shared, frozen }] of libraries.entries()) {
+      const ids = [shared, ...frozen.map(({ id }) => id)];
+      await bank.admin.query(`UPDATE account SET library_id = ${i} WHERE id IN (${ids.join()})`);
+    }
+    await install(bank, 'account', { key: 'account:<library_id>:<id>' });
     const [owner, other] = [start(libraries), start(libraries.map((one) => ({ ...one, frozen: [] })))];
     await Promise.all([owner.stopped(), other.finish()]);
 
@@ -54,7 +62,7 @@ describeOnDatabases(KINDS, 'two processes with each library', (_start, _dialect,
           frozen: await Promise.all(frozen.map(({ id }) => read(i, id))),
         })),
       );
-    const expected = names.map((name) => ({ name, shared: 20, frozen: [0, 0, 0] }));
+    const expected = names.map((name) => ({ name, shared: 20, frozen: MOMENTS.map(() => 0) }));
     expect(await balances()).toEqual(expected);
     expect(await owner.finish()).toEqual(Array(names.length * MOMENTS.length).fill('rejected'));
     expect(await balances()).toEqual(expected);

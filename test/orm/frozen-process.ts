@@ -1,4 +1,4 @@
-/* A replica with each library. It deposits, and then stops itself in three transactions of each. frozen-process.full.spec.ts starts it. */
+/* A replica with each library. It deposits, and then stops itself in four calls of each. frozen-process.full.spec.ts starts it. */
 import { LockService } from 'nestjs-distributed-lock';
 import { FencedDatabase, type TransactionAdapter } from 'nestjs-distributed-lock/orm';
 import { sqlStore } from 'nestjs-distributed-lock/sql';
@@ -7,7 +7,7 @@ import type { DatabaseKind } from '../support/databases.js';
 import { NEWEST_STRICT } from '../support/strict.js';
 import { type Client, driver, LIBRARIES, type MikroOrmClient } from './libraries.js';
 
-export type Moment = 'before' | 'inside' | 'at the end';
+export type Moment = 'before' | 'inside' | 'at the end' | 'without tx';
 
 export interface FrozenOrder {
   readonly url: string;
@@ -71,8 +71,9 @@ for (const [i, { name, ...accounts }] of libraries.entries()) {
   await db.open();
   const deposit = (id: number, moment?: Moment) =>
     locks.withLock(`account:${i}:${id}`, async () => {
+      if (moment === 'without tx') return freeze().then(() => client.write(client.main, id, 1));
       if (moment === 'before') await freeze();
-      await db.transaction(async (tx) => {
+      return db.transaction(async (tx) => {
         const write = await read(client, tx, id);
         if (moment === 'inside') await freeze();
         await write();

@@ -14,6 +14,7 @@ import { describeOnDatabases } from '../support/databases.js';
 import { Bank } from './bank.js';
 import { driver } from './libraries.js';
 import { mikroOrm7File } from './mikro-orm-7.js';
+import { install } from './write-trigger/outcome.js';
 
 const GUIDE = stepsOf('docs/fencing/other-orms.md').at(-1)!;
 const recipe = (name: string, step = 0) => stepsOf(`docs/fencing/${name}.md`)[step]!;
@@ -43,6 +44,7 @@ describeOnDatabases(['postgres'], 'the recipes', () => {
       ['app.module', 'accounts', 'database'].map(load),
     );
     await bank.replica(); // creates the fence table
+    await install(bank, 'account', { key: 'account:<id>' });
     const { id, key, balance } = await bank.account();
     @Controller()
     class Deposits {

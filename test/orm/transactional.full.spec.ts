@@ -23,11 +23,13 @@ import {
   FencedDatabase,
   FencedTransactionalAdapter,
   type FencedTransactionalOptions,
+  removeWriteTriggerSql,
 } from 'nestjs-distributed-lock/orm';
 
 import { describeOnDatabases } from '../support/databases.js';
 import { Bank, deposit, gate } from './bank.js';
 import { type Client, driver, drizzle, kysely, type Library, prisma } from './libraries.js';
+import { install, outcomeOf } from './write-trigger/outcome.js';
 
 type Adapter = FencedTransactionalAdapter<unknown>;
 type Work = () => Promise<unknown>;
@@ -162,7 +164,7 @@ for (const [name, library] of Object.entries({
   Drizzle: drizzle,
   Prisma: prisma,
 }))
-  describeOnDatabases(['postgres', 'mariadb'], `@Transactional() with ${name}`, (_start, _dialect, kind) => {
+  describeOnDatabases(['postgres', 'mariadb'], `@Transactional() with ${name}`, (_start, dialect, kind) => {
     const bank = new Bank(kind, library);
     let app: Awaited<ReturnType<typeof startApplication>>;
     beforeEach(async () => void (app = await startApplication(bank, library)));
@@ -184,6 +186,24 @@ for (const [name, library] of Object.entries({
         expect(await balance()).toBe(0);
       },
     );
+
+    it('passes the write trigger only under the lock', async () => {
+      await install(bank, 'account', { key: 'account:<id>' });
+      bank.afterTest(async () => {
+        for (const sql of removeWriteTriggerSql(dialect, 'account')) await bank.admin.query(sql);
+      });
+      const { id, balance } = await bank.account();
+      await app.accounts.lockFirst(id);
+      await app.accounts.transactionFirst(id);
+      await app.accounts.fee(id);
+      await app.host.withTransaction(READ_COMMITTED, async () => {
+        const undone = app.host.withTransaction(Propagation.Nested, () => app.accounts.locked(id).then(fail));
+        await expect(undone).rejects.toBe(FAILURE);
+        await app.accounts.locked(id);
+      });
+      expect(await outcomeOf(app.accounts.unlocked(id))).toBe('rejected');
+      expect(await balance()).toBe(1 + 1 - 5 + 1);
+    });
 
     it('rejects a stale owner', async () => {
       const { id, key, balance } = await bank.account();

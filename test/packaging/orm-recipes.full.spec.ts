@@ -215,6 +215,8 @@ describeWithServers(['postgres', 'redis'], 'a new Nest project with the packed l
         await admin.query(
           'CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL); INSERT INTO account VALUES (1, 0)',
         );
+        const trigger = ['schema', 'postgres', '--trigger', 'account', '--key', 'account:<id>'];
+        await admin.query(run(process.execPath, [`node_modules/.bin/${NAME}`, ...trigger], project));
         const printed = run(process.execPath, [`dist/${folder}/src/main.js`], project, {
           DATABASE_URL: database.place,
           LOCK_STORE: redis?.url ?? database.place,

@@ -6,7 +6,7 @@ import {
   unfenced,
 } from 'nestjs-distributed-lock/typeorm';
 
-import { describeOnEachDatabase } from '../support/databases.js';
+import { describeOnDatabases, describeOnEachDatabase } from '../support/databases.js';
 import { Invoice, InvoiceLine } from '../support/invoices.js';
 import { outsiderOf, type Outsider } from './outsiders.js';
 import { empty, Owners, seed, type Owner } from '../support/owners.js';
@@ -211,5 +211,26 @@ describeOnEachDatabase('The trigger against writes from outside', (start, dialec
     for (const sql of removeWriteTriggerSql(dialect, 'invoice')) await outsider.run(sql);
     await outsider.run(`UPDATE invoice SET paid = 9 WHERE id = '${id}'`);
     expect(await row()).toMatchObject({ paid: 9 });
+  });
+});
+
+describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'installWriteTrigger() with a key', (start) => {
+  let owners: Owners;
+  beforeAll(async () => void (owners = await Owners.on(await start())));
+  afterAll(() => owners.stop());
+
+  it('accepts the guard, and rejects a DataSource without it', async () => {
+    const [owner, plain] = [await owners.add(), await owners.add({ plain: true })];
+    const runner = plain.dataSource.createQueryRunner();
+    await installWriteTrigger(runner, 'invoice', { key: 'invoice:<id>', inserts: true });
+    await runner.release();
+    await seed(owner, '1');
+    const pay = (by: Owner) => by.repository(Invoice).increment({ id: '1' }, 'paid', 1);
+    const lease = await owners.hold(owner, 'invoice:1');
+    await lease.run(() => pay(owner));
+    await lease.release();
+    await unfenced('repair', () => pay(owner));
+    await expect(pay(plain)).rejects.toThrow('UNFENCED_WRITE');
+    expect(await plain.repository(Invoice).findOneBy({ id: '1' })).toMatchObject({ paid: 2 });
   });
 });

@@ -2,14 +2,17 @@
 
 import type { Dialect } from '../sql/index.js';
 
+/** The empty migrations of Prisma and drizzle-kit end in a comment, which swallows the first line that is appended. */
+const TITLE = '-- The write trigger of nestjs-distributed-lock\n';
 /** drizzle-kit sends the text between two of these as one statement. To all others it is a comment. */
 const BREAKPOINT = '-- --> statement-breakpoint';
 
 export function triggerScript(dialect: Dialect, statements: readonly string[]): string {
-  if (dialect !== 'mysql') return statements.map((sql) => `${sql};`).join('\n\n');
-  return statements
-    .map((sql) => (sql.includes(';') ? `${delimiter('%%')} ${sql} ${delimiter(';')};` : `${sql};`))
-    .join(`\n${BREAKPOINT}\n`);
+  if (dialect !== 'mysql') return TITLE + statements.map((sql) => `${sql};`).join('\n\n');
+  const whole = statements.map((sql) =>
+    sql.includes(';') ? `${delimiter('%%')} ${sql} ${delimiter(';')};` : `${sql};`,
+  );
+  return TITLE + whole.join(`\n${BREAKPOINT}\n`);
 }
 
 /**

@@ -48,7 +48,7 @@ function onPostgres(table: TableName): string[] {
       'for FencedDatabase, install the trigger with a key; '
       'for a manual repair, remove the trigger first: see node_modules/nestjs-distributed-lock/docs/write-trigger.md.';`;
   return [
-    createPostgresFunction(table, body),
+    createPostgresFunction(table, `$lock$\nBEGIN\n  ${body}\nEND $lock$`),
     `CREATE TRIGGER ${triggerName('postgres', table, 'ROWS')} BEFORE UPDATE OR DELETE ON ${table.quoted} FOR EACH ROW ${unmarked}`,
     `CREATE TRIGGER ${triggerName('postgres', table, 'TRUNCATE')} BEFORE TRUNCATE ON ${table.quoted} FOR EACH STATEMENT ${unmarked}`,
   ];

@@ -58,12 +58,17 @@ function onPostgres(table: TableName, trigger: KeyedTrigger): string[] {
     `CREATE TRIGGER ${triggerName('postgres', table, verb)} BEFORE ${verb} ON ${table.quoted} FOR EACH ${each} ` +
     `WHEN (\n  ${when}\n) EXECUTE FUNCTION ${postgresFunction(table)}`;
   return [
-    createPostgresFunction(table, trigger.observe ? observing : rejecting),
+    createPostgresFunction(table, quotedBody(trigger.observe ? observing : rejecting)),
     ...rowConditions('postgres', trigger).map(([verb, when]) =>
       create(verb, 'ROW', `${when}\n  AND ${isChecked}`),
     ),
     create('TRUNCATE', 'STATEMENT', isChecked),
   ];
+}
+
+/** Has no semicolon, because some migration tools split a script at each one, even inside dollar quotes. */
+function quotedBody(statements: string): string {
+  return `E'BEGIN\n  ${statements.replace(/['\\]/g, '$&$&').replaceAll(';', '\\x3b')}\nEND'`;
 }
 
 function onMysql(table: TableName, trigger: KeyedTrigger): string[] {

@@ -29,9 +29,8 @@ export function postgresFunction(table: TableName): string {
   return `${table.beside(derivedName('lock_guard', table.name))}()`;
 }
 
-/** @param body must have no text of the application, except through `textLiteral()` */
-export function createPostgresFunction(table: TableName, body: string): string {
-  return `CREATE OR REPLACE FUNCTION ${postgresFunction(table)} RETURNS trigger LANGUAGE plpgsql AS $lock$\nBEGIN\n  ${body}\nEND $lock$`;
+export function createPostgresFunction(table: TableName, quotedBody: string): string {
+  return `CREATE OR REPLACE FUNCTION ${postgresFunction(table)} RETURNS trigger LANGUAGE plpgsql AS ${quotedBody}`;
 }
 
 /** MySQL and MariaDB need one trigger for each kind of statement. */
