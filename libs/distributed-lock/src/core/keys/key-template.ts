@@ -14,9 +14,11 @@ import {
 } from './key-text.js';
 import { isUnsafeNumber, noteRendered } from './unsafe-numbers.js';
 
+const BSON_UUID_SUBTYPE = 4;
+
 /**
  * A value for `<name>` in a key. Strings must not be empty, numbers must be finite. 1 and '1' give the same
- * key, and so do a MongoDB `ObjectId` and its hex string.
+ * key, and so do a MongoDB `ObjectId` or `UUID` and its string.
  */
 export type KeyPart = string | number | bigint | boolean | { toHexString(): string };
 
@@ -109,11 +111,11 @@ function renderValue(
   value: unknown,
   spelling?: 'verbatim',
 ): string {
-  const text = textOf(isObjectId(value) ? value.toHexString() : value);
+  const text = textOf(isObjectId(value) || isBsonUuid(value) ? value.toHexString() : value);
   if (text === null || hasLoneSurrogate(text)) {
     throw new LockKeyInvalidError(
       `The lock key "${template.text}" needs a value for <${source}>, and got ${describeValue(value)}. ` +
-        'The method did not run. Correct the placeholder, or pass a non-empty string, a finite number, a bigint, a boolean or an ObjectId.',
+        'The method did not run. Correct the placeholder, or pass a non-empty string, a finite number, a bigint, a boolean, a UUID or an ObjectId.',
     );
   }
   return escapeValue(spelling && typeof value === 'string' ? value : text);
@@ -124,6 +126,13 @@ export function isObjectId(value: unknown): value is { toHexString(): string } {
   if (typeof value !== 'object' || value === null) return false;
   const { _bsontype: type, toHexString } = value as Record<string, unknown>;
   return (type === 'ObjectId' || type === 'ObjectID') && typeof toHexString === 'function';
+}
+
+/** Mongoose 9 returns such an object where Mongoose 8 returns its text, with dashes. */
+function isBsonUuid(value: unknown): value is { toHexString(): string } {
+  if (typeof value !== 'object' || value === null) return false;
+  const { _bsontype: type, sub_type: subtype, toHexString } = value as Record<string, unknown>;
+  return type === 'Binary' && subtype === BSON_UUID_SUBTYPE && typeof toHexString === 'function';
 }
 
 /** The normalized text of `value`, if `key` contains it other than as part of a longer number. Otherwise null. */

@@ -40,8 +40,8 @@ export function isList<One>(one: One | readonly One[]): one is readonly One[] {
  * Builds keys from a template such as `'invoice:<id>'`.
  *
  * Values are escaped: `<a>:<b>` of (`x:y`, `z`) and of (`x`, `y:z`) are two keys. A value that is undefined,
- * null, '', NaN or an object other than an `ObjectId` is rejected with `LOCK_KEY_INVALID`. So is a key of more than
- * 1,024 characters, which counts escapes, namespace and tenant.
+ * null, '', NaN or an object other than an `ObjectId` or a `UUID` is rejected with `LOCK_KEY_INVALID`. So is a key of
+ * more than 1,024 characters, which counts escapes, namespace and tenant.
  *
  * @example
  * const InvoiceKey = lockKey('invoice:<id>');
