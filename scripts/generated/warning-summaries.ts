@@ -12,6 +12,8 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   METHOD_REPLACED:
     'Another decorator has replaced the method. Ours works only if that one calls the original',
   METRICS_INCOMPLETE: 'A metric could not be recorded. Locks are not affected',
+  MONGODB_DATABASE_UNNAMED: 'A MongoDB URL names no database, so the store uses `test`',
+  MONGODB_KILL_REJECTED: "MongoDB does not let the next owner end a crashed owner's transaction",
   NEST_METADATA_UNKNOWN: 'This version of Nest stores the metadata of a decorator in an unknown way',
   OPTION_UNKNOWN: 'An option is unknown, and has no effect',
   OPTION_VALUE_INVALID: 'An option has an invalid value',

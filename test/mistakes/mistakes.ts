@@ -1,6 +1,7 @@
 import type { SourceChange } from '../../simulation/load-world.js';
 import { JOB_MISTAKES } from './job-mistakes.js';
 import { PERMIT_MISTAKES } from './permit-mistakes.js';
+import { MONGODB_MISTAKES } from './mongodb-mistakes.js';
 import { STEP_MISTAKES } from './step-mistakes.js';
 import { TRIGGER_MISTAKES } from './trigger-mistakes.js';
 
@@ -47,6 +48,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   ...STEP_MISTAKES,
   ...JOB_MISTAKES,
   ...TRIGGER_MISTAKES,
+  ...MONGODB_MISTAKES,
   {
     name: 'a call runs unprotected although it has seen its record',
     file: 'idempotency/claims/claiming.ts',

@@ -1,7 +1,14 @@
-import { type ClientSession, MongoClient } from 'mongodb';
+import { type ClientSession, MongoClient, type MongoClientOptions } from 'mongodb';
 import mongoose from 'mongoose';
-import { type Clock, type LockEvent, LockService } from 'nestjs-distributed-lock';
-import { FencedMongoDatabase, mongodbStore } from 'nestjs-distributed-lock/mongodb';
+import {
+  type Attempt,
+  type Clock,
+  IdempotencyService,
+  type LockEvent,
+  LockService,
+  type RunOnceOptions,
+} from 'nestjs-distributed-lock';
+import { FencedMongoDatabase, mongodbIdempotencyStore, mongodbStore } from 'nestjs-distributed-lock/mongodb';
 
 import { NEWEST_STRICT } from '../../support/strict.js';
 
@@ -15,9 +22,14 @@ interface Account {
 }
 
 /** One replica of an application, with connections of its own. */
-export async function openBank(url: string, layer: Layer = 'the driver', clock?: Clock) {
+export async function openBank(
+  url: string,
+  layer: Layer = 'the driver',
+  clock?: Clock,
+  driverOptions?: MongoClientOptions,
+) {
   const { database, client, load } = await (layer === 'the driver'
-    ? withDriver(url)
+    ? withDriver(url, driverOptions)
     : withMongoose(url, layer !== 'Mongoose'));
   const locks = new LockService({
     stores: { default: mongodbStore({ database }) },
@@ -32,6 +44,12 @@ export async function openBank(url: string, layer: Layer = 'the driver', clock?:
     keys: ['account:<id>'],
     locks,
   });
+  const calls = new IdempotencyService({
+    store: mongodbIdempotencyStore({ database }),
+    locks,
+    namespace: 'bank',
+    defaults: { leaseMs: 120_000 },
+  });
   await locks.open();
   await db.open();
   const transact = <T>(id: string, work: (session: ClientSession) => Promise<T>) =>
@@ -40,10 +58,20 @@ export async function openBank(url: string, layer: Layer = 'the driver', clock?:
     void (await (await load(id, session)).add(amount));
   const accounts = accountsOf(client);
   return {
-    ...{ client, locks, db, events, accounts, load, add, transact },
+    ...{ client, locks, calls, db, events, accounts, load, add, transact },
+    create: async (_id: string) => (await accounts.insertOne({ _id, balance: 0 })).insertedId,
+    /** The store forgets the lock, and its owner does not know. */
+    expire: (id: string) =>
+      client
+        .db()
+        .collection<{ _id: string }>('lock_lease')
+        .deleteOne({ _id: `account:${id}` }),
+    pay: <T>(id: string, work: (attempt: Attempt) => Promise<T>, options: RunOnceOptions<T> = {}) =>
+      calls.runOnce(`pay:${id}`, options, (attempt) => locks.withLock(`account:${id}`, () => work(attempt))),
     deposit: (id: string, amount: number) => transact(id, (session) => add(id, amount, session)),
     balanceOf: async (_id: string) => (await accounts.findOne({ _id }))?.balance,
     async close() {
+      await calls.close();
       await locks.close(0);
       await db.close();
       await client.close();
@@ -55,8 +83,8 @@ function accountsOf(client: MongoClient) {
   return client.db().collection<{ _id: string; balance: number }>('accounts');
 }
 
-async function withDriver(url: string) {
-  const client = await MongoClient.connect(url, { monitorCommands: true });
+async function withDriver(url: string, options?: MongoClientOptions) {
+  const client = await MongoClient.connect(url, { monitorCommands: true, ...options });
   const accounts = accountsOf(client);
   const load = async (_id: string, session: ClientSession): Promise<Account> => {
     const { balance } = (await accounts.findOne({ _id }, { session }))!;

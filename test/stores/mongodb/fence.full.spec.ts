@@ -1,7 +1,6 @@
 import { AsyncResource } from 'node:async_hooks';
 import { join } from 'node:path';
 
-import { Logger } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import fc from 'fast-check';
 import type { ClientSession, Document } from 'mongodb';
@@ -9,11 +8,11 @@ import mongoose from 'mongoose';
 import {
   AcceptFencingToken,
   DistributedLockModule,
-  IdempotencyService,
+  type IdempotencyService,
   LockService,
   memoryStore,
 } from 'nestjs-distributed-lock';
-import { FencedMongoDatabase, mongodbIdempotencyStore } from 'nestjs-distributed-lock/mongodb';
+import { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
 
 import { deferred } from '../../support/deferred.js';
 import { eventually } from '../../support/eventually.js';
@@ -28,6 +27,7 @@ import {
 } from '../../support/servers/index.js';
 import { type Bank, LAYERS, openBank } from './bank.js';
 import type { Order } from './frozen-process.js';
+import { watchWarnings } from './warnings.js';
 
 const failureOf = (call: Promise<unknown>) =>
   call.then(
@@ -41,12 +41,8 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
   let other: Bank;
   let [id, key, serial] = ['', '', 0];
 
-  async function newAccount(): Promise<string> {
-    return (await other.accounts.insertOne({ _id: String((serial += 1)), balance: 0 })).insertedId;
-  }
-
-  /** The store forgets the lock, and its owner does not know. */
-  const expire = () => other.client.db().collection<{ _id: string }>('lock_lease').deleteOne({ _id: key });
+  const newAccount = () => other.create(String((serial += 1)));
+  const expire = () => other.expire(id);
 
   async function failCommits(mode: unknown, data: Document): Promise<void> {
     opened.atEnd(() => set.admin({ configureFailPoint: 'failCommand', mode: 'off' }));
@@ -97,15 +93,9 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
 
     beforeAll(async () => {
       bank = await openBank(set.url, layer);
-      idempotency = new IdempotencyService({
-        store: mongodbIdempotencyStore({ database: bank.client }),
-        locks: bank.locks,
-      });
+      idempotency = bank.calls;
     });
-    afterAll(async () => {
-      await idempotency.close();
-      await bank.close();
-    });
+    afterAll(() => bank.close());
 
     it('books twenty concurrent deposits of two replicas', async () => {
       await Promise.all(Array.from({ length: 20 }, (_, i) => (i % 2 ? bank : other).deposit(id, 1)));
@@ -386,11 +376,7 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
 
   it('warns of a program with another namespace', async () => {
     jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'development' });
-    // Once a Nest application has booted in this process, warnings go to its logger.
-    const warnings = jest.fn();
-    jest.spyOn(process, 'emitWarning').mockImplementation(warnings);
-    jest.spyOn(Logger.prototype, 'warn').mockImplementation(warnings);
-    opened.atEnd(() => Promise.resolve(jest.restoreAllMocks()));
+    const warnings = watchWarnings(opened);
     const programs = ['api', 'worker'].map(
       (namespace) => new LockService({ stores: { default: memoryStore() }, namespace }),
     );
@@ -399,10 +385,7 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
       await new FencedMongoDatabase({ database: other.client.db(), keys: ['account:<id>'], locks }).open();
     }
     await programs[0]!.withLock(key, () => undefined);
-    await eventually(
-      () => expect(JSON.stringify(warnings.mock.calls)).toContain('NAMESPACES_DIFFER'),
-      20_000,
-    );
+    await eventually(() => expect(warnings()).toContain('NAMESPACES_DIFFER'), 20_000);
   });
 
   it('does not run without a matching lock, or with an option of SQL', async () => {

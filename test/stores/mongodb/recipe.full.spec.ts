@@ -1,7 +1,7 @@
 import { getModelToken } from '@nestjs/mongoose';
 import { Test } from '@nestjs/testing';
-import type { ClientSession, Model } from 'mongoose';
-import { DistributedLockModule, IdempotencyService, Idempotent, LockService } from 'nestjs-distributed-lock';
+import mongoose, { type ClientSession, type Model } from 'mongoose';
+import { DistributedLockModule, Idempotent, LockService } from 'nestjs-distributed-lock';
 import type { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
@@ -12,14 +12,17 @@ import { describeWithServers, startMongoReplicaSet } from '../../support/servers
 describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
   const opened = new Opened();
 
-  it('books each deposit once on two replicas, also after a crash and a rollback', async () => {
+  afterAll(() => void mongoose.set('transactionAsyncLocalStorage', false));
+
+  it('charges and credits each top-up once on two replicas, also after failures', async () => {
     process.env['MONGODB_URL'] = opened.server(await startMongoReplicaSet()).url;
-    // On a busy machine, twenty deposits can take longer than the default waitMs.
+    // On a busy machine, twenty calls can take longer than the default waitMs.
     const forRoot = DistributedLockModule.forRoot.bind(DistributedLockModule);
     const configured = jest
       .spyOn(DistributedLockModule, 'forRoot')
       .mockImplementationOnce((options) => forRoot({ ...options, defaults: { waitMs: 120_000 } }));
-    const { AppModule, Accounts, Database } = await exportsOf('docs/fencing/mongoose.md');
+    const { AppModule, Accounts, CardDeclined, Database, Gateway } =
+      await exportsOf('docs/fencing/mongoose.md');
     expect(configured).toHaveBeenCalledTimes(1);
     class Fees {
       @Idempotent('fee:<id>', { fingerprint: (id: string) => id })
@@ -27,6 +30,8 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
         await model.updateOne({ _id: id }, { $inc: { balance: -1 } }, { session });
       }
     }
+    const charged = jest.spyOn(Gateway.prototype, 'charge');
+    const receipt = jest.spyOn(Gateway.prototype, 'sendReceipt');
     const boot = async () => {
       const app = await Test.createTestingModule({ imports: [AppModule], providers: [Fees] }).compile();
       opened.atEnd(() => app.close());
@@ -38,13 +43,20 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
     const balance = async () => (await model.findById(id))?.balance;
 
     await Promise.all(
-      Array.from({ length: 20 }, (_, i) => (i % 2 ? one : other).get(Accounts).deposit(id, `d${i}`, 1)),
+      Array.from({ length: 20 }, (_, i) =>
+        (i % 2 ? one : other).get(Accounts).topUp(id, `r${i}`, 'tok_visa', 1),
+      ),
     );
     expect(await balance()).toBe(20);
 
-    // As after a crash between the commit and the record.
-    expect(await one.get(IdempotencyService).forget('deposit:d0')).toBe('forgotten');
-    await other.get(Accounts).deposit(id, 'd0', 1);
+    const topUp = (app: typeof one) => app.get(Accounts).topUp(id, 'retried', 'tok_visa', 100);
+    receipt.mockRejectedValueOnce(new Error('timed out'));
+    await expect(topUp(one)).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
+    expect(await topUp(other)).toMatchObject({ balance: 120 });
+    expect([await balance(), charged.mock.calls.length]).toEqual([120, 21]);
+    await expect(one.get(Accounts).topUp(id, 'declined', 'tok_declined', 5)).rejects.toThrow(CardDeclined);
+    await one.get(Accounts).spend(id, 100);
+    await expect(one.get(Accounts).spend(id, 100)).rejects.toThrow('Conflict');
     expect(await balance()).toBe(20);
 
     const db: FencedMongoDatabase<ClientSession> = one.get(Database);
@@ -58,6 +70,14 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
     await charge(String);
     await charge(String);
     expect(await balance()).toBe(19);
+
+    // The setup puts a query without the session into the transaction.
+    const forgetful = () =>
+      model.updateOne({ _id: id }, { balance: 0 }).then(() => Promise.reject(new Error('no')));
+    await expect(
+      one.get(LockService).withLock(`account:${id}`, () => db.transaction(forgetful)),
+    ).rejects.toThrow('no');
+    expect(await balance()).toBe(19);
   });
 });
 
@@ -66,8 +86,9 @@ describe('a unit test of the Mongoose recipe', () => {
 
   it('needs no server if it replaces Database', async () => {
     process.env['MONGODB_URL'] ??= 'mongodb://unused.invalid/bank'; // AppModule is loaded, and never started
-    const { Accounts, Database } = await exportsOf('docs/fencing/mongoose.md');
-    const [tx, session] = [{}, jest.fn(() => true)];
+    const { Accounts, Database, Gateway } = await exportsOf('docs/fencing/mongoose.md');
+    const [tx, account] = [{}, { balance: 5, save: jest.fn() }];
+    const session = jest.fn(() => ({ orFail: () => account }));
     const app = await Test.createTestingModule({
       providers: [
         Accounts,
@@ -75,12 +96,11 @@ describe('a unit test of the Mongoose recipe', () => {
           provide: Database,
           useValue: { transaction: async (work: (given: object) => unknown) => work(tx) },
         },
-        { provide: getModelToken('Account'), useValue: {} },
-        { provide: getModelToken('Deposit'), useValue: { exists: () => ({ session }) } },
+        Gateway,
+        { provide: getModelToken('Account'), useValue: { findById: () => ({ session }) } },
       ],
     }).compile();
-    await app.get(Accounts).deposit('7', 'd1', 1);
-    await app.get(Accounts).deposit('7', 'd1', 1);
-    expect(session.mock.calls).toEqual([[tx]]);
+    await app.get(Accounts).spend('7', 1);
+    expect([session.mock.calls, account.balance]).toEqual([[[tx]], 4]);
   });
 });

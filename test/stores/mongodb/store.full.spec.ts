@@ -28,6 +28,7 @@ import {
   type TestServer,
 } from '../../support/servers/index.js';
 import { NEWEST_STRICT } from '../../support/strict.js';
+import { watchWarnings } from './warnings.js';
 
 const TIMEOUT_MS = 30_000;
 
@@ -164,7 +165,7 @@ describeWithServers(['mongodb'], 'a standalone MongoDB', () => {
     expect([code, said.match(/need a replica set/g)?.length]).toEqual([1, 1]);
   });
 
-  it('rejects permits and transactional calls at boot, and attempt.transaction() before it runs', async () => {
+  it('rejects permits and transactional calls at boot, and attempt.transaction() without a FencedMongoDatabase', async () => {
     class Exports {
       @Locked('export', { permits: 2 })
       async run(): Promise<void> {}
@@ -178,7 +179,24 @@ describeWithServers(['mongodb'], 'a standalone MongoDB', () => {
     const call = (await boot())
       .get(IdempotencyService)
       .runOnce('booking:1', {}, ({ transaction }) => transaction('book', () => Promise.resolve()));
-    await expect(call).rejects.toThrow('not supported on MongoDB');
+    await expect(call).rejects.toThrow('provide a FencedMongoDatabase');
+  });
+
+  it('warns of a URL without a database, and its advice keeps the locks and the login', async () => {
+    await client.db('admin').command({ createUser: 'root', pwd: 'secret', roles: ['root'] });
+    const open = async (path: string) => {
+      const locks = opened.service(
+        mongodbStore({ database: `mongodb://root:secret@127.0.0.1:${server.port}${path}` }),
+      );
+      await locks.open();
+      return locks;
+    };
+    const warnings = watchWarnings(opened);
+    await (await open('/?appName=shop')).acquire('invoice:1');
+    await expect(open('/test')).rejects.toThrow('set authSource=admin');
+    const named = await open('/test?authSource=admin');
+    expect(warnings().match(/names no database/g)).toHaveLength(1);
+    expect(await named.tryAcquire('invoice:1')).toBeNull();
   });
 
   it.each([

@@ -200,6 +200,7 @@ export { markUnsent, wasUnsent } from './store/unsent.js';
 export {
   commandTimeoutMs,
   isUnresponsive,
+  countdown,
   ResponseTimeoutError,
   pause,
   promiseOf,

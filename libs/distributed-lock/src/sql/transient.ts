@@ -1,7 +1,7 @@
 // Classifies the errors of SQL drivers, and retries after the transient ones. The SQL stores, the fence and the TypeORM
 // guard use it.
 
-import { backoffMs, jittered, type BackoffPolicy } from '../core/index.js';
+import { countdown, backoffMs, jittered, type BackoffPolicy } from '../core/index.js';
 import { driverCode } from '../transaction/index.js';
 
 /**
@@ -30,15 +30,7 @@ export function isReadOnly(error: unknown): boolean {
   return READ_ONLY.test(driverCode(error));
 }
 
-export { driverCode };
-
-/**
- * Starts a countdown. The returned function gives the remaining milliseconds, which are negative after the timeout.
- */
-export function countdown(timeoutMs: number): () => number {
-  const endsAtMs = performance.now() + timeoutMs;
-  return () => endsAtMs - performance.now();
-}
+export { countdown, driverCode };
 
 /** An attempt sent nothing, because its time had run out. */
 export class NoTimeLeftError extends Error {}

@@ -262,3 +262,9 @@ export function retryBusyAfterMs(remainingMs: number | null, ttlMs: number): num
   if (remainingMs === null) return SOON_MS;
   return isUnresponsive(remainingMs, ttlMs) ? remainingMs : Math.min(remainingMs, SOON_MS);
 }
+
+/** Starts a countdown. The returned function gives the remaining milliseconds, which are negative after the timeout. */
+export function countdown(timeoutMs: number): () => number {
+  const endsAtMs = performance.now() + timeoutMs;
+  return () => endsAtMs - performance.now();
+}

@@ -45,6 +45,19 @@ export const SETUP_WARNINGS = {
     fix: 'Check the registry or meter that LockMetricsModule was given.',
     level: 'error',
   },
+  MONGODB_DATABASE_UNNAMED: {
+    message: ({ server }: Values<'server'>) =>
+      `The URL of ${server} names no database, so the store uses "test". Mongoose's dbName does not apply to it.`,
+    fix:
+      'In a new application, name your database in the URL. In a deployed one, write /test, because another database has none ' +
+      'of its locks and records. If the URL has a password and no authSource, also add authSource=admin.',
+  },
+  MONGODB_KILL_REJECTED: {
+    message: ({ why }: Values<'why'>) =>
+      `MongoDB rejected killSessions: ${why}. The transaction of a crashed owner blocks its key until the server ends it, ` +
+      'by default after 60 to 90 seconds.',
+    fix: 'Connect without serverApi.strict, to a server that allows this command.',
+  },
   NEST_METADATA_UNKNOWN: {
     message: ({ decorators, consequence }: Values<'decorators' | 'consequence'>) =>
       `This version of Nest stores ${decorators} in an unknown way. So ${consequence}.`,

@@ -22,10 +22,10 @@ interface Owner extends Omit<JournalPosition, 'version'> {
 }
 
 /**
- * The fields of `SavedCall` that record which refusals and errors the method has caught, and whether the call waits. A
- * change to them must reach the store before a transaction begins.
+ * The fields of `SavedCall` that record which refusals and errors the method has caught, whether the call waits, and
+ * where it has markers. A change to them must reach the store before a transaction begins.
  */
-const DECISIONS = ['afterRefusals', 'caughtErrors', 'afterErrors', 'waiting'] as const;
+const DECISIONS = ['afterRefusals', 'caughtErrors', 'afterErrors', 'waiting', 'usesAuxiliary'] as const;
 
 export class CallJournal implements CallState {
   call: SavedCall | undefined;
@@ -71,7 +71,7 @@ export class CallJournal implements CallState {
 
   /**
    * True if the store may be missing one of these local changes: the method has caught a refusal or a transaction
-   * error, or the call has stopped waiting for a retry or an operator.
+   * error, the call has stopped waiting for a retry or an operator, or it uses MongoDB for the first time.
    */
   get hasUnstoredDecision(): boolean {
     const [now, stored] = [this.call, this.#storedCall];

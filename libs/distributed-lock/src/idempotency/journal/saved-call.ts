@@ -136,6 +136,8 @@ export interface SavedCall {
   readonly recoveries: number;
   /** A transaction of the call has been committed, or may have been. */
   readonly mayHaveCommitted?: boolean | undefined;
+  /** A transaction of the call has begun on MongoDB, so a rerun must not go on without the markers there. */
+  readonly usesAuxiliary?: boolean | undefined;
   /** The steps and transactions that have begun after a refusal, in order. */
   readonly afterRefusals?: readonly Operation[] | undefined;
   /**

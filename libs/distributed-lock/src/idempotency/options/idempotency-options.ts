@@ -432,8 +432,8 @@ function transactionalOf<T>(
   if (store.transactions) return { ...options, claim };
   if (store.kind === 'mongodb')
     throw new LockConfigInvalidError(
-      'transactional is not supported on MongoDB. Omit it, and write in a transaction of FencedMongoDatabase. A crash after its ' +
-        "commit runs the method again, so store the call's key in that transaction, and check it first.",
+      'transactional is not supported on MongoDB. Omit it, and write in attempt.transaction(), which commits once. It needs ' +
+        'a FencedMongoDatabase.',
     );
   throw new LockConfigInvalidError(
     `transactional needs records in the database that the method writes to, and the store is "${store.kind}". Set ` +

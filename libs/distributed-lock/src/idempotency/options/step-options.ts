@@ -78,11 +78,12 @@ export interface StepOptions<T> {
 /** Options of `attempt.transaction()`. */
 export interface AttemptTransactionOptions {
   /**
-   * The database to run the transaction in: a guarded `DataSource` or a `FencedDatabase`. Default: the database that
-   * the call's locks protect, or the application's only database.
+   * The database to run the transaction in: a guarded `DataSource`, a `FencedDatabase` or a `FencedMongoDatabase`.
+   * Default: the database that the call's locks protect, or the application's only database, but never MongoDB beside
+   * a SQL database.
    */
   readonly database?: object;
-  /** The isolation level. Default: that of the DataSource or database. */
+  /** The isolation level, on a SQL database. Default: that of the DataSource or database. */
   readonly isolation?: IsolationLevel;
 }
 

@@ -3,6 +3,7 @@
 
 import { contextLeases, newOwnerId } from '../../core/index.js';
 import { flushedAfter } from '../store/deferred-writes.js';
+import type { SavedCall } from '../journal/saved-call.js';
 import { unfinished } from '../outcomes/idempotency-errors.js';
 import type { ClaimAnswer, RecordEnding } from '../store/idempotency-store.js';
 import { NO_FINGERPRINT } from '../records/record-identity.js';
@@ -140,12 +141,13 @@ export class AttemptTransactions {
     let id = '';
     let response: ClaimAnswer;
     try {
-      const callId = isReplay ? journal.call?.callId : await this.#storeCall(given);
+      const callId = isReplay ? journal.call?.callId : await this.#storeCall(database, given);
       if (callId === undefined) return RESTART;
       id = markerId(callId, name);
       const terms = {
         leaseMs: call.options.leaseMs,
         keepMs: KEEP_MARKER_MS,
+        fence: progress.record.fence,
         takeOver: false,
         maxAttempts: 1,
       };
@@ -187,13 +189,13 @@ export class AttemptTransactions {
    * Makes sure that the call's id is stored in the journal, because a rerun needs it to find the transaction's marker.
    * Returns that id, or undefined if the store turned out to hold an earlier attempt's entry.
    */
-  async #storeCall(given: TransactionWork<unknown>): Promise<string | undefined> {
+  async #storeCall(database: MarkerDatabase, given: TransactionWork<unknown>): Promise<string | undefined> {
     const { progress } = this;
     const { journal } = progress;
     const isStored = this.hasCommitted || [...journal.steps.values()].some(({ state }) => state === 'done');
     const callId = progress.begin();
     given.beforeBegin();
-    journal.update({ mayHaveCommitted: true });
+    journal.update(committingIn(database));
     // Skip the write only if the entry is stored and has no unsaved refusal or error that the method has caught. Those
     // must be stored before BEGIN: the transaction may react to one, for example by releasing stock, and a retry must
     // then not charge the customer.
@@ -226,6 +228,10 @@ export class AttemptTransactions {
   #noteCommitted(database: MarkerDatabase, id: string): void {
     this.#committed.set(id, database);
     this.#unconfirmed.delete(id);
-    this.progress.journal.update({ mayHaveCommitted: true });
+    this.progress.journal.update(committingIn(database));
   }
+}
+
+function committingIn({ isAuxiliary }: MarkerDatabase): Partial<SavedCall> {
+  return { mayHaveCommitted: true, ...(isAuxiliary && { usesAuxiliary: true }) };
 }

@@ -1,19 +1,47 @@
-// The databases in which `attempt.transaction()` can run, and the ids of its markers. The TypeORM guard and
-// `FencedDatabase` register themselves here.
+// The databases in which `attempt.transaction()` can run, and the ids of its markers. The TypeORM guard,
+// `FencedDatabase` and `FencedMongoDatabase` register themselves here.
 //
 // A marker is a done record in the application's database. It is committed with the transaction, so it proves the
 // commit. It is kept for `retentionMs` after its call has ended. If the store loses its latest writes, the call appears
 // unfinished again, and the marker then keeps a rerun from repeating the transaction.
 
-import { globalSlot, hasCode, type Lease, LockConfigInvalidError, sha256, warn } from '../../core/index.js';
+import {
+  globalSlot,
+  hasCode,
+  type Lease,
+  LockConfigInvalidError,
+  sha256,
+  systemClock,
+  warn,
+  withinTime,
+} from '../../core/index.js';
 import type { ErrorClass } from '../options/step-options.js';
-import type { RecordTransactions } from '../store/idempotency-store.js';
+import type {
+  ClaimAnswer,
+  Claimed,
+  IsolationLevel,
+  RecordClaim,
+  RecordEnding,
+} from '../store/idempotency-store.js';
 
 /** How long the marker of an unfinished call is kept: 100 years. */
 export const KEEP_MARKER_MS = 100 * 365 * 24 * 60 * 60 * 1_000;
+/** How long a call waits for an auxiliary database that it is not known to have used. */
+const OPTIONAL_LOOKUP_MS = 1_000;
 
 /** A database of the application, with its table of markers. */
-export interface MarkerDatabase extends Pick<RecordTransactions, 'claimWithin'> {
+export interface MarkerDatabase {
+  /**
+   * True for MongoDB. It is the default only in an application without another kind of database, and its outage stops
+   * only the calls that have used it.
+   */
+  readonly isAuxiliary?: boolean;
+  /** Claims the marker, runs `work` and stores its result, in one transaction. `fence` is that of the attempt's record. */
+  claimWithin(
+    claim: RecordClaim & Pick<Claimed, 'fence'>,
+    isolation: IsolationLevel | undefined,
+    work: (claimed: Claimed, manager: unknown) => Promise<RecordEnding>,
+  ): Promise<ClaimAnswer>;
   /** Whether `given`, the application's DataSource or `FencedDatabase`, is this database. */
   is(given: object): boolean;
   /** The tenant that owns this database. Undefined if all tenants share it. */
@@ -38,6 +66,7 @@ interface CallOfMarkers {
   readonly callId: string;
   readonly tenant: string | null | undefined;
   readonly retentionMs: number;
+  readonly usesAuxiliary?: boolean | undefined;
 }
 
 export class MarkerDatabases {
@@ -63,7 +92,7 @@ export class MarkerDatabases {
     tenant: string | null | undefined,
     leases: readonly Lease[],
   ): MarkerDatabase {
-    const all = given ? [...this.#databases].filter((one) => one.is(given)) : this.#of(tenant);
+    const all = given ? [...this.#databases].filter((one) => one.is(given)) : this.#defaultsOf(tenant);
     const locked = all.filter((one) => leases.some((lease) => one.isProtectedBy(lease)));
     const [only, another] = locked.length > 0 ? locked : all;
     if (only && !another) return only;
@@ -72,7 +101,7 @@ export class MarkerDatabases {
         ? 'attempt.transaction() did not run, because it could mean several databases. Pass one: { database: dataSource }.'
         : 'attempt.transaction() did not run, because it needs a guarded DataSource or a FencedDatabase. Import ' +
             'DistributedLockTypeOrmModule.forRoot(), or provide a FencedDatabase. In a unit test, call LockTesting.mockTransactions(manager). ' +
-            'It is not supported on MongoDB.',
+            'On MongoDB, provide a FencedMongoDatabase, and pass it as { database } if the application has a SQL database too.',
     );
   }
 
@@ -80,8 +109,18 @@ export class MarkerDatabases {
    * Returns the marker ids of an unfinished call, by database, and keeps those markers from expiring until the call has
    * ended.
    */
-  async findAndKeep({ callId, tenant }: CallOfMarkers): Promise<[MarkerDatabase, readonly string[]][]> {
-    const found = this.#of(tenant).map(async (one) => [one, await one.findAndKeep(callId)] as const);
+  async findAndKeep({
+    callId,
+    tenant,
+    usesAuxiliary,
+  }: CallOfMarkers): Promise<[MarkerDatabase, readonly string[]][]> {
+    // The store may have lost the write of `usesAuxiliary`, so an auxiliary database is asked in any case. If that fails
+    // too, a transaction still finds its own marker, and does not run twice.
+    const idsIn = (one: MarkerDatabase): Promise<readonly string[]> =>
+      one.isAuxiliary && !usesAuxiliary
+        ? withinTime(systemClock, OPTIONAL_LOOKUP_MS, () => one.findAndKeep(callId)).catch(() => [])
+        : one.findAndKeep(callId);
+    const found = this.#of(tenant).map(async (one) => [one, await idsIn(one)] as const);
     return (await Promise.all(found)).flatMap(([one, ids]) => (ids.length > 0 ? [[one, ids]] : []));
   }
 
@@ -99,7 +138,7 @@ export class MarkerDatabases {
    * transactions.
    */
   async warnOfUnusable(): Promise<void> {
-    for (const database of this.#of(undefined))
+    for (const database of this.#defaultsOf(undefined))
       await database.check?.().catch((error: unknown) => {
         if (hasCode(error, 'LOCK_CONFIG_INVALID'))
           warn('MARKER_TABLE_UNUSABLE', { why: (error as Error).message.replace(/\.?$/, '.') });
@@ -108,6 +147,11 @@ export class MarkerDatabases {
 
   async resetForTest(): Promise<void> {
     for (const database of this.#databases) await database.resetForTest?.();
+  }
+
+  #defaultsOf(tenant: string | null | undefined): MarkerDatabase[] {
+    const hasOnlyAuxiliary = this.all.every((one) => one.isAuxiliary);
+    return this.#of(tenant).filter((one) => hasOnlyAuxiliary || !one.isAuxiliary);
   }
 
   #of(tenant: string | null | undefined): MarkerDatabase[] {

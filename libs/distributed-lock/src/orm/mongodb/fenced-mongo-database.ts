@@ -8,12 +8,14 @@ import {
   readOptions,
   WarnOnce,
 } from '../../core/index.js';
+import { markerDatabasesOf } from '../../idempotency/index.js';
 import { type MongoConnection, MongoServer } from '../../stores/mongodb/index.js';
 import { hasMethod } from '../adapter.js';
 import { Nesting } from '../nesting.js';
-import { assertHeld, neededLeases, ownersOf, templatesOf } from '../owners.js';
+import { assertHeld, neededLeases, type Owners, ownersInContext, ownersOf, templatesOf } from '../owners.js';
 import { MongoFence } from './mongo-fence.js';
-import { MongoTransaction, type Surroundings } from './mongo-transaction.js';
+import { MongoMarkers } from './mongo-markers.js';
+import { type MarkerClaim, MongoTransaction, type Surroundings } from './mongo-transaction.js';
 
 /** Options of {@link FencedMongoDatabase}. */
 export interface FencedMongoDatabaseOptions<Session> {
@@ -41,7 +43,7 @@ const JOIN_ADVICE = 'Or start the call after the transaction has ended.';
 
 /**
  * Fenced transactions for Mongoose and the MongoDB driver, on a replica set. `Session` is their `ClientSession`.
- * **Only commands with the session of {@link transaction} are guarded.**
+ * **Only commands with the session of {@link transaction} or of `attempt.transaction()` are guarded.**
  *
  * In Nest, extend it in a provider, which opens and closes with the application. Elsewhere, call {@link open} and {@link close}.
  *
@@ -56,13 +58,14 @@ const JOIN_ADVICE = 'Or start the call after the transaction has ended.';
 export class FencedMongoDatabase<Session> {
   readonly #surroundings: Surroundings;
   readonly #removeFence: () => void;
+  readonly #removeMarkers: () => void;
   #isClosed = false;
 
   /** @throws {LockConfigInvalidError} an option is missing or not supported */
   constructor(given: FencedMongoDatabaseOptions<Session>) {
     if ('idempotency' in given)
       throw invalid(
-        'cannot run transactional calls. Omit idempotency, and call transaction() in the idempotent method',
+        'cannot run transactional calls. Omit idempotency, and call attempt.transaction() in the idempotent method',
       );
     const options = readOptions('FencedMongoDatabase', given, RULES);
     const { database: connection, keys, tenant } = options;
@@ -80,6 +83,14 @@ export class FencedMongoDatabase<Session> {
     });
     this.#surroundings = { connection, fence, nesting, warned: new WarnOnce(MOST_WARNINGS) };
     this.#removeFence = locks.fences.add(fence);
+    this.#removeMarkers = markerDatabasesOf(locks.fences).add(
+      new MongoMarkers(
+        fence,
+        tenant,
+        (one) => one === this,
+        (marker) => this.#newTransaction(this.#ownersOfAttempt(), marker),
+      ),
+    );
   }
 
   /**
@@ -110,11 +121,7 @@ export class FencedMongoDatabase<Session> {
     const held = leases ? { owners: [...owners.owners, ...fence.receivedTokens()] } : owners;
     const outer = nesting.toJoin(held.owners, undefined);
     if (outer) return outer.scope.run(() => work(outer.tx as Session));
-    await this.open();
-    assertHeld(held);
-    await fence.upFor(neededLeases(held));
-    const session = (await fence.server.db()).client.startSession();
-    return new MongoTransaction(this.#surroundings, session, held).run((guarded) => work(guarded as Session));
+    return (await this.#newTransaction(held)).run((guarded) => work(guarded as Session));
   }
 
   /**
@@ -130,6 +137,7 @@ export class FencedMongoDatabase<Session> {
   close(): Promise<void> {
     this.#isClosed = true;
     this.#removeFence();
+    this.#removeMarkers();
     return Promise.resolve();
   }
 
@@ -141,6 +149,21 @@ export class FencedMongoDatabase<Session> {
   /** Called by Nest, after running locked calls have ended. */
   onApplicationShutdown(): Promise<void> {
     return this.close();
+  }
+
+  async #newTransaction(held: Owners, marker?: MarkerClaim): Promise<MongoTransaction> {
+    const { fence } = this.#surroundings;
+    await this.open();
+    assertHeld(held);
+    await fence.upFor(neededLeases(held));
+    const session = (await fence.server.db()).client.startSession();
+    return new MongoTransaction(this.#surroundings, session, held, marker);
+  }
+
+  /** As on SQL, `attempt.transaction()` needs no lock, and an enclosing call may release its own meanwhile. */
+  #ownersOfAttempt(): Owners {
+    const { owners } = ownersInContext(this.#surroundings.fence);
+    return { owners, outer: owners };
   }
 }
 

@@ -9,6 +9,7 @@ import {
   type MongoConnection,
   type MongoServer,
 } from '../../stores/mongodb/index.js';
+import { hasMethod } from '../adapter.js';
 import { TransactionScope } from '../transaction-scope.js';
 
 /** @param beforeCommand called for each command of the work, in the async context of its caller. It may throw */
@@ -54,15 +55,15 @@ export function guardedSession(
   return guarded;
 }
 
-/** @throws {LockConfigInvalidError} this version of the driver sends a command that the guard does not see */
+/** @throws {LockConfigInvalidError} this version of the driver sends a command that the guard does not see, or has other sessions */
 export async function requireGuardable(server: MongoServer): Promise<void> {
   const own = (await server.db()).client.startSession();
   let isSeen = false;
   const session = guardedSession(own, new TransactionScope(), () => (isSeen = true));
   await server.send({ ping: 1 }, BOOT_TIMEOUT_MS, { session }).finally(() => own.endSession());
-  if (!isSeen)
+  if (!isSeen || !hasMethod(own.transaction, 'transition'))
     throw new LockConfigInvalidError(
-      'FencedMongoDatabase cannot guard the sessions of this driver. Use mongodb 6 or 7.',
+      'FencedMongoDatabase cannot guard the sessions of this driver. Use mongodb 6, 7 or 8.',
     );
 }
 

@@ -1,12 +1,14 @@
 // One fenced transaction on MongoDB:
 // 1. List its session, so that a successor can kill it.
 // 2. Begin, and change the fence document of each lock ("pin" it). No successor can raise the fence until the end.
+//    Claim the marker, if it has one. Up to here, a conflict or a failover only starts it again.
 // 3. Run the work, once.
 // 4. Commit, and repeat the commit until its outcome is known.
 
 import { setTimeout as pause } from 'node:timers/promises';
 
 import {
+  countdown,
   currentExecution,
   isLive,
   jittered,
@@ -17,14 +19,19 @@ import {
   type WarnOnce,
 } from '../../core/index.js';
 import { RolledBackAtCommitError } from '../../sql/fence/index.js';
-import { countdown } from '../../sql/index.js';
 import { OLD_SNAPSHOT, tieRecords } from '../../transaction/index.js';
 import {
+  abort,
+  commit,
   type DriverSession,
+  isTransient,
   MAJORITY,
+  type MarkerOwner,
   MONGO_CODES,
   mongoCodeOf,
   type MongoConnection,
+  provesRollback,
+  type SessionEntry,
 } from '../../stores/mongodb/index.js';
 import { includesOwner, type Nesting } from '../nesting.js';
 import { assertHeld, isNeeded, neededLeases, type Owners } from '../owners.js';
@@ -36,8 +43,10 @@ const TIMEOUT_MS = 5_000;
 /** Transactions under one lock take turns. By default, the server ends each after a minute. */
 const TURN_MS = 60_000;
 const LONGEST_PAUSE_MS = 200;
-/** With their timeouts, they outlast an election. */
-const COMMIT_ATTEMPTS = 5;
+/** An election takes about 12 seconds with the server's defaults. */
+const FAILOVER_MS = 25_000;
+/** The least number is for a process that was paused, and the most for errors that come at once. */
+const COMMIT_ATTEMPTS = { least: 5, most: 10 };
 /** The server forgets a session after 30 minutes, and then denies a transaction that has committed. */
 const REMEMBERED_MS = 600_000;
 const LOCK_FIRST = 'Lock all keys first, then begin: @Locked([first, second]).';
@@ -49,7 +58,15 @@ export interface Surroundings {
   readonly warned: WarnOnce;
 }
 
+export interface MarkerClaim extends MarkerOwner {
+  /** Writes the marker in the transaction. It is repeated if the transaction has to start again. */
+  claim(session: DriverSession): Promise<void>;
+}
+
 export class MongoTransaction {
+  /** True from the first commit command on, unless the server has proved a rollback. */
+  mayHaveCommitted = false;
+  readonly #entry: SessionEntry;
   readonly #scope = new TransactionScope();
   /** The server has confirmed neither the commit nor the rollback, so a successor may have to end the transaction. */
   #mayBeOpen = false;
@@ -58,23 +75,24 @@ export class MongoTransaction {
     private readonly surroundings: Surroundings,
     private readonly session: DriverSession,
     private readonly held: Owners,
-  ) {}
+    private readonly marker?: MarkerClaim,
+  ) {
+    this.#entry = surroundings.fence.documents.sessions.entryFor(session, held.owners, marker);
+  }
 
-  async run<T>(work: (session: unknown) => PromiseLike<T> | T): Promise<T> {
+  async run<T>(work: (session: DriverSession) => PromiseLike<T> | T): Promise<T> {
     const { connection, fence } = this.surroundings;
     const guarded = guardedSession(this.session, this.#scope, () => this.#beforeCommand());
     fence.locks.fences.ambient.track(guarded);
-    let unregister: ((mayBeOpen: boolean) => Promise<void>) | undefined;
     try {
-      unregister = await fence.documents.register(this.session, this.held.owners, TIMEOUT_MS);
       return await throughMongoose(connection, guarded, () => this.#transact(guarded, work));
     } finally {
-      await unregister?.(this.#mayBeOpen);
+      await this.#entry.remove(this.#mayBeOpen, TIMEOUT_MS);
       await this.session.endSession();
     }
   }
 
-  async #transact<T>(tx: DriverSession, work: (session: unknown) => PromiseLike<T> | T): Promise<T> {
+  async #transact<T>(tx: DriverSession, work: (session: DriverSession) => PromiseLike<T> | T): Promise<T> {
     const scope = this.#scope;
     const { owners } = this.held;
     const enclosing = {
@@ -100,7 +118,7 @@ export class MongoTransaction {
       return await result;
     } catch (error) {
       scope.fail(error);
-      if (scope.isActive) this.#mayBeOpen = !(await this.#rollBack());
+      if (scope.isActive) await this.#rollBack();
       scope.finish();
       throw await this.#explain(error);
     } finally {
@@ -109,24 +127,45 @@ export class MongoTransaction {
     }
   }
 
-  /** A conflict means that another transaction under this lock is open, or that a successor raises the fence right now. */
+  /** A conflict means that another transaction has this lock or marker, or that a successor raises the fence right now. */
   async #begin(): Promise<void> {
-    const { fence } = this.surroundings;
-    const remainingMs = countdown(TURN_MS);
+    const turnMs = countdown(TURN_MS);
+    let failoverMs: (() => number) | undefined;
     for (let pauseMs = 2; ; pauseMs = Math.min(2 * pauseMs, LONGEST_PAUSE_MS)) {
       assertHeld(this.held);
-      this.session.startTransaction({ writeConcern: MAJORITY, readPreference: 'primary' });
       try {
-        for (const owner of this.held.owners)
-          if (!(await fence.documents.pin(this.session, owner, TIMEOUT_MS)) && isNeeded(owner, this.held))
-            throw await fence.rejectionOf(owner);
-        return this.#scope.confirmBegin();
-      } catch (error) {
-        if (mongoCodeOf(error) !== MONGO_CODES.writeConflict || remainingMs() < 0) throw error;
+        return await this.#tryBegin();
+      } catch (cause) {
+        if (!isTransient(cause)) throw cause;
+        if (mongoCodeOf(cause) !== MONGO_CODES.writeConflict) {
+          // A command that is still on its way could begin the transaction after its abort.
+          this.#mayBeOpen = true;
+          if ((failoverMs ??= countdown(FAILOVER_MS))() < 0) throw new Error(NOT_BEGUN, { cause });
+        } else if (turnMs() < 0) throw cause;
       }
-      await this.#abort();
+      await this.#rollBack();
+      if (pauseMs === LONGEST_PAUSE_MS) await this.#killEarlierAttempt();
       await pause(jittered(pauseMs));
     }
+  }
+
+  async #tryBegin(): Promise<void> {
+    const { fence } = this.surroundings;
+    await this.#entry.add(TIMEOUT_MS);
+    this.session.startTransaction({ writeConcern: MAJORITY, readPreference: 'primary' });
+    for (const owner of this.held.owners)
+      if (!(await fence.documents.pin(this.session, owner, TIMEOUT_MS)) && isNeeded(owner, this.held))
+        throw await fence.rejectionOf(owner);
+    await this.marker?.claim(this.session);
+    this.#mayBeOpen = false; // the server now rejects the earlier transactions of this session
+    this.#scope.confirmBegin();
+  }
+
+  /** A call without a lock raises no fence, which would end the transaction of its crashed attempt. */
+  async #killEarlierAttempt(): Promise<void> {
+    const { sessions } = this.surroundings.fence.documents;
+    // After a failure, the conflict lasts, and is reported.
+    if (this.marker) await sessions.killEarlier(this.marker, this.session, TIMEOUT_MS).catch(() => false);
   }
 
   /** Rolls back as soon as a lock is lost, even if the work hangs. */
@@ -168,17 +207,20 @@ export class MongoTransaction {
 
   async #commit(): Promise<void> {
     const remembersForMs = countdown(REMEMBERED_MS);
+    const failoverMs = countdown(FAILOVER_MS);
     this.#scope.requestEnd('commit');
+    this.mayHaveCommitted = true;
     for (let attempt = 1; ; attempt += 1) {
       try {
-        await this.session.commitTransaction({ timeoutMS: TIMEOUT_MS });
+        await commit(this.surroundings.fence.server, this.session, TIMEOUT_MS);
         return this.#scope.finish('committed');
       } catch (cause) {
         if (provesRollback(cause) && remembersForMs() > 0) {
+          this.mayHaveCommitted = false;
           this.#scope.finish('rolled-back');
           throw Object.assign(new RolledBackAtCommitError(ROLLED_BACK), { cause });
         }
-        if (attempt === COMMIT_ATTEMPTS) {
+        if (attempt >= (failoverMs() > 0 ? COMMIT_ATTEMPTS.most : COMMIT_ATTEMPTS.least)) {
           this.#mayBeOpen = true;
           throw markOutcomeUnknown(new Error(UNCONFIRMED, { cause }));
         }
@@ -187,21 +229,8 @@ export class MongoTransaction {
     }
   }
 
-  /** True if the server has ended the transaction. The driver hides a failed abort, so a second one asks. */
-  async #rollBack(): Promise<boolean> {
-    await this.#abort();
-    const command = { abortTransaction: 1, writeConcern: { w: 1 } };
-    return this.surroundings.fence.server
-      .send(command, TIMEOUT_MS, { admin: true, session: this.session })
-      .then(
-        () => true,
-        (error: unknown) => mongoCodeOf(error) === MONGO_CODES.noSuchTransaction,
-      );
-  }
-
-  /** A failure is harmless, because no commit follows. */
-  #abort(): Promise<void> {
-    return this.session.abortTransaction({ timeoutMS: TIMEOUT_MS }).catch(() => undefined);
+  async #rollBack(): Promise<void> {
+    if (!(await abort(this.surroundings.fence.server, this.session, TIMEOUT_MS))) this.#mayBeOpen = true;
   }
 
   /** The server does not say why it has ended a transaction. A successor is the reason that the caller must know. */
@@ -213,16 +242,9 @@ export class MongoTransaction {
   }
 }
 
+const NOT_BEGUN = 'MongoDB is unavailable, so the transaction could not begin. Its work did not run.';
 const ROLLED_BACK =
   'MongoDB rolled this transaction back before its commit. Nothing was written. Either the work swallowed the error of a ' +
   'command, the primary changed, or the transaction outlasted transactionLifetimeLimitSeconds.';
 const UNCONFIRMED =
   'MongoDB did not confirm the commit, so the transaction may have committed. Read the data under the lock before you repeat the work.';
-
-/** The server adds the label only if a majority agrees that there is no such transaction. */
-function provesRollback(error: unknown): boolean {
-  const { errorLabels = [] } = Object(error) as { readonly errorLabels?: readonly string[] };
-  return (
-    mongoCodeOf(error) === MONGO_CODES.noSuchTransaction && errorLabels.includes('TransientTransactionError')
-  );
-}

@@ -11,10 +11,13 @@ export interface DriverDb {
   readonly client: DriverClient;
   readonly databaseName: string;
   command(command: Fields, options: Fields): Promise<unknown>;
-  runCursorCommand(command: Fields, options: Fields): { toArray(): Promise<unknown[]> };
 }
 
 export interface DriverClient {
+  readonly options?: {
+    readonly credentials?: { readonly source: string };
+    readonly metadata?: { readonly driver?: { readonly version: string } };
+  };
   connect(): Promise<unknown>;
   db(name?: string): DriverDb;
   startSession(): DriverSession;
@@ -25,9 +28,12 @@ export interface DriverSession {
   readonly id: Fields;
   /** The driver does not reuse a dirty session. */
   readonly serverSession: { isDirty: boolean };
+  readonly transaction: {
+    readonly recoveryToken?: Fields;
+    transition(state: 'TRANSACTION_COMMITTED' | 'TRANSACTION_ABORTED'): void;
+  };
+  inTransaction(): boolean;
   startTransaction(options: Fields): void;
-  commitTransaction(options: Fields): Promise<void>;
-  abortTransaction(options: Fields): Promise<void>;
   endSession(): Promise<void>;
 }
 
@@ -41,8 +47,10 @@ export function isMongoose(connection: unknown): connection is MongooseConnectio
   return typeof (connection as Partial<MongooseConnection> | undefined)?.asPromise === 'function';
 }
 
-export const MONGO_CODES = { unauthorized: 13, writeConflict: 112, noSuchTransaction: 251 } as const;
-
-export function mongoCodeOf(error: unknown): unknown {
-  return (error as { readonly code?: unknown } | undefined)?.code;
+/**
+ * A driver before 6.11 cannot cancel a command, and may send it in the async context of another call. These drivers show
+ * their version, or have no `client` at all. Later ones need not show it.
+ */
+export function isTooOld({ client }: Partial<DriverDb>): boolean {
+  return !client || /^(?:[0-5]|6\.(?:\d|10))\./.test(client.options?.metadata?.driver?.version ?? '');
 }

@@ -1,23 +1,20 @@
-// The fence in MongoDB. `lock_fence` has the newest owner of each key, and safety rests on it alone. `lock_session` lists the
-// open fenced transactions, so that a successor can end one that blocks it. See ADR 46.
+// The fence in MongoDB. `lock_fence` has the newest owner of each key, and safety rests on it alone. See ADR 46.
 
-import {
-  type Lease,
-  LockConfigInvalidError,
-  newOwnerId,
-  pause,
-  type SignatureStore,
-  systemClock,
-} from '../../core/index.js';
-import type { DriverSession, Fields } from './driver.js';
+import { setTimeout as pause } from 'node:timers/promises';
+
+import { countdown, type Lease, LockConfigInvalidError, type SignatureStore } from '../../core/index.js';
+import type { DriverSession } from './driver.js';
+import { isTimeout, isTransient } from './errors.js';
 import { all, any, firstOf, is, literal, not } from './expressions.js';
 import { BOOT_TIMEOUT_MS, type MongoServer } from './server.js';
+import { SessionList } from './session-list.js';
 
 const FENCES = 'lock_fence';
-const SESSIONS = 'lock_session';
 const NEWEST = { _id: 0, storeId: 1, token: 1, ownerId: 1 };
 /** The longest time for which a successor lets a transaction end by itself. */
 const GRACE_MS = 250;
+/** How long a write that is known to be blocked may occupy a connection. */
+const BLOCKED_LIMIT_MS = 25;
 
 /** The owner id of a received token is empty. */
 export type NewestOwner = Pick<Lease, 'storeId' | 'token' | 'ownerId'>;
@@ -36,14 +33,18 @@ export class FenceDocuments {
     },
   };
 
-  constructor(private readonly server: MongoServer) {}
+  readonly sessions: SessionList;
+
+  constructor(private readonly server: MongoServer) {
+    this.sessions = new SessionList(server);
+  }
 
   /** @throws {LockConfigInvalidError} the server has no transactions, or the user lacks a permission */
   open(): Promise<void> {
     return this.server.checking(async () => {
       if (!(await this.server.isReplicated(BOOT_TIMEOUT_MS)))
         throw new LockConfigInvalidError(needsReplicaSet(this.server));
-      await this.server.create(SESSIONS);
+      await this.sessions.create();
       await this.probe(BOOT_TIMEOUT_MS);
     });
   }
@@ -63,7 +64,8 @@ export class FenceDocuments {
 
   /**
    * Stores `owner`, unless the key has a newer one or one of another store, and resolves with the newest owner. The server
-   * delays the write while a transaction has pinned the key.
+   * delays the write while a transaction has pinned the key. So the write is sent with a short limit, and repeated:
+   * it must leave the pool to the application, and to the commands that kill that transaction.
    *
    * @param onKill called with the token of the stale owner, if its session was killed for that reason
    */
@@ -79,9 +81,27 @@ export class FenceDocuments {
       { storeId: literal(storeId), token, ownerId: literal(ownerId) },
     ]);
     const change = { query: { _id: qualifiedKey }, update, upsert: true, new: true, fields: NEWEST };
-    const raised = new AbortController();
-    void this.#unblock(owner, timeoutMs, raised.signal, onKill);
-    return this.server.modify<NewestOwner>(FENCES, change, timeoutMs).finally(() => raised.abort(null));
+    const remainingMs = countdown(timeoutMs);
+    const graceMs = Math.min(GRACE_MS, timeoutMs / 4);
+    for (let serverLimitMs = graceMs, hasKilled = false; ;) {
+      try {
+        return await this.server.modify<NewestOwner>(FENCES, change, remainingMs(), { serverLimitMs });
+      } catch (error) {
+        if (!isTransient(error) || remainingMs() <= 0) throw error;
+        const stale = isTimeout(error)
+          ? await this.#killStale(owner, remainingMs).catch(() => 'unknown' as const)
+          : 'unknown';
+        // If nothing blocks the write, the server is slow, and needs more time.
+        serverLimitMs = stale === 'none' ? Math.max(2 * serverLimitMs, graceMs) : BLOCKED_LIMIT_MS;
+        if (typeof stale === 'number' && !hasKilled) {
+          [serverLimitMs, hasKilled] = [graceMs, true];
+          onKill?.(stale);
+        } else if (stale !== 'none') {
+          if (remainingMs() <= graceMs) throw error;
+          await pause(graceMs);
+        }
+      }
+    }
   }
 
   /** False if the key has another owner. The update must change the document: otherwise it would not delay {@link raise}. */
@@ -93,68 +113,16 @@ export class FenceDocuments {
     return (await this.server.send<{ n: number }>({ update: FENCES, updates }, timeoutMs, { session })).n > 0;
   }
 
-  /**
-   * Lists a session, and resolves with the function that removes it again. It stays listed if its transaction may still be
-   * open. The driver reuses sessions, so one that a successor may still kill is marked as dirty.
-   */
-  async register(
-    session: DriverSession,
-    owners: readonly Owner[],
-    timeoutMs: number,
-  ): Promise<(mayBeOpen: boolean) => Promise<void>> {
-    const q = { _id: newOwnerId(), isDoomed: false };
-    const $set = {
-      session: session.id,
-      owners: owners.map(({ qualifiedKey: key, token }) => ({ key, token })),
-    };
-    const updates = [{ q, u: { $set, $currentDate: { expiresAt: true } }, upsert: true }];
-    const discard = (): void => void (session.serverSession.isDirty = true);
-    await this.server.write({ update: SESSIONS, updates }, timeoutMs).catch((error: unknown) => {
-      discard();
-      throw error;
-    });
-    return async (mayBeOpen) => {
-      const removal = { delete: SESSIONS, deletes: [{ q, limit: 1 }] };
-      if (mayBeOpen || (await this.server.write(removal, timeoutMs).catch(() => 0)) === 0) discard();
-    };
-  }
-
-  async #unblock(
-    successor: Owner,
-    timeoutMs: number,
-    raised: AbortSignal,
-    onKill?: (token: number) => void,
-  ): Promise<void> {
-    for (let isReported = false; ;) {
-      await pause(systemClock, { timeoutMs: Math.min(GRACE_MS, timeoutMs / 4), signals: [raised] });
-      if (raised.aborted) return;
-      // After a failure, the raise times out and reports it.
-      const token = await this.#killStale(successor, timeoutMs).catch(() => null);
-      if (token === null || isReported) continue;
-      isReported = true;
-      onKill?.(token);
-    }
-  }
-
-  async #killStale({ qualifiedKey: key, token, storeId }: Owner, timeoutMs: number): Promise<number | null> {
-    const blocker = await this.read(key, timeoutMs);
-    if (!blocker || blocker.storeId !== storeId || blocker.token >= token) return null;
-    const q = { owners: { $elemMatch: { key, token: blocker.token } } };
-    await this.server.write(
-      { update: SESSIONS, updates: [{ q, u: { $set: { isDoomed: true } }, multi: true }] },
-      timeoutMs,
-    );
-    const doomed = await this.server.find<{ session: Fields }>(
-      SESSIONS,
-      { filter: { ...q, isDoomed: true } },
-      timeoutMs,
-    );
-    // An empty list would kill all sessions of this user.
-    if (doomed.length === 0) return null;
-    await this.server.send({ killSessions: doomed.map(({ session }) => session) }, timeoutMs, {
-      admin: true,
-    });
-    return blocker.token;
+  /** Resolves with the token of the stale owner whose sessions were killed. */
+  async #killStale(
+    { qualifiedKey, token, storeId }: Owner,
+    remainingMs: () => number,
+  ): Promise<number | 'none'> {
+    const blocker = await this.read(qualifiedKey, remainingMs());
+    if (!blocker || blocker.storeId !== storeId || blocker.token >= token) return 'none';
+    return (await this.sessions.killOwner({ qualifiedKey, token: blocker.token }, remainingMs()))
+      ? blocker.token
+      : 'none';
   }
 }
 

@@ -1,4 +1,4 @@
-// The lock store on MongoDB, with one document for each key. Acquiring and releasing take one command each.
+// The lock store on MongoDB, with one document for each key, which also has its wait queue. Acquiring and releasing take one command each.
 
 import {
   type Busy,
@@ -11,6 +11,8 @@ import {
   type ReleaseAnswer,
   type ReleaseRequest,
   type RenewalAnswer,
+  type WaitQueueChange,
+  type WaitQueueState,
 } from '../../core/index.js';
 import type { Fields } from './driver.js';
 import { firstOf, inMs, is, isAhead, literal, msSince, msUntil, nextToken, not, NOW } from './expressions.js';
@@ -20,6 +22,13 @@ const LEASES = 'lock_lease';
 const PROCESSES = 'lock_process';
 const IS_TAKEN = isAhead('$expiresAt');
 const OWNER = { _id: 0, ownerId: 1, token: 1, remainingMs: msUntil('$expiresAt') };
+const WAITERS = { $cond: [isAhead('$queuedUntil'), '$waiters', []] };
+const GRANT = { ...OWNER, contended: not(is(WAITERS, [])) };
+const QUEUE = { waiters: WAITERS, remainingMs: { $cond: [IS_TAKEN, msUntil('$expiresAt'), null] } };
+
+interface Queue extends Pick<WaitQueueState, 'remainingMs'> {
+  readonly waiters: readonly string[];
+}
 
 export class MongoLockStore implements LockStore {
   readonly kind = 'mongodb';
@@ -48,9 +57,14 @@ export class MongoLockStore implements LockStore {
       // A repeated claim may be older than an `extend()`.
       [is('$ownerId', ownerId), { expiresAt: { $max: ['$expiresAt', expiresAt] } }],
     );
-    const change = { query: { _id: key }, update, upsert: true, new: true, fields: OWNER };
-    const lease = await this.server.modify<Holder & Pick<Grant, 'token'>>(LEASES, change, timeoutMs);
-    if (lease.ownerId === ownerId) return { kind: 'granted', token: lease.token };
+    const change = { query: { _id: key }, update, upsert: true, new: true, fields: GRANT };
+    const lease = await this.server.modify<Holder & Pick<Grant, 'token' | 'contended'>>(
+      LEASES,
+      change,
+      timeoutMs,
+    );
+    if (lease.ownerId === ownerId)
+      return { kind: 'granted', token: lease.token, ...(lease.contended && { contended: true }) };
     return { kind: 'busy', retryAfterMs: lease.remainingMs };
   }
 
@@ -72,6 +86,16 @@ export class MongoLockStore implements LockStore {
     return (await this.server.update(LEASES, heldBy(request), update, timeoutMs)) ? 'released' : 'not-owner';
   }
 
+  /** The queue only decides the order, so neither its reads nor its writes wait for a majority. */
+  async updateWaitQueue(change: WaitQueueChange, timeoutMs: number): Promise<WaitQueueState> {
+    const { key, add, remove } = change;
+    const queue =
+      add === '' && remove.length === 0
+        ? (await this.server.find<Queue>(LEASES, { filter: { _id: key }, projection: QUEUE }, timeoutMs))[0]
+        : (await this.server.send<{ value: Queue | null }>(queueCommand(change), timeoutMs)).value;
+    return { waiters: queue?.waiters.join('') ?? '', remainingMs: queue?.remainingMs ?? null };
+  }
+
   async look(key: string, timeoutMs: number): Promise<Holder | null> {
     const view = { ...OWNER, heldMs: msSince('$takenAt') };
     const holder = await this.server.findOne<Holder>(LEASES, { _id: key, $expr: IS_TAKEN }, view, timeoutMs);
@@ -85,6 +109,18 @@ export class MongoLockStore implements LockStore {
 
 function heldBy({ key, ownerId }: Pick<LockClaim, 'key' | 'ownerId'>): Fields {
   return { _id: key, ownerId, $expr: IS_TAKEN };
+}
+
+function queueCommand({ key, add, remove, ttlMs }: WaitQueueChange): Fields {
+  const kept = { $filter: { input: WAITERS, cond: not({ $in: ['$$this', literal(remove)] }) } };
+  const $set = {
+    waiters: { $concatArrays: [kept, { $setDifference: [literal(add ? [add] : []), kept] }] },
+    queuedUntil: inMs(ttlMs),
+    // A new document is a free lock, which the TTL index must find.
+    expiresAt: { $ifNull: ['$expiresAt', inMs(-ttlMs)] },
+  };
+  const change = { query: { _id: key }, update: [{ $set }], upsert: add !== '', new: true, fields: QUEUE };
+  return { findAndModify: LEASES, ...change, writeConcern: { w: 1 } };
 }
 
 function processRegistry(server: MongoServer): ProcessRegistry {

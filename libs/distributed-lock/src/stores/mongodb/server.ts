@@ -1,36 +1,39 @@
 // Sends the commands of the MongoDB stores and of the fence. They are raw commands, which inherit neither write concern,
-// read preference nor BSON options from the application's client, and which the driver never repeats.
+// read preference nor BSON options from the application's client. The driver does not repeat one that may have been executed.
 
 import type { ConnectionOptions } from 'node:tls';
 
 import { mongoUrlOf, secretsOfMongoUrl, withoutPassword } from '../../addresses/index.js';
 import {
   connectionFailure,
+  countdown,
   isLockError,
   LockConfigInvalidError,
   Opening,
-  rootCauseMessage,
+  ResponseTimeoutError,
   runOutside,
+  systemClock,
+  withinTime,
 } from '../../core/index.js';
 import {
   type DriverClient,
   type DriverDb,
+  type DriverSession,
   type Fields,
   isMongoose,
-  MONGO_CODES,
-  mongoCodeOf,
+  isTooOld,
   type MongoConnection,
 } from './driver.js';
-import { loadMongoClient } from './load-driver.js';
+import { MONGO_CODES, mongoCodeOf } from './errors.js';
+import { closeClient, openClient } from './own-client.js';
 
 export const MAJORITY = { w: 'majority', j: true } as const;
 export const BOOT_TIMEOUT_MS = 10_000;
 /** Each command takes a connection of the pool, which has 100 by default. The limit leaves some for renewals. */
 export const COMMANDS_AT_ONCE = 32;
-const CONNECT_TIMEOUT_MS = 5_000;
+const MAX_INT32 = 2 ** 31 - 1;
 /** A document is deleted this long after it has expired. Tokens rise unless the server's clock falls back by more. */
 const KEEP_EXPIRED_SECONDS = 3_600;
-const READ_PREFERENCE = /(?<=[?&])(?:readPreference(?:Tags)?|maxStalenessSeconds)=[^&]*&?/gi;
 
 export interface Hello {
   readonly setName?: string;
@@ -44,11 +47,29 @@ interface Reply {
   readonly writeConcernError?: { readonly errmsg: string; readonly code: number };
 }
 
+interface SendOptions {
+  /** Sends the command to the database `admin`. */
+  readonly admin?: boolean;
+  readonly session?: DriverSession;
+  /** When the server gives the command up, or null for a command that takes no such limit. Default: at the timeout. */
+  readonly serverLimitMs?: number | null;
+}
+
+interface Batch<Found> {
+  readonly cursor: {
+    readonly id: number | { toString(): string };
+    readonly firstBatch?: Found[];
+    readonly nextBatch?: Found[];
+  };
+}
+
 export class MongoServer {
   /** For messages. It has no password. */
   readonly name: string;
   readonly #source: string | MongoConnection;
-  readonly #ownClient = new Opening(() => runOutside(() => this.#connect(this.#source as string)));
+  readonly #ownClient = new Opening(() =>
+    runOutside(() => openClient(this.name, this.#source as string, this.tls)),
+  );
   #ownDb: DriverDb | undefined;
   #isReplicated: boolean | undefined;
   #isClosed = false;
@@ -75,14 +96,33 @@ export class MongoServer {
     );
   }
 
-  /** @param options `session` for a command in a transaction, and `admin` for one of that database */
-  async send<Result>(command: Fields, timeoutMs: number, { admin, session }: Fields = {}): Promise<Result> {
-    const endsAtMs = performance.now() + timeoutMs;
-    const db = await this.db();
-    const timeoutMS = Math.ceil(endsAtMs - performance.now());
-    if (timeoutMS <= 0) throw new Error(`A command for ${this.name} timed out before it was sent.`);
-    const options = { timeoutMS, session, readPreference: 'primary' };
-    const reply = (await (admin ? db.client.db('admin') : db).command(command, options)) as Reply;
+  /**
+   * Ends within `timeoutMs`, with any driver. After a timeout, the command may have been executed, or may still be.
+   * `maxTimeMS` stops it on the server. The signal takes it out of the driver's queues, or closes its connection.
+   */
+  async send<Result>(
+    command: Fields,
+    timeoutMs: number,
+    { admin, session, serverLimitMs }: SendOptions = {},
+  ): Promise<Result> {
+    const remainingMs = countdown(timeoutMs);
+    const cancellation = new AbortController();
+    const sendNow = async (): Promise<Reply> => {
+      const db = await this.db();
+      const leftMs = Math.min(Math.ceil(remainingMs()), MAX_INT32);
+      if (leftMs <= 0) throw new ResponseTimeoutError(timeoutMs);
+      const limit = serverLimitMs !== null && {
+        maxTimeMS: Math.min(Math.ceil(serverLimitMs ?? leftMs), leftMs),
+      };
+      // The oldest drivers take no signal, and the newest ignore `timeoutMS`. Unless it is 0, it replaces `maxTimeMS`.
+      const timeoutMS = serverLimitMs === undefined ? leftMs : 0;
+      const options = { signal: cancellation.signal, timeoutMS, session, readPreference: 'primary' };
+      return (await (admin ? db.client.db('admin') : db).command({ ...command, ...limit }, options)) as Reply;
+    };
+    const reply = await withinTime(systemClock, timeoutMs, sendNow).catch((error: unknown) => {
+      if (error instanceof ResponseTimeoutError) cancellation.abort(error);
+      throw error;
+    });
     const failure = reply.writeErrors?.[0] ?? reply.writeConcernError;
     if (failure) throw Object.assign(new Error(failure.errmsg), { code: failure.code });
     return reply as Result;
@@ -99,9 +139,14 @@ export class MongoServer {
   }
 
   /** @param change the fields of `findAndModify` */
-  async modify<Found>(collection: string, change: Fields, timeoutMs: number): Promise<Found> {
+  async modify<Found>(
+    collection: string,
+    change: Fields,
+    timeoutMs: number,
+    options?: SendOptions,
+  ): Promise<Found> {
     const command = { findAndModify: collection, ...change, writeConcern: MAJORITY };
-    return (await this.send<{ value: Found }>(command, timeoutMs)).value;
+    return (await this.send<{ value: Found }>(command, timeoutMs, options)).value;
   }
 
   /** A linearizable read, so that a deposed primary cannot respond with an old document. */
@@ -117,14 +162,28 @@ export class MongoServer {
     return cursor.firstBatch[0] ?? null;
   }
 
-  /** Reads from the primary, for lists on which no safety depends. @param query the fields of `find` */
+  /**
+   * Reads from the primary, which may be a deposed one unless `query` has a read concern. The driver's cursor for raw
+   * commands takes no signal, so this method reads the batches itself.
+   *
+   * @param query the fields of `find`
+   */
   async find<Found>(collection: string, query: Fields, timeoutMs: number): Promise<Found[]> {
-    const options = { timeoutMS: Math.ceil(timeoutMs), readPreference: 'primary' };
-    return (await (
-      await this.db()
-    )
-      .runCursorCommand({ find: collection, ...query }, options)
-      .toArray()) as Found[];
+    const remainingMs = countdown(timeoutMs);
+    const session = (await withinTime(systemClock, timeoutMs, () => this.db())).client.startSession();
+    try {
+      const command = { find: collection, ...query, batchSize: MAX_INT32 };
+      let { cursor } = await this.send<Batch<Found>>(command, remainingMs(), { session });
+      let found = cursor.firstBatch ?? [];
+      while (cursor.id.toString() !== '0') {
+        const more = { getMore: BigInt(cursor.id.toString()), collection };
+        ({ cursor } = await this.send<Batch<Found>>(more, remainingMs(), { session, serverLimitMs: null }));
+        found = found.concat(cursor.nextBatch ?? []);
+      }
+      return found;
+    } finally {
+      await session.endSession();
+    }
   }
 
   async clear(collection: string): Promise<void> {
@@ -152,8 +211,7 @@ export class MongoServer {
   async checking<T>(check: () => Promise<T>): Promise<T> {
     try {
       const db = await this.db();
-      // An older driver ignores timeouts, and may send a command in the async context of another call.
-      if (!('timeoutMS' in db))
+      if (isTooOld(db))
         throw new LockConfigInvalidError(
           'The MongoDB driver is too old. Install mongodb 6.11 or Mongoose 8.9, or later.',
         );
@@ -173,38 +231,13 @@ export class MongoServer {
   /** Closes only a client that was opened for a URL. */
   async close(): Promise<void> {
     this.#isClosed = true;
-    await (await this.#ownClient.take())?.close();
+    const client = await this.#ownClient.take();
+    if (client) await closeClient(client);
   }
 
   get #secrets(): readonly string[] {
     return typeof this.#source === 'string' ? secretsOfMongoUrl(this.#source) : [];
   }
-
-  async #connect(url: string): Promise<DriverClient> {
-    const MongoClient = await loadMongoClient();
-    const timeouts = { connectTimeoutMS: CONNECT_TIMEOUT_MS, serverSelectionTimeoutMS: CONNECT_TIMEOUT_MS };
-    let client: DriverClient | undefined;
-    try {
-      client = new MongoClient(withoutReadPreference(url), {
-        ...timeouts,
-        ...(this.tls && { tls: true, ...this.tls }),
-      });
-      await client.connect();
-      return client;
-    } catch (error) {
-      if (!client)
-        throw new LockConfigInvalidError(
-          `The URL of MongoDB is invalid: ${rootCauseMessage(error, this.#secrets)}.`,
-        );
-      await client.close();
-      throw connectionFailure(this.name, error, this.#secrets);
-    }
-  }
-}
-
-/** `connect()` waits for a member that matches the read preference, although each command goes to the primary. */
-function withoutReadPreference(url: string): string {
-  return url.replace(/\?.*/, (query) => query.replace(READ_PREFERENCE, ''));
 }
 
 function requireConnection(source: MongoConnection | undefined): MongoConnection {

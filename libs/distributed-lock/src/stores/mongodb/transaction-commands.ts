@@ -1,0 +1,53 @@
+// Commits and aborts with raw commands. The session's own methods take no signal, so on a silent connection they would
+// never end, and never give that connection back to the pool. They also hide a failed abort.
+
+import type { DriverSession, Fields } from './driver.js';
+import { MONGO_CODES, mongoCodeOf } from './errors.js';
+import { MAJORITY, type MongoServer } from './server.js';
+
+const ABORT_ATTEMPTS = 2;
+
+/** May be repeated: the server commits a transaction once, and remembers the outcome. */
+export function commit(server: MongoServer, session: DriverSession, timeoutMs: number): Promise<void> {
+  return end(server, session, { commitTransaction: 1, writeConcern: MAJORITY }, timeoutMs);
+}
+
+/** Never rejects. True if the server has ended the transaction, or none was begun. */
+export async function abort(
+  server: MongoServer,
+  session: DriverSession,
+  timeoutMs: number,
+): Promise<boolean> {
+  if (!session.inTransaction()) return true;
+  for (let attempt = 1; attempt <= ABORT_ATTEMPTS; attempt += 1) {
+    try {
+      await end(server, session, { abortTransaction: 1, writeConcern: { w: 1 } }, timeoutMs);
+      return true;
+    } catch (error) {
+      if (mongoCodeOf(error) === MONGO_CODES.noSuchTransaction) return true;
+    }
+  }
+  return false;
+}
+
+async function end(
+  server: MongoServer,
+  session: DriverSession,
+  command: Fields,
+  timeoutMs: number,
+): Promise<void> {
+  // With the token, another router of a sharded cluster can find the outcome.
+  const { recoveryToken } = session.transaction;
+  try {
+    await server.send({ ...command, ...(recoveryToken && { recoveryToken }) }, timeoutMs, {
+      admin: true,
+      session,
+    });
+  } finally {
+    // The driver does the same, whatever the outcome. Otherwise `endSession()` would send an abort without a timeout.
+    if (session.inTransaction())
+      session.transaction.transition(
+        'commitTransaction' in command ? 'TRANSACTION_COMMITTED' : 'TRANSACTION_ABORTED',
+      );
+  }
+}
