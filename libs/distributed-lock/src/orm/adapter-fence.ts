@@ -16,16 +16,13 @@ import {
   DatabaseFence,
   FENCE_TABLE,
   fenceTableSql,
-  type PinOwner,
   type PoolLoad,
   type ProtectedData,
   StaleSessions,
-  staleWriteEvent,
-  TenantKeys,
 } from '../sql/fence/index.js';
 import { isBehindPooler, requireUsableTable, type SqlDatabase, type SqlSession } from '../sql/index.js';
 import { keyDigests } from '../sql/write-trigger/index.js';
-import { SessionWatch } from '../transaction/index.js';
+import { type PinOwner, SessionWatch, staleWriteEvent, TenantKeys } from '../transaction/index.js';
 import type { Nesting } from './nesting.js';
 import type { Owners } from './owners.js';
 import { PoolMeter } from './pool-meter.js';

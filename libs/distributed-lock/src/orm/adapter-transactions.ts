@@ -18,15 +18,9 @@ import {
   warn,
 } from '../core/index.js';
 import { deferWrites, flushedAfter, type IsolationLevel } from '../idempotency/index.js';
-import {
-  idleLimitFor,
-  maxIdleMs,
-  type PinOwner,
-  runPinned,
-  USUAL_IDLE_LIMIT_MS,
-} from '../sql/fence/index.js';
+import { idleLimitFor, maxIdleMs, runPinned, USUAL_IDLE_LIMIT_MS } from '../sql/fence/index.js';
 import type { SqlSession } from '../sql/index.js';
-import { isSessionError, type WatchedConnection } from '../transaction/index.js';
+import { isSessionError, type PinOwner, type WatchedConnection } from '../transaction/index.js';
 import type { AdapterOptions, AdapterQuery, TransactionAdapter } from './adapter.js';
 import type { AdapterFence } from './adapter-fence.js';
 import { runAfterCommit } from './after-commit.js';

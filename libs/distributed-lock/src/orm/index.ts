@@ -1,5 +1,4 @@
-export { RolledBackAtCommitError } from '../sql/fence/index.js';
-export { SessionEndedError } from '../transaction/index.js';
+export { RolledBackAtCommitError, SessionEndedError } from '../transaction/index.js';
 export type { TransactionAdapter } from './adapter.js';
 export {
   FencedTransactionalAdapter,

@@ -9,13 +9,14 @@ import {
   warn,
 } from '../core/index.js';
 import { noteWrite } from '../idempotency/index.js';
-import { type PinOwner, RolledBackAtCommitError } from '../sql/fence/index.js';
 import { type ClassifiedSql, type SqlSession, snapshotProbe } from '../sql/index.js';
 import {
   type Effect,
   type Hazard,
   OLD_SNAPSHOT,
+  type PinOwner,
   RELEASED_EARLY,
+  RolledBackAtCommitError,
   tieRecords,
   unsafeWrite,
 } from '../transaction/index.js';

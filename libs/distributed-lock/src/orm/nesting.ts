@@ -19,8 +19,7 @@ import {
   warningOf,
 } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
-import { type PinOwner, requireLevel } from '../sql/fence/index.js';
-import { IdempotentCall, markTracked } from '../transaction/index.js';
+import { IdempotentCall, markTracked, type PinOwner, requireLevel } from '../transaction/index.js';
 import type { TransactionScope } from './transaction-scope.js';
 
 interface Enclosing<Tx> {

@@ -9,7 +9,7 @@ import {
   parseKeyTemplate,
   requireToken,
 } from '../core/index.js';
-import type { PinOwner } from '../sql/fence/index.js';
+import type { PinOwner } from '../transaction/index.js';
 
 interface OwnersFence {
   concerns(lease: Lease): boolean;

@@ -2,12 +2,8 @@
 // `AdapterTransactions` runs them.
 
 import type { Lease } from '../core/index.js';
-import {
-  advisoryMarks,
-  markedNameSql,
-  MOST_MARKED_KEYS,
-  RolledBackAtCommitError,
-} from '../sql/fence/index.js';
+import { advisoryMarks, markedNameSql, MOST_MARKED_KEYS } from '../sql/fence/index.js';
+import { RolledBackAtCommitError } from '../transaction/index.js';
 import {
   classify,
   type Dialect,

@@ -2,6 +2,7 @@
 // adapters use them.
 
 import {
+  LockConfigInvalidError,
   KEEP_CONTEXT_ADVICE,
   type Lease,
   LockInsideTransactionError,
@@ -151,4 +152,32 @@ export function writeInOlderTransaction(key: string): LockInsideTransactionError
       `${KEEPS_RECORD} ${KEEP_CONTEXT_ADVICE}`,
     { key, outcome: 'unknown' },
   );
+}
+
+export function requireLevel(caller: string, requested: string | undefined, open: string | undefined): void {
+  if (requested === undefined || requested === open) return;
+  throw new LockConfigInvalidError(
+    `${caller} requested ${requested} inside a transaction that began with ${open ?? 'the default level'}, and ` +
+      'a level cannot be changed any more. The work did not run. Omit isolation here, or give it to the outer one.',
+  );
+}
+
+/**
+ * The database rolled the transaction back instead of committing it, because one of its statements had failed and the
+ * error was swallowed. Nothing was written.
+ *
+ * @example
+ * await fencedTransaction(async (manager) => {
+ *   await manager.save(invoice).catch(() => undefined); // if this fails, the commit throws it
+ * });
+ */
+export class RolledBackAtCommitError extends Error {
+  override readonly name = 'RolledBackAtCommitError';
+
+  constructor(
+    message = 'PostgreSQL rolled this transaction back at COMMIT, because one of its statements had failed before. ' +
+      'Nothing of it was written. Do not swallow errors of statements, or wrap these in a transaction of their own.',
+  ) {
+    super(message);
+  }
 }

@@ -5,10 +5,22 @@ export {
   LOCK_FIRST,
   OLD_SNAPSHOT,
   RELEASED_EARLY,
+  requireLevel,
+  RolledBackAtCommitError,
   SessionEndedError,
   unsafeWrite,
 } from './errors.js';
 export { driverCode } from './driver-code.js';
+export type { FenceRow, PinOwner } from './fence/owner.js';
+export {
+  isNewestToken,
+  ownerRejection,
+  requireFromThePast,
+  staleTokenError,
+  voidTransaction,
+} from './fence/rejections.js';
+export { staleWriteEvent } from './fence/stale-write-event.js';
+export { TenantKeys } from './fence/tenant-keys.js';
 export { collectUntracked, markTracked } from './handles/index.js';
 export type { Effect, SavepointCommand } from './statement.js';
 export { IdempotentCall, tieRecords } from './idempotent-call.js';

@@ -23,7 +23,7 @@ import {
   staleWriteEvent,
   TenantKeys,
   voidTransaction,
-} from '../../sql/fence/index.js';
+} from '../../transaction/index.js';
 import { COMMANDS_AT_ONCE, FenceDocuments, type MongoServer } from '../../stores/mongodb/index.js';
 import { requireGuardable } from './guarded-session.js';
 

@@ -18,8 +18,7 @@ import {
   warn,
   type WarnOnce,
 } from '../../core/index.js';
-import { RolledBackAtCommitError } from '../../sql/fence/index.js';
-import { OLD_SNAPSHOT, tieRecords } from '../../transaction/index.js';
+import { OLD_SNAPSHOT, RolledBackAtCommitError, tieRecords } from '../../transaction/index.js';
 import {
   abort,
   commit,

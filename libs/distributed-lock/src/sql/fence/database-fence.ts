@@ -21,6 +21,13 @@ import {
   type WaitLimit,
 } from '../../core/index.js';
 import {
+  type FenceRow,
+  ownerRejection,
+  type PinOwner,
+  type TenantKeys,
+  voidTransaction,
+} from '../../transaction/index.js';
+import {
   countdown,
   OwnConnections,
   type OwnSession,
@@ -32,12 +39,10 @@ import {
 import { evictHolder } from './eviction.js';
 import { FenceRaises } from './fence-raises.js';
 import { FenceRows } from './fence-rows.js';
-import { type FenceRow, fenceTable, fenceTableSql } from './fence-table.js';
+import { fenceTable, fenceTableSql } from './fence-table.js';
 import type { ReadPoolLoad } from './raise-gathering.js';
 import { SignatureRows } from './signature-rows.js';
-import { ownerRejection, voidTransaction } from './rejections.js';
 import { STALE_GRACE_MS, type StaleSessions } from './stale-sessions.js';
-import type { TenantKeys } from './tenant-keys.js';
 import { TokenAcceptance } from './token-acceptance.js';
 
 /**
@@ -69,13 +74,6 @@ export interface ProtectedData {
   /** The name of its table, with the schema. Undefined if the fence does not know the tables. */
   readonly table?: string;
 }
-
-/**
- * The key and fencing token that a transaction checks against the fence row. They come from a held lease, or from
- * another owner that has passed its token to this call. A passed token has no owner id.
- */
-export type PinOwner = Pick<Lease, 'key' | 'qualifiedKey' | 'token'> &
-  Partial<Pick<Lease, 'store' | 'ownerId'>>;
 
 interface DatabaseFenceOptions<Entity> {
   readonly database: SqlDatabase;

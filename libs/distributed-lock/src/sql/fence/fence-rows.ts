@@ -1,10 +1,10 @@
 // Reads, raises and pins the rows of `lock_fence`. `DatabaseFence` is its main caller.
 
 import type { Lease } from '../../core/index.js';
+import type { FenceRow } from '../../transaction/index.js';
 import { type Dialect, storedKey, type SqlDatabase, type SqlSession } from '../index.js';
 import { FencePurge, type Floor } from './fence-purge.js';
 import {
-  type FenceRow,
   fenceRowOf,
   fenceStatements,
   type FenceStatements,

@@ -1,6 +1,7 @@
 // The definition of the table `lock_fence`, and its SQL for each dialect. `FenceRows` and `FenceRaises` send these
 // statements.
 
+import type { FenceRow } from '../../transaction/index.js';
 import {
   derivedTable,
   type Dialect,
@@ -45,15 +46,6 @@ const COLUMNS: Readonly<Record<Dialect, (table: string) => string>> = {
 
 export function fenceTableSql(place: TablePlace): readonly string[] {
   return [`CREATE TABLE IF NOT EXISTS ${COLUMNS[place.dialect](fenceTable(place))}`];
-}
-
-/** The newest owner of a key, as the fence stores it. */
-export interface FenceRow {
-  /** The lock store that issued the token. Tokens of two stores cannot be compared. */
-  readonly storeId: string;
-  readonly token: number;
-  /** Empty for a received token, whose owner is unknown. */
-  readonly ownerId: string;
 }
 
 export interface StoredFence extends FenceRow {

@@ -1,18 +1,9 @@
 export { evictHolder } from './eviction.js';
 export { FenceRows } from './fence-rows.js';
-export { FENCE_TABLE, type FenceRow, fenceTable, fenceTableSql } from './fence-table.js';
-export { DatabaseFence, FENCE_POOL_SIZE_RULE, type PinOwner, type ProtectedData } from './database-fence.js';
-export {
-  IDLE_LIMIT_RULE,
-  idleLimitFor,
-  maxIdleMs,
-  requireLevel,
-  RolledBackAtCommitError,
-  runPinned,
-  USUAL_IDLE_LIMIT_MS,
-} from './pinning.js';
+export { FENCE_TABLE, fenceTable, fenceTableSql } from './fence-table.js';
+export { DatabaseFence, FENCE_POOL_SIZE_RULE, type ProtectedData } from './database-fence.js';
+export { IDLE_LIMIT_RULE, idleLimitFor, maxIdleMs, runPinned, USUAL_IDLE_LIMIT_MS } from './pinning.js';
 export type { PoolLoad } from './raise-gathering.js';
-export { isNewestToken, ownerRejection, requireFromThePast, voidTransaction } from './rejections.js';
 export {
   advisoryMarks,
   markedNameSql,
@@ -23,6 +14,4 @@ export {
   replacedName,
 } from './session-marks.js';
 export { StaleSessions } from './stale-sessions.js';
-export { staleWriteEvent } from './stale-write-event.js';
 export type { DirectConnection, StatementCancellation } from './statement-cancellation.js';
-export { TenantKeys } from './tenant-keys.js';

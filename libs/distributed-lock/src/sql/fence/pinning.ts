@@ -1,7 +1,7 @@
-// The rules that fenced transactions follow with every database library: pin before the work, the idle limit and the
-// isolation level. The TypeORM guard and the adapters use them.
+// The rules that fenced transactions follow with every database library: pin before the work, and the idle limit.
+// The TypeORM guard and the adapters use them.
 
-import { type Lease, LockConfigInvalidError, NumberRule } from '../../core/index.js';
+import { type Lease, NumberRule } from '../../core/index.js';
 import { isSerializationFailure } from '../index.js';
 
 /** The option `idleLimitMs`, where it is a number. Its default depends on the lock: see {@link idleLimitFor}. */
@@ -55,32 +55,4 @@ export function runPinned<Tx, T>(steps: PinnedSteps<Tx, T>): Promise<T> {
     if (steps.isJoined || entered || !isSerializationFailure(error)) throw error;
     return run();
   });
-}
-
-export function requireLevel(caller: string, requested: string | undefined, open: string | undefined): void {
-  if (requested === undefined || requested === open) return;
-  throw new LockConfigInvalidError(
-    `${caller} requested ${requested} inside a transaction that began with ${open ?? 'the default level'}, and ` +
-      'a level cannot be changed any more. The work did not run. Omit isolation here, or give it to the outer one.',
-  );
-}
-
-/**
- * The database rolled the transaction back instead of committing it, because one of its statements had failed and the
- * error was swallowed. Nothing was written.
- *
- * @example
- * await fencedTransaction(async (manager) => {
- *   await manager.save(invoice).catch(() => undefined); // if this fails, the commit throws it
- * });
- */
-export class RolledBackAtCommitError extends Error {
-  override readonly name = 'RolledBackAtCommitError';
-
-  constructor(
-    message = 'PostgreSQL rolled this transaction back at COMMIT, because one of its statements had failed before. ' +
-      'Nothing of it was written. Do not swallow errors of statements, or wrap these in a transaction of their own.',
-  ) {
-    super(message);
-  }
 }

@@ -2,9 +2,9 @@
 // `DatabaseFence.accept()` calls it.
 
 import type { TokenCheck } from '../../core/index.js';
+import { isNewestToken, requireFromThePast, staleTokenError } from '../../transaction/index.js';
 import { type Dialect, NOW_MICROS, type SqlSession } from '../index.js';
 import type { FenceRows } from './fence-rows.js';
-import { isNewestToken, requireFromThePast, staleTokenError } from './rejections.js';
 
 /** The owner id that is stored with a received token. The real owner replaces it when it raises the fence itself. */
 const UNKNOWN_OWNER = '';

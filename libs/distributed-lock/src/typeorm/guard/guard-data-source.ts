@@ -28,15 +28,9 @@ import {
   type Strictness,
 } from '../../core/index.js';
 import { knownClassesOf, markerDatabasesOf } from '../../idempotency/index.js';
-import {
-  fenceTable,
-  IDLE_LIMIT_RULE,
-  TenantKeys,
-  StaleSessions,
-  FENCE_POOL_SIZE_RULE,
-} from '../../sql/fence/index.js';
+import { fenceTable, IDLE_LIMIT_RULE, StaleSessions, FENCE_POOL_SIZE_RULE } from '../../sql/fence/index.js';
 import { Pipelines } from '../../sql/index.js';
-import { SessionWatch } from '../../transaction/index.js';
+import { SessionWatch, TenantKeys } from '../../transaction/index.js';
 import {
   dialectOf,
   noTurns,

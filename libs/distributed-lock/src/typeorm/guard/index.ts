@@ -11,4 +11,4 @@ export { GuardedTransactions } from './guarded-transactions.js';
 export { pinnedTransaction } from './pinned-transaction.js';
 export { usualIdleLimitMs } from './transactions/idle-transactions.js';
 export type { Isolation } from './transactions/transactions.js';
-export { RolledBackAtCommitError } from '../../sql/fence/index.js';
+export { RolledBackAtCommitError } from '../../transaction/index.js';

@@ -4,7 +4,8 @@
 import type { DataSource, EntityManager, QueryRunner } from 'typeorm';
 
 import { type Lease } from '../../core/index.js';
-import { maxIdleMs, requireLevel, runPinned } from '../../sql/fence/index.js';
+import { maxIdleMs, runPinned } from '../../sql/fence/index.js';
+import { requireLevel } from '../../transaction/index.js';
 import type { Pipelines, SqlSession } from '../../sql/index.js';
 import type { Claim } from '../../stores/sql/idempotency-table/index.js';
 import type { DataSourceFence } from './fence/data-source-fence.js';

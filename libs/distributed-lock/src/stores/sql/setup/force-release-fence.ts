@@ -9,7 +9,8 @@ import {
   StoreUnavailableError,
   type TokenCheck,
 } from '../../../core/index.js';
-import { evictHolder, type FenceRow, FenceRows, StaleSessions } from '../../../sql/fence/index.js';
+import { evictHolder, FenceRows, StaleSessions } from '../../../sql/fence/index.js';
+import type { FenceRow } from '../../../transaction/index.js';
 import {
   countdown,
   type Dialect,

@@ -13,12 +13,7 @@ import {
   type TokenCheck,
   type TransactionTracker,
 } from '../../../core/index.js';
-import {
-  fenceTableSql,
-  DatabaseFence,
-  type StaleSessions,
-  type TenantKeys,
-} from '../../../sql/fence/index.js';
+import { fenceTableSql, DatabaseFence, type StaleSessions } from '../../../sql/fence/index.js';
 import {
   type Dialect,
   driverCode,
@@ -27,7 +22,7 @@ import {
   isMissingTable,
   type SqlSession,
 } from '../../../sql/index.js';
-import { LOCK_FIRST } from '../../../transaction/index.js';
+import { LOCK_FIRST, type TenantKeys } from '../../../transaction/index.js';
 import { databaseOf, poolLoadOf } from '../../database/index.js';
 import { type FencedEntity } from '../../fence/index.js';
 import { unfenced } from '../calls/call-context.js';

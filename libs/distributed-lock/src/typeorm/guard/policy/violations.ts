@@ -9,7 +9,7 @@ import {
   UnfencedWriteError,
   RESET_ADVICE,
 } from '../../../core/index.js';
-import { type FenceRow, staleWriteEvent, type TenantKeys } from '../../../sql/fence/index.js';
+import { type FenceRow, staleWriteEvent, type TenantKeys } from '../../../transaction/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentWriteCall } from '../calls/write-call.js';
 import type { CallSite } from '../hooks/call-site.js';

@@ -16,9 +16,8 @@ import {
   type TransactionOutcome,
   warnOnce,
 } from '../../../core/index.js';
-import { RolledBackAtCommitError } from '../../../sql/fence/index.js';
 import { type Pipelines, wordOf } from '../../../sql/index.js';
-import { IdempotentCall, isServerRejection } from '../../../transaction/index.js';
+import { IdempotentCall, isServerRejection, RolledBackAtCommitError } from '../../../transaction/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall } from '../calls/call-context.js';
 import { currentWriteCall } from '../calls/write-call.js';

@@ -1,7 +1,7 @@
 // Builds the event for a write with a stale token. The TypeORM guard and the fence of the adapters emit it.
 
 import { type Lease, type LockEvent, nameIn } from '../../core/index.js';
-import type { FenceRow } from './fence-table.js';
+import type { FenceRow } from './owner.js';
 
 interface StaleWrite extends Pick<Lease, 'key' | 'template' | 'store' | 'token'> {
   readonly entity: string;

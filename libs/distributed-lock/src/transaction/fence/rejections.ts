@@ -8,7 +8,7 @@ import {
   type TokenCheck,
   TokenInvalidError,
 } from '../../core/index.js';
-import type { FenceRow } from './fence-table.js';
+import type { FenceRow } from './owner.js';
 
 /**
  * Clocks of servers may differ by a minute. A token from further ahead would lock out all owners until the clock
