@@ -71,6 +71,7 @@ const MATRIX_ONLY = [
   'test/nest/idempotent/http-unparsed-body',
   'test/nest/idempotent/stacked-decorators',
   'test/nest/lifecycle.spec',
+  'test/nest/routes/',
   'test/nest/scheduled-replicas',
   'test/nest/setups/closed-client',
   'test/nest/setups/printed-warnings',

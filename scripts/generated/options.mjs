@@ -15,6 +15,7 @@ const SECTIONS = {
   '`forRoot({ defaults })`': ['LockDefaults'],
   '`forRoot({ idempotency })`': ['IdempotencyModuleOptions'],
   '`forRoot({ idempotency: { defaults } })`': ['IdempotencyDefaults'],
+  '`forRoot({ idempotentRoutes })`': ['IdempotentRoutesOptions'],
   '`@Locked()`': ['LockedOptions'],
   '`withLock()`, `acquire()`, `tryAcquire()`': ['WithLockOptions'],
   '`@Idempotent()`': ['IdempotentOptions'],

@@ -57,8 +57,11 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   CALLER_UNIDENTIFIED:
     "A request's credentials name no user, so a retry with a new cookie or token is rejected",
   CALL_AFTER_NOT_STARTED: 'A call reported `not-started`, and then a parallel branch of it started work',
+  CLIENT_KEY_IGNORED: '`idempotentRoutes` cannot protect a request that has a key, so its retry runs again',
+  COOKIE_NOT_REPLAYED: 'A stored response sets a cookie, which a retry does not get',
   ERROR_STORED: 'An error was stored, so each call with its key gets it until `retentionMs` has passed',
   FINGERPRINT_INCOMPLETE: "The data has `$: 'undefined'`, so calls with different data can get one result",
+  HOST_WITHOUT_TENANT: "A route has `@HostParam()` and no tenant, so one host can replay another's response",
   OUTCOME_FROM_SOURCE: "The outcome `not-started` was guessed from the method's source text",
   RECORDS_LOST: 'The idempotency store has lost its records, so retries of earlier calls run again',
   RECORDS_NOT_RESET: '`LockTesting.resetDatabase()` cannot delete the records of an earlier test',
@@ -69,6 +72,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
     'The application stopped before the store had confirmed a result. A retry may run again',
   ROUTE_NOT_IDEMPOTENT: 'A handler sends its own response through `@Res()`, so it is not idempotent',
   RUNNING_UNPROTECTED: "The store is unavailable, and calls with `onUnavailable: 'run'` run without a record",
+  STREAM_HELD_BACK: 'An idempotent route returns a slow stream, whose chunks reach the client late',
   VALUE_TOO_DEEP: 'Arguments or results are nested more than 1,000 levels deep',
   WRITE_BYPASSED_TRANSACTION: "A write did not use the call's transaction, so a retry would repeat it",
   WRITE_IN_OLDER_TRANSACTION:

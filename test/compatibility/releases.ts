@@ -1,4 +1,4 @@
-import { execFileSync, fork } from 'node:child_process';
+import { execFileSync, fork, type ForkOptions } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
@@ -26,13 +26,19 @@ export class Replica<Commands extends Record<string, (...args: never[]) => unkno
   readonly #child;
   readonly #exited;
 
-  constructor(version: Release | 'present', application = APPLICATION) {
-    const root = version === 'present' ? REPOSITORY : checkOut(version, application);
-    this.#child = fork(
-      join(REPOSITORY, 'test/support/processes/run-typescript.mjs'),
-      [join(root, application), version],
-      { serialization: 'advanced', execArgv: ['--no-warnings'] },
-    );
+  /** @param version with `installed`, `application` is a compiled file in a project that has its own packages */
+  constructor(version: Release | 'present' | 'installed', application = APPLICATION) {
+    const options: ForkOptions = { serialization: 'advanced', execArgv: ['--no-warnings'] };
+    if (version === 'installed') {
+      this.#child = fork(application, options);
+    } else {
+      const root = version === 'present' ? REPOSITORY : checkOut(version, application);
+      this.#child = fork(
+        join(REPOSITORY, 'test/support/processes/run-typescript.mjs'),
+        [join(root, application), version],
+        options,
+      );
+    }
     this.#exited = once(this.#child, 'exit').then(() => [{ error: `the replica of ${version} has exited` }]);
   }
 

@@ -11,7 +11,13 @@ import {
 } from '@nestjs/common';
 import { FastifyAdapter } from '@nestjs/platform-fastify';
 import { Test } from '@nestjs/testing';
-import type { Clock, IdempotencyModuleOptions } from 'nestjs-distributed-lock';
+import {
+  DistributedLockModule,
+  type Clock,
+  type DistributedLockOptions,
+  type IdempotencyModuleOptions,
+  type StaticLockOptions,
+} from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
 import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
@@ -62,6 +68,8 @@ export interface AppParts extends StrictOption {
   readonly providers?: readonly Provider[];
   readonly idempotency?: IdempotencyModuleOptions;
   readonly clock?: Clock;
+  /** More options of the module. With a `store`, they replace all others, and `LockTesting` is not used. */
+  readonly options?: DistributedLockOptions & StaticLockOptions;
   readonly configure?: (app: INestApplication) => void;
 }
 
@@ -95,11 +103,14 @@ export class HttpApp {
     const { controllers, providers = [], idempotency, clock, configure, strict = NEWEST_STRICT } = parts;
     const metadata: ModuleMetadata = {
       imports: [
-        LockTesting.module({
-          clock,
-          strict,
-          idempotency: { ...(strict && { caller: userOrGuest }), ...idempotency },
-        }),
+        parts.options?.store
+          ? DistributedLockModule.forRoot({ strict, ...parts.options })
+          : LockTesting.module({
+              ...(parts.options as StaticLockOptions),
+              clock,
+              strict,
+              idempotency: { ...(strict && { caller: userOrGuest }), ...idempotency },
+            }),
       ],
       controllers: [...controllers],
       providers: [Calls, ...providers],

@@ -13,7 +13,7 @@ import {
 } from '@nestjs/common';
 
 import { LockConfigInvalidError, readSettings, warningOf, type Strictness } from '../core/index.js';
-import { STRICTNESS } from '../nest/index.js';
+import { SkipIdempotency, STRICTNESS } from '../nest/index.js';
 import { LockFeed } from './feed.js';
 import {
   DASHBOARD_OPTIONS,
@@ -57,6 +57,7 @@ export class LockDashboardModule implements OnModuleDestroy {
 
     @Controller({ path, version: VERSION_NEUTRAL }) // a browser sends no API version
     @UseGuards(...guards)
+    @SkipIdempotency()
     @SetMetadata('swagger/apiExcludeController', [true])
     class LockPage extends DashboardRoutes {}
 

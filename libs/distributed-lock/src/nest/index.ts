@@ -24,6 +24,8 @@ export {
 export { CurrentAttempt, CurrentLease, CurrentManager, IdempotencyKey } from './methods/filled-parameters.js';
 export type { IdempotentOptions } from './requests/idempotent-method.js';
 export { Idempotent, type IdempotentDecorator } from './idempotent/idempotent.js';
+export type { IdempotentRoutesOptions } from './idempotent/idempotent-routes.js';
+export { SkipIdempotency } from './idempotent/skip-idempotency.js';
 export { Leading, type LeadingDecorator } from './locked/leading.js';
 export type { BusyLock, LeaseSource, LockedOptions, OnBusy } from './locked/locked-call.js';
 export { Locked, type LockedDecorator } from './locked/locked.js';

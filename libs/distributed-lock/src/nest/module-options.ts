@@ -18,6 +18,7 @@ import {
   readStrict,
 } from '../core/index.js';
 import { IDEMPOTENCY_DEFAULT_RULES, PURGE_PERIOD_RULE } from '../idempotency/index.js';
+import type { IdempotentRoutesOptions } from './idempotent/idempotent-routes.js';
 import type { IdempotencyModuleOptions } from './methods/app-services.js';
 
 /** Options of `forRoot()`. */
@@ -137,6 +138,24 @@ export interface StaticLockOptions {
    * With `false`, they get the library's own error classes. Default true.
    */
   readonly convertErrors?: boolean;
+  /**
+   * Whether your own exception filters send the HTTP responses for all errors of this library. They get an
+   * `HttpException` with our status and `code`, and `Retry-After` is already set. Default false.
+   *
+   * An error tracker that ignores every `HttpException` then misses an outage of the store, which is still logged. If
+   * none of your filters catches the exception, the response is the same as without this option. It overrides
+   * `convertErrors`.
+   */
+  readonly httpExceptions?: boolean;
+  /**
+   * Makes each POST, PUT, PATCH and DELETE route idempotent for requests that have an `Idempotency-Key` header. Exempt a
+   * route or a controller with `@SkipIdempotency()`. Default false.
+   *
+   * Anonymous callers, uploads that the library cannot read, and handlers with `@Res()` or `@Sse()` run unprotected, and
+   * log `CLIENT_KEY_IGNORED` once. A route with an `@Idempotent` takes no options from here. `@All()` routes and GraphQL
+   * mutations are not covered.
+   */
+  readonly idempotentRoutes?: boolean | IdempotentRoutesOptions;
 }
 
 /**
@@ -201,13 +220,19 @@ export const MODULE_RULES = {
   clock: 'any',
   filter: valueRule('flag', true),
   convertErrors: valueRule('flag', true),
+  httpExceptions: valueRule('flag', false),
+  idempotentRoutes: valueRule('flag', false),
 } satisfies OptionRules<DistributedLockOptions & StaticLockOptions>;
 
 /** Reads the options that are needed before any provider exists. */
 export function staticOptions(given: StaticLockOptions): Required<StaticLockOptions> {
-  const { filter = MODULE_RULES.filter.default, convertErrors = MODULE_RULES.convertErrors.default } =
-    convertOptions(given, MODULE_RULES);
-  return { filter, convertErrors };
+  const {
+    filter = MODULE_RULES.filter.default,
+    convertErrors = MODULE_RULES.convertErrors.default,
+    httpExceptions = MODULE_RULES.httpExceptions.default,
+    idempotentRoutes = MODULE_RULES.idempotentRoutes.default,
+  } = convertOptions(given, MODULE_RULES);
+  return { filter, convertErrors, httpExceptions, idempotentRoutes };
 }
 
 /** @throws {LockConfigInvalidError} names the option and says what to write */
@@ -223,6 +248,23 @@ export function checkOptions(given: DistributedLockOptions = {}): DistributedLoc
   if (options.bootWaitMs != null) MODULE_RULES.bootWaitMs.check(options.bootWaitMs);
   if (options.shutdownGraceMs != null) MODULE_RULES.shutdownGraceMs.check(options.shutdownGraceMs);
   return options;
+}
+
+/**
+ * As {@link checkOptions}, for the result of a factory.
+ *
+ * @param beside the options of `forRootAsync()`
+ */
+export function checkFactoryOptions(
+  made: (DistributedLockOptions & StaticLockOptions) | undefined,
+  beside: StaticLockOptions,
+): DistributedLockOptions {
+  for (const name of ['idempotentRoutes', 'httpExceptions'] as const)
+    if (made?.[name] !== undefined && made[name] !== beside[name])
+      throw invalidOption(
+        `${name} cannot come from a factory. Write it one level higher: forRootAsync({ ${name}: true, useFactory })`,
+      );
+  return checkOptions(made);
 }
 
 export function invalidOption(why: string): LockConfigInvalidError {

@@ -17,14 +17,16 @@ import { AUDIT } from './diagnostics/audit.js';
 import { warnOfDefaults } from './diagnostics/likely-mistakes.js';
 import { UnguardedEntities } from './diagnostics/unguarded-entities.js';
 import { filterFor, FilterOrderModule } from './filters/application-filters.js';
-import { adaptCatchAllFilters, UnconvertedErrors } from './filters/catch-all-filters.js';
+import { adaptCatchAllFilters, HttpExceptions, UnconvertedErrors } from './filters/catch-all-filters.js';
 import { overriddenModules } from './framework/nest-internals.js';
+import { IdempotentRoutesModule } from './idempotent/idempotent-routes.js';
 import { LockOpenApiModule } from './idempotent/openapi-module.js';
 import { explainMissingModule } from './injection/missing-module.js';
 import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/service-providers.js';
 import { callerSettings, hasCaller, idempotencyOf, LOCKS, STRICTNESS } from './methods/app-services.js';
 import {
   staticOptions,
+  checkFactoryOptions,
   checkOptions,
   LOCK_OPTIONS,
   type AsyncLockOptions,
@@ -80,20 +82,25 @@ export class DistributedLockModule {
    * @throws {LockConfigInvalidError} unless there is exactly one of useFactory, useClass and useExisting
    */
   static forRootAsync(options: AsyncLockOptions): DynamicModule {
-    return {
-      ...registration(asyncProviders(options), options),
-      imports: [...SHUTDOWN_MODULES, ...(options.imports ?? [])],
-    };
+    return registration(asyncProviders(options), options, options.imports ?? []);
   }
 }
 
-function registration(options: readonly Provider[], given: StaticLockOptions): DynamicModule {
+function registration(
+  options: readonly Provider[],
+  given: StaticLockOptions,
+  imports: DynamicModule['imports'] = [],
+): DynamicModule {
   expectApplication();
-  const { filter, convertErrors } = staticOptions(given);
+  const { filter, convertErrors, httpExceptions, idempotentRoutes } = staticOptions(given);
   return {
     module: DistributedLockModule,
     global: true,
-    imports: [...SHUTDOWN_MODULES],
+    imports: [
+      ...SHUTDOWN_MODULES,
+      ...imports,
+      ...(idempotentRoutes ? [IdempotentRoutesModule.register(idempotentRoutes)] : []),
+    ],
     providers: [
       ...options,
       {
@@ -122,6 +129,7 @@ function registration(options: readonly Provider[], given: StaticLockOptions): D
       ScheduledJobs,
       LockLifecycle,
       ...(convertErrors ? [] : [UnconvertedErrors]),
+      ...(httpExceptions ? [HttpExceptions] : []),
       ...(filter
         ? [
             {
@@ -149,7 +157,8 @@ function strictnessOf({ self: locks }: LockService, options: DistributedLockOpti
   return locks.strict;
 }
 
-function asyncProviders({ useFactory, inject = [], useClass, useExisting }: AsyncLockOptions): Provider[] {
+function asyncProviders(options: AsyncLockOptions): Provider[] {
+  const { useFactory, inject = [], useClass, useExisting } = options;
   if ([useFactory, useClass, useExisting].filter(Boolean).length !== 1) {
     throw new LockConfigInvalidError(
       'DistributedLockModule.forRootAsync() needs exactly one of useFactory, useClass and useExisting.',
@@ -160,14 +169,14 @@ function asyncProviders({ useFactory, inject = [], useClass, useExisting }: Asyn
       ...dependencies: unknown[]
     ) => DistributedLockOptions | Promise<DistributedLockOptions>;
     const checked = async (_warnings: unknown, ...dependencies: unknown[]): Promise<DistributedLockOptions> =>
-      checkOptions(await make(...dependencies));
+      checkFactoryOptions(await make(...dependencies), options);
     return [{ provide: LOCK_OPTIONS, inject: [ApplicationWarnings, ...inject], useFactory: checked }];
   }
   const fromFactory = {
     provide: LOCK_OPTIONS,
     inject: [useClass ?? useExisting ?? '', ApplicationWarnings],
     useFactory: async (factory: DistributedLockOptionsFactory) =>
-      checkOptions(await factory.createLockOptions()),
+      checkFactoryOptions(await factory.createLockOptions(), options),
   };
   return useClass ? [useClass, fromFactory] : [fromFactory];
 }

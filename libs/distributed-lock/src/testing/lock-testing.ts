@@ -157,6 +157,8 @@ export class LockTesting {
       useFactory: (begun: TestBench) => onBench(begun, options),
       filter: options.filter,
       convertErrors: options.convertErrors,
+      httpExceptions: options.httpExceptions,
+      idempotentRoutes: options.idempotentRoutes,
     });
     return { module: LockTestingModule, imports: [bench, locks] };
   }

@@ -22,6 +22,8 @@ const SYMBOLS = {
   standaloneLocks: Symbol.for('nestjs-distributed-lock/standalone'),
   /** Set by `LockTesting.setup()`: a route that a test calls directly needs no token header. */
   tokenHeaderWaived: Symbol.for('nestjs-distributed-lock/token-header-waived'),
+  /** The controllers whose routes `idempotentRoutes` describes to Swagger. */
+  controllerScans: Symbol.for('nestjs-distributed-lock/controller-scans'),
 } as const;
 
 export type GlobalSlotName = keyof typeof SYMBOLS;

@@ -47,6 +47,19 @@ export const IDEMPOTENCY_WARNINGS = {
       'Await its calls one after another, or set onlyDelegates: false. If a queue started the later call for another ' +
       'caller, wrap the queue where it is made: keepContext(queue).',
   },
+  CLIENT_KEY_IGNORED: {
+    message: ({ method, reason }: Values<'method' | 'reason'>) =>
+      `${method} ignored the idempotency key of a request, because ${reason}. A retry runs it again.`,
+    fix: ({ advice }: Values<'advice'>) =>
+      `If that is safe, as for a login, write @SkipIdempotency() on it. Otherwise ${advice}.`,
+  },
+  COOKIE_NOT_REPLAYED: {
+    message: ({ method }: Values<'method'>) =>
+      `The response of ${method} sets a cookie. Cookies are never stored, so a retry does not get one that the handler has set.`,
+    fix:
+      'If the client needs the cookie and the route is safe to run again, as a login is, write @SkipIdempotency() on it, in ' +
+      'place of any @Idempotent.',
+  },
   ERROR_STORED: {
     message: ({ method, status, detail }: Values<'method' | 'status' | 'detail'>) =>
       `${method} failed with status ${status}, which is stored ${detail}. Every call with that key gets this ` +
@@ -58,6 +71,14 @@ export const IDEMPOTENCY_WARNINGS = {
       `The data of ${subject} has an object with the property $: 'undefined'. A fingerprint ignores the other properties of ` +
       'such an object, so calls that differ only in them count as one call, and get the same result.',
     fix: 'Have the sender rename or omit the property $.',
+  },
+  HOST_WITHOUT_TENANT: {
+    message: ({ routes }: Values<'routes'>) =>
+      `The @HostParam() of ${routes} is not part of the idempotency key. A user who sends the same key and data to two hosts ` +
+      'gets the first response twice, unless the option caller includes the host.',
+    fix:
+      'Return the tenant of the host from forRoot({ tenant }). That moves all records and locks, so do not add it in a rolling ' +
+      'deploy. Follow docs/locks/tenants.md.',
   },
   OUTCOME_FROM_SOURCE: {
     message: ({ call }: Values<'call'>) =>
@@ -104,7 +125,14 @@ export const IDEMPOTENCY_WARNINGS = {
   },
   ROUTE_NOT_IDEMPOTENT: {
     message: ({ method }: Values<'method'>) => `${method} is not idempotent: it sends its own response.`,
-    fix: 'Return it, and use @Res({ passthrough: true }).',
+    fix: 'Return it, and use @Res({ passthrough: true }). If it is safe to run again, write @SkipIdempotency() on it.',
+  },
+  STREAM_HELD_BACK: {
+    message: ({ method }: Values<'method'>) =>
+      `${method} returned a stream, which is held back to store it. The client gets nothing until the stream ends or exceeds maxResultBytes.`,
+    fix:
+      'To send each chunk at once, write @SkipIdempotency() on the route, in place of any @Idempotent. A retry then runs it ' +
+      'again, so move its effects into an @Idempotent method of a service.',
   },
   RUNNING_UNPROTECTED: {
     message: ({ label, reason }: Values<'label' | 'reason'>) =>

@@ -1,7 +1,7 @@
 // Finds the decorated methods of an application at boot, and runs the boot checks on them. `DistributedLockModule`
 // registers this provider.
 
-import { Inject, Injectable, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
+import { Inject, Injectable, Optional, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
 import { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
 import {
@@ -25,7 +25,7 @@ import { warnOfLateClasses } from '../diagnostics/late-classes.js';
 import { missedPlaceholdersOf } from '../diagnostics/likely-mistakes.js';
 import { rejectNestedCalls } from '../diagnostics/nested-calls.js';
 import { queuedFunctions } from '../diagnostics/queued-functions.js';
-import { sharedRecords } from '../diagnostics/shared-records.js';
+import { sharedBetweenHosts, sharedRecords } from '../diagnostics/shared-records.js';
 import { httpExceptionClasses } from '../framework/http-exceptions.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { assignStoredNames } from './stored-names.js';
@@ -36,6 +36,7 @@ import {
 } from '../diagnostics/unguarded-entities.js';
 import { testNestMetadata } from '../framework/metadata-test.js';
 import { changeScheduled, isUnderTest, providersOf, type NestProvider } from '../framework/nest-internals.js';
+import { IdempotentRoutes } from '../idempotent/idempotent-routes.js';
 import { hasAttempt, startRecovery } from '../idempotent/recoverable.js';
 import { unstorableParameters } from '../idempotent/stored-arguments.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
@@ -77,6 +78,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     @Inject(LockService) locks: LockService,
     @Inject(ExternalContextCreator) contexts: ExternalContextCreator,
     @Inject(STRICTNESS) private readonly strict: Strictness,
+    @Optional() @Inject(IdempotentRoutes) private readonly routes?: IdempotentRoutes,
   ) {
     wrapHandlers(contexts);
     testNestMetadata();
@@ -93,6 +95,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
       warn('SCHEDULER_UNKNOWN');
     }
     this.#visitAll();
+    routes?.protect(this.locks);
   }
 
   /** All providers exist by now. The module is global, so this runs before the hooks of the application. */
@@ -191,11 +194,15 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
 
   #idempotentMistakes(): readonly Warning[] {
     const methods = [...this.#checked].flatMap((owner) => decoratedMethodsOf(owner)).filter(isIdempotent);
-    return [...sharedRecords(methods, idempotencyOf(this.locks)), ...unstorableParameters(methods)];
+    return [
+      ...sharedRecords(methods, idempotencyOf(this.locks)),
+      ...(this.locks.hasTenants ? [] : sharedBetweenHosts([...methods, ...(this.routes?.methods ?? [])])),
+      ...unstorableParameters(methods),
+    ];
   }
 
   #audit(): readonly AuditedMethod<Warning>[] {
-    return auditOf(this.#checked, this.locks, unguardedEntitiesIn(this.modules));
+    return auditOf(this.#checked, this.locks, unguardedEntitiesIn(this.modules), this.routes?.methods);
   }
 
   /**

@@ -13,9 +13,10 @@ import {
 } from '../../core/index.js';
 import { missedPlaceholder } from '../diagnostics/likely-mistakes.js';
 import { changesData, isCronJob, isHttpHandler, scheduleOf } from '../framework/nest-internals.js';
+import { isSkipped } from '../idempotent/skip-idempotency.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { filledParametersOf } from '../methods/filled-parameters.js';
-import { readMethodSource } from '../methods/method-source.js';
+import { readMethodSource, type DecoratedMethod } from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { memberCall, nodesIn, pathOf, REPOSITORY_WRITES } from './method-syntax.js';
@@ -69,20 +70,26 @@ export interface AuditedMethod<Finding = string> {
   readonly warnings: readonly Finding[];
 }
 
-/** Audits the locked methods of `owners`, each a prototype or a class, without calling them. */
+/**
+ * Audits the locked methods of `owners`, each a prototype or a class, without calling them.
+ *
+ * @param coveredRoutes the routes that `idempotentRoutes` protects
+ */
 export function auditOf(
   owners: Iterable<object>,
   locks: LockService,
   unguardedEntities: readonly UnguardedEntity[],
+  coveredRoutes: readonly DecoratedMethod[] = [],
 ): readonly AuditedMethod<Warning>[] {
   const methods = [...owners].flatMap((owner) => decoratedMethodsOf(owner)).filter(isLocked);
-  return methods.map((method) => audited(method, locks, unguardedEntities));
+  return methods.map((method) => audited(method, locks, unguardedEntities, coveredRoutes));
 }
 
 function audited(
   method: LockedMethod,
   locks: LockService,
   unguardedEntities: readonly UnguardedEntity[],
+  coveredRoutes: readonly DecoratedMethod[],
 ): AuditedMethod<Warning> {
   const { label, templates, options } = method;
   const keys = templates.map(({ text }) => text);
@@ -102,6 +109,7 @@ function audited(
     unguarded,
     isObserved: sampleLocks.some((lock) => locks.fences.observedBy(lock).length > 0),
     isIdempotent: decorators.some(isIdempotent),
+    isCovered: coveredRoutes.some(({ owner, name }) => owner === method.owner && name === method.name),
     nodes: bodyOf(method),
     filled: filledParametersOf(method.owner).get(method.name) ?? [],
   };
@@ -123,6 +131,8 @@ interface Facts {
   readonly unguarded: readonly string[];
   /** True if an entity is fenced by one of the method's keys, but the guard is in observing mode. */
   readonly isObserved: boolean;
+  /** Whether `idempotentRoutes` protects it. */
+  readonly isCovered: boolean;
   readonly isIdempotent: boolean;
   /** All syntax nodes of the method's body. Empty if the source cannot be read. */
   readonly nodes: readonly AnyNode[];
@@ -208,8 +218,9 @@ function permitsForRows({ method, guards }: Facts): Warning | undefined {
   });
 }
 
-function notIdempotent({ method, isIdempotent: isRepeatable }: Facts): Warning | undefined {
-  if (isRepeatable || !isHttpHandler(method) || !changesData(method)) return undefined;
+function notIdempotent({ method, isIdempotent: isRepeatable, isCovered }: Facts): Warning | undefined {
+  if (isSkipped(method.owner, method.name)) return undefined;
+  if (isRepeatable || isCovered || !isHttpHandler(method) || !changesData(method)) return undefined;
   return warningOf('LOCKED_ROUTE_NOT_IDEMPOTENT', { method: method.label });
 }
 

@@ -1,9 +1,10 @@
-// Finds idempotent methods whose records can be shared by mistake: between two methods, or between two users.
+// Finds idempotent methods whose records can be shared by mistake: between two methods, users or hosts.
 // `DecoratedProviders` calls it at boot and for the audit.
 
 import { warningOf, type Warning } from '../../core/index.js';
-import { isGraphQlMethod, isHttpHandler } from '../framework/nest-internals.js';
+import { hostParametersOf, isGraphQlMethod, isHttpHandler } from '../framework/nest-internals.js';
 import { type AppIdempotency, hasCaller } from '../methods/app-services.js';
+import { readMethodSource } from '../methods/method-source.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 
 export function sharedRecords(
@@ -49,4 +50,21 @@ function missingCallers(methods: readonly IdempotentMethod[]): readonly Warning[
     .filter(({ keyOf, options }) => !keyOf && options.caller === undefined)
     .map(({ label }) => label);
   return routes.length > 0 ? [warningOf('CALLER_MISSING', { routes: routes.join(', ') })] : [];
+}
+
+/** For an application without `tenant`. The host is part of neither a record's id nor its fingerprint. */
+export function sharedBetweenHosts(methods: readonly IdempotentMethod[]): readonly Warning[] {
+  const routes = methods
+    .filter(
+      (method) =>
+        isHttpHandler(method) && hostParametersOf(method).some((index) => !mayBeInKey(method, index)),
+    )
+    .map(({ label }) => label);
+  return routes.length > 0 ? [warningOf('HOST_WITHOUT_TENANT', { routes: routes.join(', ') })] : [];
+}
+
+function mayBeInKey(method: IdempotentMethod, index: number): boolean {
+  if (!method.keyOf) return false;
+  const names = [String(index), readMethodSource(method)?.parameters[index]?.name];
+  return method.keyOf.parsedTemplate?.placeholders.some(({ path }) => names.includes(path[0])) ?? true;
 }

@@ -5,7 +5,14 @@
 // response. If Nest picks our filter, the application's filter must still see server errors. If Nest picks the
 // application's filter, it must get a redacted error, so that no internal message reaches the client.
 
-import { Inject, Module, type ArgumentsHost, type ExceptionFilter, type NestModule } from '@nestjs/common';
+import {
+  Catch,
+  Inject,
+  Module,
+  type ArgumentsHost,
+  type ExceptionFilter,
+  type NestModule,
+} from '@nestjs/common';
 import { ApplicationConfig, BaseExceptionFilter, HttpAdapterHost, type ModulesContainer } from '@nestjs/core';
 import type { Observable } from 'rxjs';
 
@@ -23,13 +30,21 @@ import {
 } from '../framework/nest-internals.js';
 import { chainOf } from '../methods/method-source.js';
 import { transportOf } from '../transports/select-transport.js';
-import { errorForFilter } from './catch-all-filters.js';
+import { errorForFilter, isForApplication } from './catch-all-filters.js';
 import { LockExceptionFilter } from './lock-exception.filter.js';
+
+/** Matches our errors, except those that `httpExceptions: true` leaves to the application's filters. */
+abstract class UnconvertedLockError {
+  static [Symbol.hasInstance](error: unknown): boolean {
+    return isLockError(error) && !isForApplication(error);
+  }
+}
 
 /**
  * The module's global filter. It sends the response, and also reports server faults to the application's filter that would
  * have caught them.
  */
+@Catch(UnconvertedLockError)
 class ReportingFilter extends LockExceptionFilter {
   /**
    * A `#private` field, because the config refers back to this filter. A tool that serializes handler metadata would
@@ -90,6 +105,7 @@ function withoutClient(host: ArgumentsHost): ArgumentsHost {
  * Catches lock errors before all other global filters, redacts them, and passes them to the filter that Nest would have
  * chosen.
  */
+@Catch(UnconvertedLockError)
 class RedactingFilter extends LockExceptionFilter {
   constructor(
     private readonly http: HttpAdapterHost,

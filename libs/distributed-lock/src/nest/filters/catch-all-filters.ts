@@ -2,7 +2,7 @@
 // filter usually responds with 500 to anything else. The module installs this at boot.
 //
 // The error is converted after Nest has chosen the filter. So the choice, the interceptors and the idempotency record
-// see the original.
+// see the original. With `httpExceptions: true`, all our errors are converted, and before Nest chooses the filter.
 
 import {
   HttpException,
@@ -17,7 +17,7 @@ import { isLockError, type LockError } from '../../core/index.js';
 import { logFault } from '../errors/error-log.js';
 import { isServerFault, LockHttpException, toHttpException } from '../errors/lock-problem.js';
 import { redacted, unredacted } from '../errors/redacted-error.js';
-import { wrapBaseFilter, wrapHttpFilters } from '../framework/nest-patches.js';
+import { beforeHttpFilters, wrapBaseFilter, wrapHttpFilters } from '../framework/nest-patches.js';
 import { transportOf } from '../transports/select-transport.js';
 
 /**
@@ -42,6 +42,32 @@ export class UnconvertedErrors implements OnModuleInit {
   }
 }
 
+/** Marks the HTTP adapter of an application with `httpExceptions: true`, and the exceptions for its filters. */
+const FOR_APPLICATION = Symbol.for('nestjs-distributed-lock/http-exceptions');
+
+/** Implements `httpExceptions: true`, for one application, as {@link UnconvertedErrors} does for its option. */
+export class HttpExceptions implements OnModuleInit {
+  constructor(@Inject(HttpAdapterHost) private readonly adapterHost: HttpAdapterHost) {}
+
+  onModuleInit(): void {
+    hide(Object(this.adapterHost.httpAdapter) as object, FOR_APPLICATION, true);
+    beforeHttpFilters(forApplication);
+  }
+}
+
+function forApplication(error: unknown, host: ArgumentsHost, adapter: object | undefined): unknown {
+  if (!isForApplication(adapter) || !isLockError(error) || isForApplication(error)) return error;
+  logFault(unredacted(error));
+  const exception = asHttpException(error, host);
+  hide(exception, FOR_APPLICATION, true);
+  return exception;
+}
+
+/** True for an exception that `httpExceptions: true` has converted and logged. */
+export function isForApplication(value: unknown): boolean {
+  return FOR_APPLICATION in Object(value);
+}
+
 /** Patches Nest's exception handling. It is safe to call twice. */
 export function adaptCatchAllFilters(): void {
   wrapHttpFilters((error, host, caughtTypes, adapter) => {
@@ -54,7 +80,7 @@ export function adaptCatchAllFilters(): void {
     if (!(error instanceof HttpException) || !isLockError(error)) return catchInBase(error);
     const isCustomized = filter.handleUnknownError !== BaseExceptionFilter.prototype.handleUnknownError;
     const adapter = adapterOf(filter);
-    if (isCustomized || !adapter) return catchInBase(redacted(error));
+    if (isCustomized || !adapter) return catchInBase(isForApplication(error) ? error : redacted(error));
     transportOf(host)?.sendError(unredacted(error), host, adapter as never);
   });
 }
@@ -76,9 +102,13 @@ export function errorForFilter(
   caughtTypes: readonly unknown[],
   adapter: object | undefined,
 ): unknown {
-  if (adapter && KEEPS_ERRORS in adapter) return error;
+  if ((adapter && KEEPS_ERRORS in adapter) || isForApplication(error)) return error;
   const catchesAll = caughtTypes.length === 0 || caughtTypes.includes(Error);
   if (!catchesAll || !isLockError(error) || isServerFault(error) || host.getType() !== 'http') return error;
+  return asHttpException(error, host);
+}
+
+function asHttpException(error: LockError, host: ArgumentsHost): HttpException {
   const { problem, headers } = toHttpException(error) as LockHttpException;
   const response = host.switchToHttp().getResponse<HttpResponse | undefined>();
   const retryAfter = headers['Retry-After'];

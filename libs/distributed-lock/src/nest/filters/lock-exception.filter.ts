@@ -9,6 +9,7 @@ import { isLockError, type LockError } from '../../core/index.js';
 import { logFault, logMessageError } from '../errors/error-log.js';
 import { unredacted } from '../errors/redacted-error.js';
 import { transportOf } from '../transports/select-transport.js';
+import { isForApplication } from './catch-all-filters.js';
 
 /** Makes `instanceof`, which Nest uses, true for the errors of another copy of this package as well. */
 abstract class AnyLockError {
@@ -39,7 +40,7 @@ export class LockExceptionFilter implements ExceptionFilter<LockError> {
     const transport = transportOf(host);
     if (!transport) throw caught;
     if (host.getType() === 'rpc') logMessageError(error, host);
-    else logFault(error);
+    else if (!isForApplication(caught)) logFault(error);
     return transport.sendError(error, host, this.adapterHost.httpAdapter);
   }
 }

@@ -1,6 +1,5 @@
 // Reads Nest's private metadata and wraps its private methods, for the rest of the Nest integration. Names outside
-// Nest's public API appear only here and in nest-patches.ts, and nest-internals.spec.ts fails if a version of Nest
-// drops one.
+// Nest's public API appear only in this folder, and nest-internals.spec.ts fails if a version of Nest drops one.
 
 import 'reflect-metadata';
 
@@ -38,8 +37,10 @@ const RESPONSE_OR_NEXT = ['1', '2'];
  * arguments count as a body.
  */
 const DATA = ['3', '4', '5', '8', '9', '12'];
+const REQUEST_RESPONSE_OR_SESSION = ['0', '1', '7'];
 const FILES = ['8', '9'];
 const HEADERS = '6';
+const HOST = '10';
 /** The suffix of the parameter kind of a decorator from `createParamDecorator()`. */
 const CUSTOM = '__customRouteArgs__';
 
@@ -118,6 +119,11 @@ export function headerParametersOf(place: Place): string[] {
   return parametersOf(place).flatMap(({ kind, data }) =>
     kind === HEADERS && typeof data === 'string' ? data : [],
   );
+}
+
+/** The positions of the method's `@HostParam()` parameters. */
+export function hostParametersOf(place: Place): number[] {
+  return parametersOf(place).flatMap(({ kind, index }) => (kind === HOST ? index : []));
 }
 
 /** Whether the method has `@Sse()`. */
@@ -372,6 +378,8 @@ export interface NestParameters {
   /** Whether there is a decorator of the application, such as `@CurrentUser()`. */
   readonly hasCustomDecorator: boolean;
   readonly takesFiles: boolean;
+  /** Whether there is a `@Req()`, `@Res()` or `@Session()`. */
+  readonly reachesResponse: boolean;
 }
 
 /** @param count how many parameters the method declares. Any further ones were added by this library */
@@ -383,22 +391,46 @@ export function nestParametersOf(place: Place, count: number): NestParameters {
     besideData: besideData.map(({ index }) => index),
     hasCustomDecorator: custom.length > 0,
     takesFiles: parameters.some(({ kind }) => FILES.includes(kind)),
+    reachesResponse: parameters.some(({ kind }) => REQUEST_RESPONSE_OR_SESSION.includes(kind)),
   };
 }
 
-function parametersOf({
-  owner,
-  name,
-}: Place): { readonly kind: string; readonly index: number; readonly data: unknown }[] {
-  if (typeof owner === 'function') return []; // A static method cannot be a handler.
-  const metadata = (Reflect.getMetadata(ROUTE_ARGUMENTS, owner.constructor, name) ?? {}) as Record<
-    string,
-    { readonly data?: unknown }
-  >;
-  return Object.entries(metadata).map(([key, { data }]) => {
+/**
+ * How many arguments of its own a method gets. A generated handler may declare only `(...args)`, so the positions that
+ * Nest fills count too.
+ */
+export function argumentCountOf(place: Place, declared: number): number {
+  const own = parametersOf(place).filter(({ isHidden }) => !isHidden);
+  return Math.max(declared, ...own.map(({ index }) => index + 1));
+}
+
+/** Marks the metadata of a parameter that this library has added. */
+const HIDDEN = Symbol.for('nestjs-distributed-lock/hidden-parameter');
+
+/** Applies a parameter decorator of Nest for an argument that the method never sees. */
+export function addHiddenParameter(place: Place, index: number, decorator: ParameterDecorator): void {
+  decorator(place.owner, place.name, index);
+  for (const [key, parameter] of Object.entries(routeArgumentsOf(place)))
+    if (key.endsWith(`:${index}`)) Object.defineProperty(parameter, HIDDEN, { value: true });
+}
+
+interface RouteParameter {
+  readonly kind: string;
+  readonly index: number;
+  readonly data: unknown;
+  readonly isHidden: boolean;
+}
+
+function parametersOf(place: Place): RouteParameter[] {
+  return Object.entries(routeArgumentsOf(place)).map(([key, parameter]) => {
     const [kind = '', index] = key.split(':');
-    return { kind, index: Number(index), data };
+    return { kind, index: Number(index), data: parameter.data, isHidden: HIDDEN in parameter };
   });
+}
+
+function routeArgumentsOf({ owner, name }: Place): Record<string, { readonly data?: unknown }> {
+  if (typeof owner === 'function') return {}; // A static method cannot be a handler.
+  return (Reflect.getMetadata(ROUTE_ARGUMENTS, owner.constructor, name) ?? {}) as Record<string, object>;
 }
 
 /**

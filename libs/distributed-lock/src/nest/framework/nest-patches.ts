@@ -10,7 +10,7 @@ import { InstanceWrapper } from '@nestjs/core/injector/instance-wrapper.js';
 /** Marks a wrapped method. Two copies of this package share it. */
 const PATCHED = Symbol.for('nestjs-distributed-lock/patched');
 
-function patch<T extends object, Name extends keyof T>(
+export function patch<T extends object, Name extends keyof T>(
   prototype: T,
   name: Name,
   wrap: (method: T[Name]) => T[Name],
@@ -95,6 +95,21 @@ export function wrapHttpFilters(
             filter.func(convert(error, host, filter.exceptionMetatypes, adapter), host),
         }));
         set.call(this, wrapped);
+      },
+  );
+}
+
+/** `convert` may replace an error before Nest chooses an HTTP exception filter for it. */
+export function beforeHttpFilters(
+  convert: (error: unknown, host: ArgumentsHost, adapter: HttpServer | undefined) => unknown,
+): void {
+  patch(
+    ExceptionsHandler.prototype,
+    'next',
+    (next) =>
+      function (this: ExceptionsHandler, error, host): void {
+        const adapter = Reflect.get(this, 'applicationRef') as HttpServer | undefined;
+        return next.call(this, convert(error, host, adapter) as Error, host);
       },
   );
 }

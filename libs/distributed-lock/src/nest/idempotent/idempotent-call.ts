@@ -29,7 +29,7 @@ import {
 import { markRetryWithSameKey } from '../errors/lock-problem.js';
 import { isGraphQlMethod } from '../framework/nest-internals.js';
 import { dropMockedLocks, idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
-import type { BodyRunner, MethodCall } from '../methods/method-plan.js';
+import { WITHOUT_RECORD, type BodyRunner, type MethodCall } from '../methods/method-plan.js';
 import { readerOf } from '../requests/callers.js';
 import { inspectUploads, mayHaveUploads, type FileHashes } from '../requests/http-payload.js';
 import { splitExchange, type HttpExchange } from '../requests/http-request.js';
@@ -148,6 +148,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     } catch (error) {
       if (!isUnkeyed && rerunsAfterCrash(method) && isRetryableBusyLock(error))
         inviteRetry(method, error as LockError);
+      recorder.addAdvice(error);
       throw error;
     }
     return result instanceof Fallback ? result.value : recorder.respond(result);
@@ -267,8 +268,6 @@ function needsAttempt({ plan, method }: MethodCall<IdempotentMethod>): boolean {
     Boolean(method.options.transactional) || plan.keyParameters.length + plan.attemptParameters.length > 0
   );
 }
-
-const WITHOUT_RECORD: BodyRunner = { runBody: (body) => body() };
 
 const warnedOfBusyLock = new WarnOnce();
 

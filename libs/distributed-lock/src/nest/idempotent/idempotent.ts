@@ -14,7 +14,7 @@ import {
 } from '../requests/idempotent-method.js';
 import { IdempotentMethodCall } from './idempotent-call.js';
 import { decorateUnsafeMethods } from './idempotent-class.js';
-import { checkReplayHeaders, isHeaderName } from './replay-headers.js';
+import { checkKeyHeader, checkReplayHeaders } from './replay-headers.js';
 
 /** What `@Idempotent(…)` returns. It checks the method against the key. */
 export type IdempotentDecorator<K> = <M extends Method>(
@@ -38,7 +38,7 @@ interface NoPromise {
 
 /**
  * Runs the method once for each key. A retry gets the stored result. On a class, it covers all mutations and all POST, PUT, PATCH and
- * DELETE routes.
+ * DELETE routes, except those with `@SkipIdempotency()`.
  *
  * After a crash the method runs again, unless `onCrash` says otherwise. So call other services in
  * steps: see `@CurrentAttempt()`.
@@ -114,10 +114,7 @@ function checkKeyOptions(hasKey: boolean, { required, header }: IdempotentOption
     throw new LockConfigInvalidError(
       '@Idempotent: required and header apply only to a key that the client sends. Remove them, or the business key.',
     );
-  if (header !== undefined && !isHeaderName(header))
-    throw new LockConfigInvalidError(
-      `@Idempotent: header is ${JSON.stringify(header)}. Write a header name, such as 'X-Request-Key'.`,
-    );
+  checkKeyHeader('@Idempotent', header);
 }
 
 const RULES: OptionRules<IdempotentOptions> = {

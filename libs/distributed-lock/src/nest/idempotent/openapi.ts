@@ -14,6 +14,7 @@ import { isIdempotent } from '../requests/idempotent-method.js';
 import {
   declaredParameters,
   declaredStatuses,
+  type DescribedRoute,
   noteInheritance,
   type Parameter,
   RESPONSES,
@@ -66,6 +67,32 @@ export function describeRoutes(owner: object): void {
     if (headers.length > 0)
       extendMetadata<Parameter[]>(PARAMETERS, route, [], (declared) => withHeaders(route, declared, headers));
     extendMetadata<object>(RESPONSES, route, {}, (declared) => withResponses(route, declared, contracts));
+  }
+}
+
+/**
+ * Describes a route of `idempotentRoutes` only while `read` runs. An exempt subclass or another application may have the
+ * same handler.
+ */
+export function whileDescribed<Result>(
+  method: DecoratedMethod,
+  controller: object,
+  read: () => Result,
+): Result {
+  const route = { ...method, controller };
+  const handler = handlerOf(route);
+  const contract = contractOf(route);
+  const parameters = Reflect.getMetadata(PARAMETERS, handler) as Parameter[] | undefined;
+  const responses = Reflect.getMetadata(RESPONSES, handler) as object | undefined;
+  const set = (key: string, value: object | undefined): unknown =>
+    value ? Reflect.defineMetadata(key, value, handler) : Reflect.deleteMetadata(key, handler);
+  try {
+    set(PARAMETERS, withHeaders(route, parameters, contract.header ? [contract.header] : []));
+    set(RESPONSES, withResponses(route, responses, [contract]));
+    return read();
+  } finally {
+    set(PARAMETERS, parameters);
+    set(RESPONSES, responses);
   }
 }
 
@@ -128,7 +155,7 @@ function extendMetadata<Value extends object>(
 }
 
 function withHeaders(
-  route: DecoratedMethod,
+  route: DescribedRoute,
   declared: Parameter[] | undefined,
   headers: readonly Header[],
 ): Parameter[] {
@@ -144,7 +171,7 @@ function withHeaders(
 }
 
 function withResponses(
-  route: DecoratedMethod,
+  route: DescribedRoute,
   declared: object | undefined,
   contracts: readonly RouteContract[],
 ): object {

@@ -1,5 +1,5 @@
-// Decides which response headers the record of an `@Idempotent` route stores, and validates the option `replayHeaders`.
-// The decorator and stored-response.ts call it.
+// Decides which response headers the record of an `@Idempotent` route stores, and validates the options that name
+// headers. The decorator, idempotent-routes.ts and stored-response.ts call it.
 
 import { LockConfigInvalidError } from '../../core/index.js';
 
@@ -30,7 +30,15 @@ export function headersToReplay(option: readonly string[] | undefined): readonly
   return [...DEFAULT_REPLAY_HEADERS, ...option.filter(isNew)];
 }
 
-export function isHeaderName(name: unknown): name is string {
+/** @throws {LockConfigInvalidError} the option `header` of `owner` is no header name */
+export function checkKeyHeader(owner: string, header: unknown): void {
+  if (header !== undefined && !isHeaderName(header))
+    throw new LockConfigInvalidError(
+      `${owner}: header is ${JSON.stringify(header)}. Write a header name, such as 'X-Request-Key'.`,
+    );
+}
+
+function isHeaderName(name: unknown): name is string {
   return typeof name === 'string' && /^[\w!#$%&'*+.^`|~-]+$/.test(name);
 }
 

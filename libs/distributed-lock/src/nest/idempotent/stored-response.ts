@@ -24,6 +24,7 @@ import type { HttpResponse } from '../requests/http-request.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 import { exceptionFrom, failureOf, type HttpFailure } from './http-failure.js';
 import { LateResult, type LateResultCodec } from './late-result.js';
+import { FileContent, readAhead, type ReadAhead } from './read-ahead.js';
 import { headersToReplay } from './replay-headers.js';
 import {
   holdUntilStored,
@@ -61,19 +62,6 @@ class SentBody {
   ) {}
 }
 
-/** The content of a file or a stream of bytes. */
-class FileContent {
-  /** @param options null for a stream, which has no name and no type */
-  constructor(
-    readonly bytes: Buffer,
-    private readonly options: StreamableFile['options'] | null,
-  ) {}
-
-  toSend(): Readable | StreamableFile {
-    return this.options ? new StreamableFile(this.bytes, this.options) : Readable.from([this.bytes]);
-  }
-}
-
 /**
  * A placeholder that the record holds until the response is sent, if the handler has returned a class instance such as
  * an entity. The instance itself is not stored, because only the response serializer knows which of its fields may be
@@ -102,6 +90,9 @@ const UNKNOWN_READER =
 const GUESSABLE_KEY =
   'an error response, such as a timeout, was sent in its place, so no serializer has removed its hidden fields. A business key ' +
   'can be guessed, and cannot protect them in the record. Set idempotency.encryption, or return a plain object.';
+
+const EXEMPTION_ADVICE =
+  'If the route is safe to run again, as a search is, write @SkipIdempotency() on it, in place of any @Idempotent.';
 
 interface RequestTraits {
   /**
@@ -154,6 +145,13 @@ export class ResponseRecorder {
   /** Remembers the attempt whose response is to be stored. Call it before the handler runs. */
   begin(attempt: Attempt): void {
     this.#attempt = attempt;
+    this.method.cookies.start(this.response);
+  }
+
+  /** Extends the message if this route's own response cannot be replayed. The service knows nothing of routes. */
+  addAdvice(error: unknown): void {
+    if (this.#attempt || !(error instanceof IdempotencyResultOmittedError)) return;
+    if (!error.message.endsWith(EXEMPTION_ADVICE)) error.message += ` ${EXEMPTION_ADVICE}`;
   }
 
   /**
@@ -162,7 +160,7 @@ export class ResponseRecorder {
    */
   record(value: unknown): unknown {
     if (!(value instanceof StreamableFile || value instanceof Readable)) return this.#recordRead({ value });
-    return readAhead(value, this.#maxBytes).then((read) => this.#recordRead(read));
+    return readAhead(value, this.#maxBytes, this.method).then((read) => this.#recordRead(read));
   }
 
   #recordRead({ value: returned, content, failure }: ReadAhead): unknown {
@@ -435,63 +433,7 @@ function valueOf(sent: CapturedResponse['body']): unknown {
 
 function resultOmitted({ label }: IdempotentMethod, cause?: unknown): IdempotencyResultOmittedError {
   return new IdempotencyResultOmittedError(
-    `An earlier request has executed ${label}, and its response was not stored. This one did nothing. Read the result where it is.`,
+    `An earlier request has executed ${label}, and its response was not stored. This one did nothing. Read the result where it is. ${EXEMPTION_ADVICE}`,
     cause === undefined ? {} : { cause },
   );
-}
-
-interface ReadAhead {
-  /** The value for Nest to send. */
-  readonly value: unknown;
-  /**
-   * The whole content of the file or stream that the handler returned. Undefined if it returned neither, or if the
-   * content exceeds `maxBytes`. The rest of such large content is read only while it is sent.
-   */
-  readonly content?: FileContent;
-  /** The error that occurred while reading the file or stream. */
-  readonly failure?: Error;
-}
-
-/**
- * If the handler has returned a file or a stream, reads it before the record is completed. Reading is part of the work,
- * and the record must get the whole content even if the client disconnects.
- */
-async function readAhead(value: unknown, maxBytes: number): Promise<ReadAhead> {
-  const file = value instanceof StreamableFile ? value : undefined;
-  const stream: unknown = file ? file.getStream() : value;
-  if (!(stream instanceof Readable)) return { value };
-  const source = stream[Symbol.asyncIterator]() as AsyncGenerator<string | Uint8Array, undefined>;
-  const chunks: (string | Uint8Array)[] = [];
-  let failure: Error | undefined;
-  try {
-    for (let bytes = 0; bytes <= maxBytes;) {
-      const { value: chunk } = await source.next();
-      if (chunk === undefined) {
-        const content = new FileContent(Buffer.concat(chunks.map(bytesOf)), file?.options ?? null);
-        return { value: content.toSend(), content };
-      }
-      chunks.push(chunk);
-      bytes += bytesOf(chunk).length;
-    }
-  } catch (error) {
-    failure = error as Error; // The error is rethrown while the response is sent, where the HTTP adapter handles it.
-  }
-  const whole = Readable.from(continued(chunks, source, failure)).once('close', () => stream.destroy());
-  if (!file) return { value: whole, failure };
-  const again = new StreamableFile(whole, file.options);
-  return { value: again.setErrorHandler(file.errorHandler).setErrorLogger(file.errorLogger), failure };
-}
-
-async function* continued(
-  chunks: readonly unknown[],
-  source: AsyncGenerator<unknown>,
-  failure: Error | undefined,
-): AsyncGenerator<unknown> {
-  yield* chunks;
-  if (failure) throw failure;
-  yield* source;
-}
-
-function bytesOf(chunk: string | Uint8Array): Uint8Array {
-  return typeof chunk === 'string' ? Buffer.from(chunk) : chunk;
 }

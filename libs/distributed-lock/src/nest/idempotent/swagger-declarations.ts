@@ -27,19 +27,24 @@ export function noteInheritance(prototype: object): void {
       heirs.set(owner, (heirs.get(owner) ?? new Set()).add(prototype));
 }
 
-export function declaredParameters(route: DecoratedMethod): readonly Parameter[] {
+export interface DescribedRoute extends DecoratedMethod {
+  /** The prototype of the one controller that is described. Default: all that share the handler. */
+  readonly controller?: object;
+}
+
+export function declaredParameters(route: DescribedRoute): readonly Parameter[] {
   const global = (globalThis as SwaggerGlobals).SwaggerGlobalParametersStorage?.getAll() ?? [];
   return [...global, ...ofControllers<Parameter[]>(CLASS_HEADERS, route).flat()];
 }
 
-export function declaredStatuses(route: DecoratedMethod): readonly string[] {
+export function declaredStatuses(route: DescribedRoute): readonly string[] {
   const global = (globalThis as SwaggerGlobals).SwaggerGlobalResponsesStorage?.getAll() ?? {};
   return [global, ...ofControllers<object>(RESPONSES, route)].flatMap((responses) => Object.keys(responses));
 }
 
 /** All classes that inherit a route share its handler, so a declaration on one of them counts for all. */
-function ofControllers<Value>(key: string, { owner, name }: DecoratedMethod): Value[] {
-  return [...(heirs.get(owner) ?? [])]
+function ofControllers<Value>(key: string, { owner, name, controller }: DescribedRoute): Value[] {
+  return (controller ? [controller] : [...(heirs.get(owner) ?? [])])
     .filter((heir) => Reflect.get(heir, name) === Reflect.get(owner, name))
     .map((heir) => Reflect.getMetadata(key, heir.constructor) as Value | undefined)
     .filter((value) => value !== undefined);

@@ -20,6 +20,7 @@ import {
   type OpenReceivedTokens,
   type TokenOrigin,
 } from '../../core/index.js';
+import { addHiddenParameter, argumentCountOf } from '../framework/nest-internals.js';
 import { locksFor, standaloneLocks } from '../methods/app-services.js';
 import { GETS_ARGUMENTS, keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';
 import type { MethodCall } from '../methods/method-plan.js';
@@ -111,7 +112,7 @@ export function AcceptFencingToken<K extends KeySource, From extends TokenSource
     const describe = (decorated: DecoratedMethod): AcceptingMethod =>
       acceptingMethod(decorated, key, options);
     const { owner, name, from, headerIndex } = wrapMethod('@AcceptFencingToken', target, describe, accept);
-    if (!from) TokenHeaderParameter()(owner, name, headerIndex);
+    if (!from) addHiddenParameter({ owner, name }, headerIndex, TokenHeaderParameter());
   };
 }
 
@@ -154,7 +155,7 @@ function acceptingMethod(
     store,
     required,
     from,
-    headerIndex: source?.parameters.length ?? decorated.method.length,
+    headerIndex: argumentCountOf(decorated, source?.parameters.length ?? decorated.method.length),
   };
 }
 

@@ -195,10 +195,18 @@ export async function underLock<T>(
     // another lock that the method tried to acquire, so rethrow it.
     if (hasLock || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
     if (isTick && method.onBusy !== 'throw') skipCurrentTick();
+    busyCounts.set(method, busyCountOf(method) + 1);
     return resultOf(busyResult(error, method.onBusy, keys, locks.events, args));
   } finally {
     untracked?.onEnd();
   }
+}
+
+const busyCounts = new WeakMap<LockedMethod, number>();
+
+/** How many calls of the method have found its lock busy, in this process. */
+export function busyCountOf(method: LockedMethod): number {
+  return busyCounts.get(method) ?? 0;
 }
 
 /**

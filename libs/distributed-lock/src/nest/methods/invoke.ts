@@ -2,7 +2,7 @@
 
 import { LockConfigInvalidError } from '../../core/index.js';
 import { Recovery, type Attempt } from '../../idempotency/index.js';
-import type { BodyRunner, MethodPlan, Stage } from './method-plan.js';
+import { WITHOUT_RECORD, type BodyRunner, type MethodPlan, type Stage } from './method-plan.js';
 import type { DecoratedMethod } from './method-source.js';
 import { ScheduledCall } from './scheduled-call.js';
 
@@ -40,6 +40,11 @@ class Progress {
 }
 
 const DIRECT_CALL = new Progress(false);
+
+/** The arguments with which a decorated method skips its `@Idempotent`, and keeps its other decorators. */
+export function withoutClaim(args: readonly unknown[]): readonly unknown[] {
+  return [...args, new Progress(false, WITHOUT_RECORD)];
+}
 
 /**
  * Handles a call of the wrapper of `method`, made by user code, a schedule, or another library's decorator above it.

@@ -35,6 +35,8 @@ export interface BodyRunner {
   readonly pairedLock?: PairedLock | undefined;
 }
 
+export const WITHOUT_RECORD: BodyRunner = { runBody: (body) => body() };
+
 /** One of our decorators on a method, with what it does in each call. */
 interface AppliedDecorator extends DecoratedMethod {
   run(call: MethodCall): unknown;
@@ -98,4 +100,9 @@ export function planOf(decorators: readonly DecoratedMethod[]): MethodPlan {
     attemptParameters: positionsOf(owner, name, '@CurrentAttempt'),
     managerParameters: positionsOf(owner, name, '@CurrentManager'),
   };
+}
+
+/** The plan of a decorator that was removed: its wrapper only calls what it has wrapped. */
+export function planWithout(removed: DecoratedMethod): MethodPlan {
+  return { ...planOf([removed]), stages: [{ kind: 'foreign', target: removed.method }], claim: undefined };
 }

@@ -151,6 +151,15 @@ export function chainOf(start: unknown): object[] {
   return chain;
 }
 
+/** The own and inherited methods of a prototype, each with the prototype that declares it. */
+export function methodsOf(prototype: object): MethodPlace[] {
+  const members = new Map<string, MethodPlace>();
+  for (const owner of chainOf(prototype).reverse())
+    for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(owner)))
+      members.set(name, { owner, name, method: value as Method });
+  return [...members.values()].filter(({ method }) => typeof method === 'function');
+}
+
 /** Whether `link` is an object or a function other than `Object.prototype` and `Function.prototype`. */
 export function isOwn(link: unknown): link is object {
   return (

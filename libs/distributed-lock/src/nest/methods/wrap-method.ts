@@ -7,7 +7,7 @@ import { LockConfigInvalidError } from '../../core/index.js';
 import { copyMetadata } from '../framework/copy-metadata.js';
 import { injectLocks } from './app-services.js';
 import { enter } from './invoke.js';
-import { planOf, type MethodCall, type MethodPlan } from './method-plan.js';
+import { planOf, planWithout, type MethodCall, type MethodPlan } from './method-plan.js';
 import { classOf, isStaticOwner, type DecoratedMethod, type Method } from './method-source.js';
 
 /**
@@ -26,7 +26,7 @@ export function wrapMethod<M extends DecoratedMethod>(
   const method = requireMethod(decorator, owner, name, descriptor);
   let plan: MethodPlan | undefined;
   const wrapper = function (this: unknown, ...args: unknown[]): unknown {
-    plan ??= planOf(decoratedMethodsOf(owner, name));
+    plan ??= currentPlanOf(decorated);
     return enter(plan, decorated, this, args);
   };
   copyProperties(method, wrapper);
@@ -38,6 +38,17 @@ export function wrapMethod<M extends DecoratedMethod>(
   Reflect.defineMetadata(DECORATED_METHODS, [...decoratedMethodsOf(owner), decorated], owner);
   if (!isStaticOwner(owner)) injectLocks(owner);
   return decorated;
+}
+
+/** Turns a decorator off, before the method's first call. Its wrapper stays, because others may have wrapped it. */
+export function removeDecorator(method: DecoratedMethod): void {
+  const others = decoratedMethodsOf(method.owner).filter((one) => one !== method);
+  Reflect.defineMetadata(DECORATED_METHODS, others, method.owner);
+}
+
+function currentPlanOf(method: DecoratedMethod): MethodPlan {
+  const decorators = decoratedMethodsOf(method.owner, method.name);
+  return decorators.includes(method) ? planOf(decorators) : planWithout(method);
 }
 
 /** The metadata of a prototype or class that lists its decorated methods. Two copies of the package share it. */
@@ -59,7 +70,7 @@ export function labelOf(owner: object, name: string | symbol): string {
 }
 
 /** Copies the method's name and length, and the properties and metadata that other decorators have set on it. */
-function copyProperties(method: Method, wrapper: Method): void {
+export function copyProperties(method: Method, wrapper: Method): void {
   for (const key of Reflect.ownKeys(method)) {
     if (BELONGS_TO_ONE_FUNCTION.has(key)) continue;
     Object.defineProperty(wrapper, key, Object.getOwnPropertyDescriptor(method, key) as PropertyDescriptor);

@@ -123,7 +123,8 @@ export function nameByFunction(
   const result = callUserFunction(caller, args, () => [
     `The caller function in ${place}, called for ${method.label},`,
     "It gets the request if the client sends the key, and otherwise the method's arguments. If it reads request.user, " +
-      "a guard must set that first. On a public route, write @Idempotent({ caller: 'anybody' }). Without authentication, write " +
+      'a guard must set that first. On a login, write @SkipIdempotency() in place of @Idempotent. ' +
+      "On a public route, write @Idempotent({ caller: 'anybody' }). Without authentication, write " +
       "forRoot({ idempotency: { caller: 'anybody' } }).",
   ]);
   const name = nameFromResult(result);
@@ -141,7 +142,8 @@ function describeWithFix(result: unknown): string {
   if (result === undefined || result === null || result === '' || typeof result === 'number')
     return (
       `${result === '' ? 'an empty string' : String(result)}. Return the id from a field that your guard sets, such as sub ` +
-      "in a JWT, and let the guard reject requests without it. On a public route, write @Idempotent({ caller: 'anybody' })."
+      'in a JWT, and let the guard reject requests without it. On a login, write @SkipIdempotency() in place of ' +
+      "@Idempotent. On a public route, write @Idempotent({ caller: 'anybody' })."
     );
   return `${typeof result === 'object' ? 'an object' : `a ${typeof result}`}. Return the id as a string or a number.`;
 }

@@ -2,7 +2,7 @@
 // for call-identity.ts. Headers do not count, because a redelivered webhook has a new signature.
 
 import { createHash } from 'node:crypto';
-import { createReadStream } from 'node:fs';
+import { createReadStream, existsSync } from 'node:fs';
 
 import { LockConfigInvalidError } from '../../core/index.js';
 import { fingerprintFor, fingerprintOfRequest, type FingerprintRules } from '../../idempotency/index.js';
@@ -38,8 +38,26 @@ export type FileHashes = ReadonlyMap<object, string>;
  * @throws {LockConfigInvalidError} an upload cannot be read
  */
 export function inspectUploads(request: HttpRequest, label: string): Promise<FileHashes> | undefined {
-  const stored = filesOf(request).filter((file) => typeof file === 'object' && !file.buffer);
+  const stored = storedFilesOf(request);
   return stored.length === 0 ? undefined : hashStoredFiles(stored, label);
+}
+
+/** Whether the content of an upload is neither in memory nor on disk, so that the request has no fingerprint. */
+export function hasUnreadableUpload(request: HttpRequest): boolean {
+  if (storedFilesOf(request).some((file) => !wasSavedToDisk(file) || !existsSync(file.path))) return true;
+  const { body } = request;
+  if (!body || Buffer.isBuffer(body) || !isMultipart(request)) return false;
+  return Object.values(body)
+    .flat()
+    .some((value) => isAttachedTo(body, value) && isConsumed(value));
+}
+
+function storedFilesOf(request: HttpRequest): readonly UploadedFile[] {
+  return filesOf(request).filter((file) => typeof file === 'object' && !file.buffer);
+}
+
+function wasSavedToDisk(file: UploadedFile): file is UploadedFile & { readonly path: string } {
+  return file.destination !== undefined && file.path !== undefined;
 }
 
 const isIntercepted = oncePerMethod(hasInterceptors);
@@ -72,8 +90,7 @@ export function mayHaveUploads(
 async function hashStoredFiles(files: readonly UploadedFile[], label: string): Promise<FileHashes> {
   const hashes = new Map<object, string>();
   for (const file of files) {
-    if (file.destination === undefined || file.path === undefined)
-      throw unreadable(label, 'an upload in external storage');
+    if (!wasSavedToDisk(file)) throw unreadable(label, 'an upload in external storage');
     const hash = createHash('sha256');
     try {
       for await (const chunk of createReadStream(file.path)) hash.update(chunk as Buffer);
@@ -124,16 +141,23 @@ function plain(values: unknown): unknown {
 function bodyOf(request: HttpRequest, label: string): unknown {
   const { body } = request;
   if (!body || Buffer.isBuffer(body) || !isMultipart(request)) return body;
-  const isAttached = (value: unknown): value is AttachedPart =>
-    (value as AttachedPart | null)?.fields === body;
+  const isAttached = (value: unknown): value is AttachedPart => isAttachedTo(body, value);
   const dataOf = (value: unknown): unknown => {
     if (Array.isArray(value)) return value.map(dataOf);
     if (!isAttached(value)) return value;
-    if (value.file && !value._buf) throw unreadable(label, 'an upload that onFile has consumed');
+    if (isConsumed(value)) throw unreadable(label, 'an upload that onFile has consumed');
     return value._buf ? [value.filename, hashOf(value._buf)] : value.value;
   };
   if (!Object.values(body).flat().some(isAttached)) return body;
   return Object.fromEntries(Object.entries(body).map(([name, value]) => [name, dataOf(value)]));
+}
+
+function isAttachedTo(body: unknown, value: unknown): value is AttachedPart {
+  return (value as AttachedPart | null)?.fields === body;
+}
+
+function isConsumed({ file, _buf }: AttachedPart): boolean {
+  return Boolean(file) && !_buf;
 }
 
 function hashOf(content: Buffer): string {

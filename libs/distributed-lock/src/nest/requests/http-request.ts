@@ -3,6 +3,7 @@
 
 import { Req, Res } from '@nestjs/common';
 
+import { addHiddenParameter, argumentCountOf } from '../framework/nest-internals.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
 /** The part of a request of Express or Fastify that is used here. */
@@ -52,9 +53,11 @@ export interface HttpExchange {
  * It uses Nest's own `@Req()` and `@Res()`. With any other parameter decorator, Nest would run the handler's pipes on
  * the request and the response.
  */
-export function addExchangeParameters({ owner, name, requestIndex }: IdempotentMethod): void {
-  Req()(owner, name, requestIndex);
-  Res({ passthrough: true })(owner, name, requestIndex + 1);
+export function addExchangeParameters(method: IdempotentMethod): void {
+  // Counts again, because a generator of controllers may apply its parameter decorators after `@Idempotent`.
+  const index = argumentCountOf(method, method.requestIndex - 1) + 1;
+  addHiddenParameter(method, index, Req());
+  addHiddenParameter(method, index + 1, Res({ passthrough: true }));
 }
 
 /**

@@ -3,7 +3,12 @@
 
 import { LockConfigInvalidError, startsWithOneCall, warnDeprecated } from '../../core/index.js';
 import type { RunOnceOptions } from '../../idempotency/index.js';
-import { isHttpHandler, nestParametersOf, type NestParameters } from '../framework/nest-internals.js';
+import {
+  argumentCountOf,
+  isHttpHandler,
+  nestParametersOf,
+  type NestParameters,
+} from '../framework/nest-internals.js';
 import type { UserFunction } from '../methods/app-services.js';
 import { filledParametersOf } from '../methods/filled-parameters.js';
 import { keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';
@@ -14,6 +19,7 @@ import {
   stableNamesOf,
   type DecoratedMethod,
 } from '../methods/method-source.js';
+import { CookieWatch } from './cookie-watch.js';
 
 /**
  * Options of `@Idempotent`. Durations are milliseconds. Omitted options come from the module's
@@ -126,9 +132,12 @@ export interface IdempotentMethod extends DecoratedMethod {
   /** The parameter names, by which a recovery detects moved parameters. `''` for one without a stable name. Empty if the source cannot be read. */
   readonly parameterNames: readonly string[];
   readonly nestParameters: NestParameters;
+  /** False if the decorator is written on the method. */
+  readonly isFromClass: boolean;
+  readonly cookies: CookieWatch;
   /**
-   * The position of the hidden request argument. It follows the method's own parameters and the hidden argument for the
-   * header of a fencing token.
+   * The lowest position of the hidden request argument. It follows the method's own parameters and the hidden argument
+   * for the header of a fencing token.
    */
   readonly requestIndex: number;
   /**
@@ -177,7 +186,8 @@ export function idempotentMethod(
     );
   }
   const parameters = source?.parameters;
-  const count = parameters?.length ?? decorated.method.length;
+  const count = argumentCountOf(decorated, parameters?.length ?? decorated.method.length);
+  const nestParameters = nestParametersOf(decorated, count);
   const declared = declaredSourceOf(place);
   return {
     ...decorated,
@@ -185,7 +195,9 @@ export function idempotentMethod(
     options: withScopeTranslated(options),
     filledParameters: (filledParametersOf(owner).get(name) ?? []).map(({ index }) => index),
     parameterNames: stableNamesOf(parameters ?? []),
-    nestParameters: nestParametersOf(decorated, count),
+    nestParameters,
+    isFromClass: declaredIn !== undefined,
+    cookies: new CookieWatch(label, nestParameters.reachesResponse),
     requestIndex: count + 1,
     startsWithOneCall: declared !== undefined && startsWithOneCall(declared),
   };

@@ -1,0 +1,144 @@
+// Wraps the handlers of one application's routes, and shows Swagger other metadata for them. It changes no controller
+// class, because other applications in the process may use the same classes. idempotent-routes.ts calls it.
+
+import { MetadataScanner, type ModulesContainer, type NestContainer } from '@nestjs/core';
+import { RouterExecutionContext } from '@nestjs/core/router/router-execution-context.js';
+
+import { globalSlot, LockConfigInvalidError } from '../../core/index.js';
+import type { NestProvider } from './nest-internals.js';
+import { patch } from './nest-patches.js';
+
+type Callable = (...args: unknown[]) => unknown;
+
+/** Runs in place of a handler: after the guards and pipes, and inside the interceptors. */
+export type AroundHandler = (args: unknown[], request: unknown, response: unknown) => unknown;
+type ChooseWrapper = (controller: object, name: string, handler: Callable) => AroundHandler | undefined;
+
+/** The members of `RouterExecutionContext` that are used here. Most are private. */
+interface RouteBuilder {
+  create: (controller: object, handler: Callable, name: string, ...rest: unknown[]) => unknown;
+  getMetadata: Callable;
+  createPipesFn: (...args: unknown[]) => Callable | null;
+  readonly guardsContextCreator: { readonly container: NestContainer };
+  readonly guardsConsumer: { tryActivate: Callable };
+  readonly interceptorsConsumer: { intercept: Callable };
+}
+
+/** A property of an application's modules. Two copies of this package share it. */
+const CHOOSE_WRAPPER = Symbol.for('nestjs-distributed-lock/route-wrapper');
+
+/**
+ * Lets `choose` wrap the handlers of this application. Nest asks when it registers a route, and for a request-scoped
+ * controller in each request.
+ *
+ * @throws {LockConfigInvalidError} this version of Nest builds its routes in an unknown way
+ */
+export function wrapRoutes(modules: ModulesContainer, choose: ChooseWrapper): void {
+  const prototype = RouterExecutionContext.prototype as unknown as RouteBuilder;
+  if (!['create', 'getMetadata', 'createPipesFn'].every((name) => name in prototype))
+    throw new LockConfigInvalidError('idempotentRoutes needs version 10 to 12 of @nestjs/core.');
+  Object.defineProperty(modules, CHOOSE_WRAPPER, { value: choose, configurable: true });
+  patch(
+    prototype,
+    'create',
+    (create) =>
+      function (this: RouteBuilder, controller, handler, name, ...rest) {
+        const around = chooserOf(this)?.(controller, name, handler);
+        return around
+          ? create.call(builderFor(handler, this), controller, standInFor(handler, around), name, ...rest)
+          : create.call(this, controller, handler, name, ...rest);
+      },
+  );
+}
+
+function chooserOf(builder: RouteBuilder): ChooseWrapper | undefined {
+  // The patch is applied twice if a tracing agent has hidden its mark. The route is then wrapped already.
+  if (Object.hasOwn(builder, 'createPipesFn')) return undefined;
+  const modules = builder.guardsContextCreator.container.getModules();
+  return Reflect.get(modules, CHOOSE_WRAPPER) as ChooseWrapper | undefined;
+}
+
+/** The last argument of a stand-in. */
+class Exchange {
+  constructor(
+    readonly request: unknown,
+    readonly response: unknown,
+  ) {}
+}
+
+/** The function that Nest calls in place of `handler`. It inherits the handler's metadata, such as its guards. */
+function standInFor(handler: Callable, around: AroundHandler): Callable {
+  const standIn: Callable = (...args) => {
+    const { request, response } = args.pop() as Exchange;
+    return around(args, request, response);
+  };
+  Object.defineProperty(standIn, 'name', { value: handler.name });
+  return Object.setPrototypeOf(standIn, handler) as Callable;
+}
+
+/**
+ * A view of `builder` that appends the {@link Exchange} to the arguments. It also keeps the stand-in out of
+ * `context.getHandler()`, because a guard may recognize a handler by its identity.
+ */
+function builderFor(handler: Callable, builder: RouteBuilder): RouteBuilder {
+  const withHandlerAt = (position: number, args: readonly unknown[]): unknown[] =>
+    args.map((one, index) => (index === position ? handler : one));
+  const overrides: Partial<RouteBuilder> = {
+    getMetadata: (...args) => builder.getMetadata(...withHandlerAt(1, args)),
+    guardsConsumer: {
+      tryActivate: (...args) => builder.guardsConsumer.tryActivate(...withHandlerAt(3, args)),
+    },
+    interceptorsConsumer: {
+      intercept: (...args) => builder.interceptorsConsumer.intercept(...withHandlerAt(3, args)),
+    },
+    createPipesFn(...settings) {
+      const applyPipes = builder.createPipesFn(...settings);
+      return (given, request, response, ...rest) => {
+        const args = given as unknown[];
+        // An interceptor that retries runs the pipes again, on the same array.
+        if (!(args.at(-1) instanceof Exchange)) args.push(new Exchange(request, response));
+        return applyPipes?.(args, request, response, ...rest);
+      };
+    },
+  };
+  return Object.assign(Object.create(builder) as RouteBuilder, overrides);
+}
+
+type AroundScan = <Result>(name: string, read: () => Result) => Result;
+
+interface Scans {
+  /** By their prototype. The references are weak, because a class outlives its applications. */
+  readonly controllers: WeakMap<object, readonly WeakRef<NestProvider>[]>;
+  readonly wrappers: WeakMap<NestProvider, AroundScan>;
+}
+
+const scans = (globalSlot<Scans>('controllerScans').value ??= {
+  controllers: new WeakMap(),
+  wrappers: new WeakMap(),
+});
+
+/** `around` runs whenever Swagger reads a method of this controller, whose instance need not exist yet. */
+export function wrapScans(controller: NestProvider, around: AroundScan): void {
+  const type = controller.metatype?.prototype as object;
+  const all = [...controllersOf(type), controller];
+  scans.controllers.set(
+    type,
+    all.map((one) => new WeakRef(one)),
+  );
+  scans.wrappers.set(controller, around);
+  patch(
+    MetadataScanner.prototype,
+    'scanFromPrototype',
+    (scan) =>
+      function (this: MetadataScanner, instance, prototype, read) {
+        const scanned = prototype && controllersOf(prototype).find((one) => one.instance === instance);
+        const wrapper = scanned && scans.wrappers.get(scanned);
+        const wrapped: typeof read = wrapper ? (name) => wrapper(name, () => read(name)) : read;
+        return scan.call(this, instance, prototype, wrapped) as ReturnType<typeof read>[];
+      },
+  );
+}
+
+function controllersOf(prototype: object): NestProvider[] {
+  return (scans.controllers.get(prototype) ?? []).flatMap((one) => one.deref() ?? []);
+}

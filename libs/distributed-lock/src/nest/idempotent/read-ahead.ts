@@ -1,0 +1,95 @@
+// Reads the file or stream that an `@Idempotent` route has returned, so that its record can store the content.
+// stored-response.ts calls it.
+
+import { Readable } from 'node:stream';
+
+import { StreamableFile } from '@nestjs/common';
+
+import { warn, WarnOnce } from '../../core/index.js';
+import type { IdempotentMethod } from '../requests/idempotent-method.js';
+
+/** A file is read in less time. A first chunk that waits this long was probably meant to reach the client early. */
+const NOTICEABLE_DELAY_MS = 100;
+
+/** The content of a file or a stream of bytes. */
+export class FileContent {
+  /** @param options null for a stream, which has no name and no type */
+  constructor(
+    readonly bytes: Buffer,
+    private readonly options: StreamableFile['options'] | null,
+  ) {}
+
+  toSend(): Readable | StreamableFile {
+    return this.options ? new StreamableFile(this.bytes, this.options) : Readable.from([this.bytes]);
+  }
+}
+
+export interface ReadAhead {
+  /** The value for Nest to send. */
+  readonly value: unknown;
+  /**
+   * The whole content of the file or stream that the handler returned. Undefined if it returned neither, or if the
+   * content exceeds `maxBytes`. The rest of such large content is read only while it is sent.
+   */
+  readonly content?: FileContent;
+  /** The error that occurred while reading the file or stream. */
+  readonly failure?: Error;
+}
+
+/**
+ * If the handler has returned a file or a stream, reads it before the record is completed. Reading is part of the work,
+ * and the record must get the whole content even if the client disconnects.
+ */
+export async function readAhead(
+  value: unknown,
+  maxBytes: number,
+  method: IdempotentMethod,
+): Promise<ReadAhead> {
+  const file = value instanceof StreamableFile ? value : undefined;
+  const stream: unknown = file ? file.getStream() : value;
+  if (!(stream instanceof Readable)) return { value };
+  const source = stream[Symbol.asyncIterator]() as AsyncGenerator<string | Uint8Array, undefined>;
+  const chunks: (string | Uint8Array)[] = [];
+  let failure: Error | undefined;
+  let delay: NodeJS.Timeout | undefined;
+  try {
+    for (let bytes = 0; bytes <= maxBytes;) {
+      const { value: chunk } = await source.next();
+      if (chunk === undefined) {
+        const content = new FileContent(Buffer.concat(chunks.map(bytesOf)), file?.options ?? null);
+        return { value: content.toSend(), content };
+      }
+      delay ??= setTimeout(warnOfDelay, NOTICEABLE_DELAY_MS, method).unref();
+      chunks.push(chunk);
+      bytes += bytesOf(chunk).length;
+    }
+  } catch (error) {
+    failure = error as Error; // The error is rethrown while the response is sent, where the HTTP adapter handles it.
+  } finally {
+    clearTimeout(delay);
+  }
+  const whole = Readable.from(continued(chunks, source, failure)).once('close', () => stream.destroy());
+  if (!file) return { value: whole, failure };
+  const again = new StreamableFile(whole, file.options);
+  return { value: again.setErrorHandler(file.errorHandler).setErrorLogger(file.errorLogger), failure };
+}
+
+const warned = new WarnOnce();
+
+function warnOfDelay(method: IdempotentMethod): void {
+  if (warned.isFirst(method)) warn('STREAM_HELD_BACK', { method: method.label });
+}
+
+async function* continued(
+  chunks: readonly unknown[],
+  source: AsyncGenerator<unknown>,
+  failure: Error | undefined,
+): AsyncGenerator<unknown> {
+  yield* chunks;
+  if (failure) throw failure;
+  yield* source;
+}
+
+function bytesOf(chunk: string | Uint8Array): Uint8Array {
+  return typeof chunk === 'string' ? Buffer.from(chunk) : chunk;
+}

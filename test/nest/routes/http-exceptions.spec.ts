@@ -1,0 +1,98 @@
+import { type ArgumentsHost, Catch, Controller, HttpException, Post, UseFilters } from '@nestjs/common';
+import { APP_FILTER, BaseExceptionFilter } from '@nestjs/core';
+import { Idempotent, Locked, LockExceptionFilter } from 'nestjs-distributed-lock';
+import { LockTesting } from 'nestjs-distributed-lock/testing';
+
+import type { HttpApp } from '../idempotent/http-adapters.js';
+import { Applications, OF_ANN } from './applications.js';
+
+@Controller()
+class Shop {
+  @Post('locked')
+  @Locked('secret-key', { waitMs: 0 })
+  async locked() {}
+
+  @Post('once')
+  @Idempotent({ caller: ({ user }) => user?.id })
+  async once() {}
+}
+
+@Catch(HttpException)
+class HttpFormat {
+  catch(error: HttpException, host: ArgumentsHost) {
+    host.switchToHttp().getResponse().status(error.getStatus()).send({ own: error.getResponse(), error });
+  }
+}
+
+@Catch()
+class AnyFormat extends HttpFormat {}
+
+@Catch()
+class Delegating extends BaseExceptionFilter {}
+
+@Controller()
+@UseFilters(HttpFormat)
+class FilteredShop extends Shop {}
+
+@Controller()
+@UseFilters(LockExceptionFilter)
+class ProblemShop extends Shop {}
+
+async function failuresOf(app: HttpApp) {
+  await app.send('/once', OF_ANN);
+  const responses = [
+    await app.send('/once'),
+    await app.send('/once', { ...OF_ANN, body: { other: true } }),
+    await app.send('/once', { key: 'k' }),
+    await LockTesting.unavailable(() => app.send('/locked')),
+    await LockTesting.holdElsewhere('secret-key').then(() => app.send('/locked')),
+  ];
+  return responses.map(({ status, headers, text }) => ({
+    status,
+    mayRetry: 'retry-after' in headers,
+    body: JSON.parse(text),
+  }));
+}
+
+describe.each(['Express', 'Fastify'] as const)('httpExceptions, on %s', (adapter) => {
+  const apps = new Applications(adapter);
+  const options = { httpExceptions: true };
+  const providing = (useClass: new () => object) => [{ provide: APP_FILTER, useClass }];
+  const SETUPS = {
+    'a global filter of HttpException': () =>
+      apps.start([Shop], { options, configure: (nest) => nest.useGlobalFilters(new HttpFormat()) }),
+    'a global catch-all filter': () =>
+      apps.start([Shop], { options, configure: (nest) => nest.useGlobalFilters(new AnyFormat()) }),
+    'an APP_FILTER': () => apps.start([Shop], { options, providers: providing(AnyFormat) }),
+    'the filter of a controller': () => apps.start([FilteredShop], { options }),
+    'a filter beside filter: false and convertErrors: false': () =>
+      apps.start([Shop], {
+        options: { ...options, filter: false, convertErrors: false },
+        providers: providing(HttpFormat),
+      }),
+  };
+
+  it.each(Object.entries(SETUPS))('gives %s our status and code, and keeps Retry-After', async (_, start) => {
+    const failures = await failuresOf(await start());
+    expect(failures.map(({ status, mayRetry, body }) => [status, mayRetry, body.own?.code])).toEqual([
+      [400, false, 'IDEMPOTENCY_KEY_INVALID'],
+      [422, false, 'IDEMPOTENCY_KEY_REUSED'],
+      [500, false, 'LOCK_CONFIG_INVALID'],
+      [503, true, 'STORE_UNAVAILABLE'],
+      [423, true, 'LOCK_TIMEOUT'],
+    ]);
+    expect(JSON.stringify(failures)).not.toContain('secret-key');
+  });
+
+  it('keeps the default body where no filter of the application sends one, and in other applications', async () => {
+    const expected = await failuresOf(await apps.start([Shop]));
+    expect(await failuresOf(await apps.start([Shop], { options }))).toEqual(expected);
+    expect(await failuresOf(await apps.start([Shop], { options, providers: providing(Delegating) }))).toEqual(
+      expected,
+    );
+    expect(
+      await failuresOf(await apps.start([ProblemShop], { options, providers: providing(AnyFormat) })),
+    ).toEqual(expected);
+    expect(await failuresOf(await apps.start([FilteredShop]))).toEqual(expected);
+  });
+});
