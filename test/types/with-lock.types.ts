@@ -15,6 +15,5 @@ void locks.acquire('a', { onBusy: 'skip' });
 
 // eslint-disable-next-line @typescript-eslint/no-explicit-any -- as ConfigService.get() returns it
 declare const configured: any;
-/* eslint-disable @typescript-eslint/no-unsafe-argument */
 export const untyped: Promise<number> = locks.withLock('a', configured, () => 1);
 export const spread: Promise<number> = locks.withLock('a', { ...configured, waitMs: 0 }, () => 1);

@@ -26,6 +26,7 @@ import type { HoldOptions } from '../leases/hold-options.js';
 import type { Hold, Lease } from '../leases/lease.js';
 import { requireLeaseOf } from '../leases/passed-leases.js';
 import { leaseFor, leaseForAll } from '../leases/resumed-lease.js';
+import { inLockOrder } from './lock-order.js';
 import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from '../leases/several-keys.js';
 import { KeySpace } from '../keys/key-space.js';
 import { isList, labelledKey, type KeyInput, type KeysInput } from '../keys/keys.js';
@@ -45,12 +46,7 @@ import {
 } from '../options/options.js';
 import { systemClock, type Clock } from '../runtime/clock.js';
 import { EventLoopPacer } from '../runtime/concurrency-limit.js';
-import {
-  errorOfUnstartedWork,
-  hasCode,
-  LockConfigInvalidError,
-  LockKeyInvalidError,
-} from '../errors/errors.js';
+import { errorOfUnstartedWork, hasCode, LockConfigInvalidError } from '../errors/errors.js';
 import { LockEventHub } from '../events/events.js';
 import { newOwnerId } from '../runtime/platform.js';
 import { convertOptions, readOptions } from '../validation/read-options.js';
@@ -580,20 +576,12 @@ export class LockService {
     };
   }
 
-  /** One request for each distinct key, sorted. All callers acquire keys in the same order, so they cannot deadlock. */
   #requestsFor(
     keys: readonly KeyInput[],
     options: LockOptions,
     releasedBy: HoldOptions['releasedBy'],
   ): readonly LockRequest[] {
-    const requests = keys.map((key) => this.#requestFor(key, options, releasedBy));
-    if (requests.length === 0)
-      throw new LockKeyInvalidError(
-        'The list of keys is empty. Nothing was locked, and the work did not run. If the list may be empty, check ' +
-          'that in the caller, and skip the call.',
-      );
-    const byKey = new Map(requests.map((request) => [request.qualifiedKey, request]));
-    return [...byKey.keys()].sort().map((key) => byKey.get(key) as LockRequest);
+    return inLockOrder(keys.map((key) => this.#requestFor(key, options, releasedBy)));
   }
 
   /** A reentrant call: runs `work` under the lock whose lease the caller has passed. */
