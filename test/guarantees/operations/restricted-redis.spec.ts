@@ -29,7 +29,10 @@ describeWithServers(['redis'], 'a restricted Redis', () => {
 
   async function boot(url: string, allowEviction?: boolean): Promise<void> {
     const { locks, records } = await storesAt(url, { allowEviction });
-    for (const store of [locks, records?.()]) await store?.open?.().finally(() => store.close());
+    for (const store of [locks, records?.()]) {
+      opened.atEnd(async () => store?.close());
+      await store?.open?.();
+    }
   }
 
   async function doctor(...args: string[]) {
