@@ -92,7 +92,7 @@ const otherPlatform: Plugin = {
   },
 };
 
-function changed(changes: readonly SourceChange[]): Plugin {
+export function changed(changes: readonly SourceChange[]): Plugin {
   return {
     name: 'mistakes on purpose',
     setup(bundle) {

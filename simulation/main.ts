@@ -7,11 +7,13 @@ import { bundleWorld, loadWorld } from './load-world.js';
 import { linkToStory, printOfNotes, seal } from './page/browser/link.js';
 import { buildPage, PAGE } from './page/build.js';
 import { loadRedisWorld } from './redis/world.js';
+import { printTickStories } from './ticks/explore.js';
 import { timelineOf } from './timeline.js';
 import type { Story } from './world/story.js';
 
 const USAGE = `npm run simulate -- [--minutes N] [--events N] [--seed S] [--store memory|redis]
-npm run simulate -- --story '{"seed":1,…}' [--store …]   shows a story that was found`;
+npm run simulate -- --story '{"seed":1,…}' [--store …]   shows a story that was found
+npm run simulate -- --jobs N [--seed S]   plays N stories of scheduled jobs`;
 const MINUTE_MS = 60_000;
 
 const { values } = parseArgs({
@@ -19,6 +21,7 @@ const { values } = parseArgs({
     minutes: { type: 'string', default: '1' },
     events: { type: 'string' },
     seed: { type: 'string', default: String(Math.floor(Math.random() * 1_000_000_000)) },
+    jobs: { type: 'string' },
     story: { type: 'string' },
     store: { type: 'string', default: 'memory' },
   },
@@ -32,11 +35,14 @@ if (
   !(minutes > 0) ||
   !Number.isSafeInteger(seed) ||
   !(events > 0) ||
+  !/^[1-9]\d*$/.test(values.jobs ?? '1') ||
   !/^(memory|redis)$/.test(values.store)
 ) {
   console.error(USAGE);
   process.exit(2);
 }
+
+if (values.jobs !== undefined) process.exit((await printTickStories(seed, Number(values.jobs))) ? 0 : 1);
 
 const isRedis = values.store === 'redis';
 const world = isRedis ? await loadRedisWorld() : loadWorld(await bundleWorld());

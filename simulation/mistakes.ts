@@ -420,13 +420,6 @@ export const MISTAKES: readonly Mistake[] = [
     among: { ...DEPLOYMENT, latencyMs: 40 },
   },
   {
-    rule: 'a new replica recovers the ticks that are due',
-    file: 'core/scheduling/ticks.ts',
-    instead: 'unfinished.unshift(tick);',
-    write: ';',
-    among: { ...DEPLOYMENT, machines: 1 },
-  },
-  {
     rule: 'a repeated run outwaits the record of its predecessor',
     file: 'core/scheduling/ticks.ts',
     instead: 'execution.scheduledRun = ',

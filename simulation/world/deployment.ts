@@ -1,11 +1,5 @@
 import { IdempotencyService } from '../../libs/distributed-lock/src/idempotency/index.js';
-import {
-  findUnfinishedTicks,
-  hasCode,
-  LockService,
-  TickQueue,
-  type Tick,
-} from '../../libs/distributed-lock/src/core/index.js';
+import { hasCode, LockService, TickQueue, type Tick } from '../../libs/distributed-lock/src/core/index.js';
 import type { Machine } from './machine.js';
 import { watch } from './process.js';
 import type { Surroundings } from './surroundings.js';
@@ -18,10 +12,9 @@ const REMEMBER_MS = 86_400_000;
 interface TickHistory {
   /** A run has reached its end, or has failed for a reason other than a shutdown. */
   hasEnded: boolean;
-  isReportedMissed: boolean;
 }
 
-/** Replicas that run a scheduled job and serve nested calls, while they are shut down and replaced. */
+/** Replicas that run a scheduled job and serve nested calls, while they are shut down and replaced. simulation/ticks covers recovery. */
 export class Deployment {
   readonly #ticks = new Map<string, TickHistory>();
 
@@ -34,17 +27,18 @@ export class Deployment {
   /** Called when everything has ended. */
   audit(): void {
     const { witness, lockServer } = this.around;
-    for (const [key, { hasEnded, isReportedMissed }] of this.#ticks) {
-      const isMarked = (marker: string): boolean => lockServer.grantOf(`${key} ${marker}`) !== undefined;
-      witness.expect(hasEnded || !isMarked('done'), 'a run that was cut short is not done', () => key);
-      if (witness.hasNoFaults && isMarked('due'))
-        witness.expect(hasEnded || isReportedMissed, 'a due run ends, or is reported as missed', () => key);
+    for (const [key, { hasEnded }] of this.#ticks) {
+      witness.expect(
+        hasEnded || !lockServer.grantOf(`${key} done`),
+        'a run that was cut short is not done',
+        () => key,
+      );
     }
   }
 
   #historyOf(plannedAt: Date): TickHistory {
     const key = `payouts @ ${plannedAt.toISOString()}`;
-    const history = this.#ticks.get(key) ?? { hasEnded: false, isReportedMissed: false };
+    const history = this.#ticks.get(key) ?? { hasEnded: false };
     this.#ticks.set(key, history);
     return history;
   }
@@ -76,20 +70,15 @@ class Replica {
       name,
       defaults: { ttlMs },
     });
-    const { events } = this.#locks;
     this.#records = new IdempotencyService({
       store: recordServer.for(machine),
       clock,
       locks: this.#locks,
       defaults: { leaseMs: 2 * ttlMs },
     });
-    events.subscribeToRare((event) => {
-      if (event.type === 'tick-missed') historyOf(event.plannedAt).isReportedMissed = true;
-    });
   }
 
   start(): void {
-    void this.#recover();
     void this.#schedule();
     void this.#shutDown();
     for (let user = 0; user < this.around.story.users; user += 1) void this.#serve();
@@ -106,21 +95,19 @@ class Replica {
     return watch(this.around.witness, { who, life, what, begun: 0 }, work);
   }
 
-  #tick(periodsAgo: number, origin: Tick['origin']): Tick {
-    const slot = Math.floor(this.machine.clock.wallMs() / this.#everyMs) - periodsAgo;
-    return { name: 'payouts', plannedAt: new Date(slot * this.#everyMs), rememberMs: REMEMBER_MS, origin };
+  #tick(): Tick {
+    const slot = Math.floor(this.machine.clock.wallMs() / this.#everyMs);
+    return {
+      name: 'payouts',
+      plannedAt: new Date(slot * this.#everyMs),
+      rememberMs: REMEMBER_MS,
+      origin: 'timer',
+    };
   }
 
   async #schedule(): Promise<void> {
     while (await this.#pause(this.#everyMs * 1.02 - (this.machine.clock.wallMs() % this.#everyMs)))
-      this.#run(this.#tick(0, 'timer'));
-  }
-
-  #recover(): Promise<void> {
-    return this.#call('recovery', async () => {
-      const past = Array.from({ length: 8 }, (_, i) => this.#tick(i, 'recovery'));
-      for (const tick of await findUnfinishedTicks(this.#locks, past).catch(() => [])) this.#run(tick);
-    });
+      this.#run(this.#tick());
   }
 
   #run(tick: Tick): void {

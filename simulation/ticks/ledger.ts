@@ -1,0 +1,60 @@
+// What has really happened in a story, whatever the library says.
+import type { Outside } from './application.js';
+import { CUSTOMERS, FIRST_TICK_MS, type TickStory } from './story.js';
+import type { SimulatedProcess, VirtualTime } from './time.js';
+
+export class Ledger implements Outside {
+  readonly timeline: string[] = [];
+  /** The invariants that were violated. */
+  readonly broken = new Set<string>();
+  /** The number of runs that have begun, by planned time. */
+  readonly runs = new Map<number, number>();
+  /** The calls whose result has reached the store. */
+  readonly completed = new Set<string>();
+  readonly #charged = new Set<string>();
+  runner: SimulatedProcess | undefined;
+
+  constructor(
+    private readonly time: VirtualTime,
+    public failsAt: TickStory['failsAt'],
+  ) {}
+
+  expect(holds: boolean, invariant: string): void {
+    if (holds) return;
+    this.broken.add(invariant);
+    this.log(`BROKEN: ${invariant}`);
+  }
+
+  isBilled(tickMs: number): boolean {
+    return [...this.#charged].filter((bill) => bill.includes(String(tickMs))).length === CUSTOMERS;
+  }
+
+  onRun(tickMs: number): void {
+    this.runner = this.time.current;
+    this.runs.set(tickMs, (this.runs.get(tickMs) ?? 0) + 1);
+    this.log(`runs the tick of ${new Date(tickMs).toISOString()}`);
+    if (this.failsAt === 'start') throw new Error('no database');
+  }
+
+  onCall(bill: string): void {
+    this.expect(!this.completed.has(bill), 'no completed call runs again');
+  }
+
+  charge(bill: string): void {
+    if (bill.endsWith(`-${this.failsAt}`)) throw new Error('Bad Gateway');
+    this.#charged.add(bill);
+    this.log(`charges ${bill}`);
+  }
+
+  onCaught(bill: string, error: unknown): void {
+    const isRejected = (error as { code?: string }).code === 'IDEMPOTENCY_KEY_INVALID';
+    this.expect(!isRejected || !this.completed.has(bill), 'no completed call is rejected');
+  }
+
+  log(text: unknown): void {
+    const { nowMs, current } = this.time;
+    this.timeline.push(
+      `${((nowMs - FIRST_TICK_MS) / 1_000).toFixed(3)} ${current?.name ?? '-'} ${String(text)}`,
+    );
+  }
+}

@@ -1,0 +1,101 @@
+// To see the timeline of a seed that fails: npm run simulate -- --jobs 1 --seed SEED
+import { exploreTicks } from '../../../simulation/ticks/explore.js';
+import { loadRelease, type LoadedRelease } from '../../../simulation/ticks/load-release.js';
+import { play } from '../../../simulation/ticks/play.js';
+import { tickStoryOf } from '../../../simulation/ticks/story.js';
+import { VirtualTime } from '../../../simulation/ticks/time.js';
+import { sourcesOf } from '../../compatibility/releases.js';
+import { SEED } from '../../support/seed.js';
+import { leaveToMatrix, programCount } from '../../support/suites.js';
+
+const STORIES_PER_TEST = 100;
+const time = new VirtualTime();
+let present: LoadedRelease;
+
+beforeAll(async () => {
+  present = await loadRelease(time);
+});
+
+describe('after generated faults', () => {
+  const stories = programCount({ short: 24, full: 1_000 });
+  const offsets = Array.from(
+    { length: Math.ceil(stories / STORIES_PER_TEST) },
+    (_, i) => i * STORIES_PER_TEST,
+  );
+
+  it.each(offsets)(
+    'each tick is done or listed, and no completed call runs again (from story %i)',
+    async (offset) => {
+      const count = Math.min(STORIES_PER_TEST, stories - offset);
+      const { broken, resumedTicks } = await exploreTicks(time, [present], SEED + offset, count);
+      expect(broken).toEqual({});
+      expect(resumedTicks).toBeGreaterThan(count / 4);
+    },
+  );
+});
+
+describe('the stories of jobs', () => {
+  leaveToMatrix();
+
+  it('run no completed call again beside replicas of 0.8', async () => {
+    const old = await loadRelease(time, { root: sourcesOf('0.8') });
+    const { broken, completedCalls } = await exploreTicks(time, [present, old], SEED, STORIES_PER_TEST);
+    expect(broken['no completed call runs again']).toBeUndefined();
+    expect(completedCalls).toBeGreaterThan(STORIES_PER_TEST);
+  });
+
+  it.each([
+    [9_000, 2],
+    [16_000, 1],
+  ])('with ttlMs %i and a block of 8 seconds, run a job at most %i times', async (ttlMs, mostRuns) => {
+    const counts: number[] = [];
+    for (let ms = 5_500; ms < 17_000; ms += 500) {
+      const { runs } = await play(time, [present], {
+        ...tickStoryOf(1),
+        schedule: 'daily',
+        replicas: 2,
+        loop: 'checks lease',
+        callMs: 6_100,
+        failsAt: null,
+        skewMs: 0,
+        lock: { ttlMs },
+        faults: [{ kind: 'pause', at: { ms }, forMs: 8_000, hitsRunner: true }],
+      });
+      counts.push(...runs.values());
+    }
+    expect(Math.max(...counts)).toBe(mostRuns);
+  });
+
+  it('have the same timeline when they are played again', async () => {
+    const { timeline } = await play(time, [await loadRelease(time)], tickStoryOf(1));
+    await play(time, [present], tickStoryOf(2));
+    expect((await play(time, [present], tickStoryOf(1))).timeline).toEqual(timeline);
+  });
+
+  it.each([
+    {
+      invariant: 'a tick that began is done or listed',
+      file: 'core/scheduling/ticks.ts',
+      instead: 'await this.#markBegun(leases);',
+      write: '',
+    },
+    {
+      invariant: 'no tick is running without a holder',
+      file: 'core/scheduling/ticks.ts',
+      instead: 'unfinished.unshift(tick);',
+      write: ';',
+    },
+    {
+      invariant: 'no completed call runs again',
+      file: 'idempotency/attempts/scheduled-calls.ts',
+      instead: ' retentionMs: Math.max(options.retentionMs, leastMs),',
+      write: '',
+    },
+  ])('detect a change that breaks the rule that $invariant', async ({ invariant, ...change }) => {
+    const changed = await loadRelease(time, { changes: [change] });
+    let isDetected = false;
+    for (let seed = 1; seed <= 300 && !isDetected; seed += 1)
+      isDetected = (await play(time, [changed], tickStoryOf(seed))).broken.has(invariant);
+    expect(isDetected).toBe(true);
+  });
+});
