@@ -141,6 +141,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   DYNAMIC_JOB_NOT_LOCKED: 'A dynamic job only calls a locked method, so each replica runs it in turn',
   JOB_ARGUMENTS_DROPPED:
     'A decorator above `@Locked` may drop arguments, and every replica would then run the job',
+  JOB_DATE_NOT_PASSED: 'A job seems to expect its planned time, and does not get it',
   JOB_IDEMPOTENT_NOT_LOCKED: 'A job has one `@Idempotent` key for all ticks, so later ticks do nothing',
   JOB_INTERVAL_LONG: 'An interval is an hour or more, so frequent deploys keep it from running',
   JOB_NAME_SHARED: 'Several dynamic jobs have one name, so only one of them runs each tick',
@@ -153,7 +154,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   LEADER_OVERDUE: 'The work of a former leader is still running',
   RUN_FAILED: 'A scheduled run has failed',
   RUN_HANDLED: 'An operator has marked a tick as handled',
-  RUN_INTERRUPTED: 'A scheduled run was interrupted, and another replica will repeat it',
+  RUN_INTERRUPTED: 'A scheduled run was interrupted. Its tick is taken over, or listed as unresolved',
   RUN_MISSED: 'No replica has run a tick',
   RUN_RECOVERY_FAILED: 'The boot could not look for interrupted runs. The next boot looks again',
   RUN_REPEAT_REQUESTED: 'An operator has asked for the repeat of a tick',

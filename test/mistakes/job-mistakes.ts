@@ -1,7 +1,8 @@
 const JOBS = { spec: 'test/nest/job-history.spec.ts', on: 'sqlite' };
 const HISTORY = { ...JOBS, file: 'core/scheduling/tick-history.ts' };
+const UNFINISHED = { ...JOBS, spec: 'test/nest/jobs/unfinished-ticks.spec.ts' };
 
-/** Each removes one part of the proof that a tick was missed, or may be repeated. */
+/** Each lets a tick get lost, or removes one part of the proof that it was missed, or may be repeated. */
 export const JOB_MISTAKES = [
   {
     name: 'a tick that nobody expected counts as missed',
@@ -68,5 +69,77 @@ export const JOB_MISTAKES = [
     instead: 'hold.isObserved ||',
     write: '',
     test: 'the rejection of a guarded write',
+  },
+  {
+    name: 'the only replica leaves its interrupted tick',
+    ...UNFINISHED,
+    file: 'core/scheduling/ticks.ts',
+    instead: 'if (hasThrown) tick.recoverHere?.();',
+    write: '',
+    test: 'is recovered by the only replica',
+  },
+  {
+    name: 'a tick that has begun is running without a holder',
+    ...UNFINISHED,
+    file: 'core/scheduling/tick-markers.ts',
+    instead: 'this.areRetained && (await this.hasBegun())',
+    write: 'false',
+    test: 'is listed if its job has returned',
+  },
+  {
+    name: 'a fault after done hides a failure',
+    ...UNFINISHED,
+    file: 'core/scheduling/ticks.ts',
+    instead: 'await markers.markFailing();',
+    write: '',
+    test: 'between done and the result',
+  },
+  {
+    name: 'a repeat that a deploy drops leaves no trace',
+    ...UNFINISHED,
+    file: 'nest/jobs/run-log.ts',
+    instead: 'if (this.#isStartStored) return;',
+    write: 'return;',
+    test: 'outlasts the grace period',
+  },
+  {
+    name: 'the record of a paid customer proves nothing',
+    ...UNFINISHED,
+    file: 'idempotency/attempts/scheduled-calls.ts',
+    instead: 'if (record && record.expiresInMs >= neededMs) return;',
+    write: '',
+    test: 'replays the calls that have a record',
+  },
+  {
+    name: 'a record that expires before its tick counts as proof',
+    ...UNFINISHED,
+    file: 'idempotency/attempts/scheduled-calls.ts',
+    instead: ' && record.expiresInMs >= neededMs',
+    write: '',
+    test: 'record is about to expire',
+  },
+  {
+    name: 'a repeat without records asks only after its start',
+    ...UNFINISHED,
+    file: 'nest/jobs/job.ts',
+    instead: 'if (!confirmed) await this.#requireRecords(tick);',
+    write: '',
+    test: 'asks before the job starts',
+  },
+  {
+    name: 'onBusy ends a tick that is half done',
+    ...UNFINISHED,
+    file: 'core/scheduling/ticks.ts',
+    instead: 'this.#isResumed ??= !isFirst;',
+    write: '',
+    test: 'drops its takeover',
+  },
+  {
+    name: 'a boot does not stand by for a slower replica',
+    ...UNFINISHED,
+    file: 'nest/jobs/job.ts',
+    instead: ', standBy()]',
+    write: ']',
+    test: 'slower replica',
   },
 ];

@@ -3,6 +3,7 @@ import type { LockRow, DashboardQuery, DashboardView } from '../src/dashboard/vi
 import type { CallChange, CallView, ChangeReport } from '../src/idempotency/index.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { hashOfCall, keyIn, lockHash } from './format.js';
+import { jobsInLogLine } from './job-search.js';
 import { PAGE_SIZE, state, update, type CallQuery } from './state.js';
 
 const STREAM_TIMEOUT_MS = 5_000;
@@ -39,8 +40,10 @@ export function connect(): void {
  * Opens the lock or call that best matches the search text. If an unfinished call and a lock have the same key, the
  * call is opened. If the text is a pasted log line, only an exact match of the key in it is opened.
  */
-async function openMatch({ rows }: DashboardView): Promise<void> {
+async function openMatch(view: DashboardView): Promise<void> {
+  const { rows } = view;
   const { find } = state.query;
+  if (jobsInLogLine(view, find).length > 0) return; // its row has the details
   const calls = await searchCalls();
   if (find !== state.query.find) return;
   const text = keyIn(find);

@@ -18,7 +18,7 @@ import {
   storeName,
   usualTime,
 } from './format.js';
-import { byUrgency, needsAction } from './jobs.js';
+import { byUrgency, needsAction, shownState } from './jobs.js';
 import { remainingSeconds, state } from './state.js';
 import { Time } from './widgets.js';
 
@@ -104,24 +104,27 @@ function currentStatus(): Status {
   };
 }
 
+const TICK_VERDICTS: Readonly<Record<string, string>> = {
+  failed: ' has failed.',
+  missed: ' was missed.',
+  interrupted: ' was interrupted.',
+};
+
 function unsuccessfulJob({ jobs }: DashboardView): Status | undefined {
   const [job, ...others] = byUrgency(jobs?.list ?? []).filter(needsAction);
   const tick = job?.unresolvedTicks[0];
   if (!job || !tick) return undefined;
+  const shown = shownState(job, tick);
   return {
     id: `job ${job.name}`,
     tone: 'look',
     title: [
       tick.plannedAt === job.lastTick?.plannedAt ? 'The last run of ' : 'An earlier run of ',
       <b>{job.name}</b>,
-      tick.state === 'failed'
-        ? ' has failed.'
-        : tick.state === 'missed'
-          ? ' was missed.'
-          : ' has left no record.',
+      TICK_VERDICTS[shown] ?? ' has left no record.',
     ],
     text: [
-      'No replica repeats it by itself. ',
+      shown === 'interrupted' ? 'No replica has taken it over. ' : 'No replica repeats it by itself. ',
       others.length > 0 && `${plural(others.length, 'other job needs', 'other jobs need')} a look too.`,
     ],
   };

@@ -4,10 +4,10 @@ import { useState } from 'preact/hooks';
 import { printable } from '../src/core/errors/printable.js';
 import type { DashboardView } from '../src/dashboard/view.js';
 import { classes, count, duration, isoOf, plural, processName, timeOf } from './format.js';
+import { jobsMatching, type Job } from './job-search.js';
 import { isOutdated, state } from './state.js';
 import { TickDialog, type TickAction } from './tick-dialog.js';
 
-type Job = NonNullable<DashboardView['jobs']>['list'][number];
 type Run = Job['runs'][number];
 type Tick = Job['unresolvedTicks'][number];
 /** Undefined if the dashboard is read-only. */
@@ -32,6 +32,17 @@ const LATE_END_MS = 60_000;
 
 export const needsAction = (job: Job): boolean => job.unresolvedTicks.length > 0;
 
+const runsOf = ({ runs }: Job, { plannedAt }: Tick): Run[] =>
+  runs.filter((run) => isoOf(run.plannedAt) === isoOf(plannedAt));
+
+/** "Missed" would suggest that nothing has run. */
+export function shownState(job: Job, tick: Tick): Tick['state'] | 'interrupted' {
+  const hasNoResult = tick.state === 'missed' || tick.state === 'unknown';
+  return hasNoResult && runsOf(job, tick).some(({ result }) => result === 'interrupted')
+    ? 'interrupted'
+    : tick.state;
+}
+
 /** First the jobs that have not succeeded since their failure, then those that have, then the healthy ones. */
 export function byUrgency(jobs: readonly Job[]): Job[] {
   const urgency = (job: Job): number => Number(needsAction(job)) + Number(job.unsuccessfulTicks.length > 0);
@@ -45,10 +56,10 @@ export function byUrgency(jobs: readonly Job[]): Job[] {
 }
 
 /** The scheduled jobs that match the search. */
-export function Jobs({ view: { jobs, mayRelease } }: { view: DashboardView }): JSX.Element | null {
+export function Jobs({ view }: { view: DashboardView }): JSX.Element | null {
+  const { jobs, mayRelease } = view;
   const [action, setAction] = useState<TickAction>();
-  const find = state.query.find.trim().toLowerCase();
-  const rows = byUrgency(jobs?.list.filter(({ name }) => name.toLowerCase().includes(find)) ?? []);
+  const rows = byUrgency(jobsMatching(view, state.query.find));
   if (rows.length === 0) return null;
   const troubled = rows.filter(needsAction).length;
   return (
@@ -93,7 +104,7 @@ function JobRow({ job, onAction }: { job: Job; onAction: OnAction }): JSX.Elemen
         <summary>
           <span class="key">{name}</span>
           <span>
-            <b>{LABELS[lastTick?.state ?? 'unknown']}</b>{' '}
+            <b>{LABELS[lastTick ? shownState(job, lastTick) : 'unknown']}</b>{' '}
             {lastTick && <span class="soft small">{timeOf(lastTick.plannedAt)}</span>}
           </span>
           <span class="soft small">
@@ -118,29 +129,28 @@ function JobRow({ job, onAction }: { job: Job; onAction: OnAction }): JSX.Elemen
   );
 }
 
-function UnresolvedTick({
-  job: { name, runs },
-  tick,
-  onAction,
-}: {
-  job: Job;
-  tick: Tick;
-  onAction: OnAction;
-}): JSX.Element {
+function UnresolvedTick({ job, tick, onAction }: { job: Job; tick: Tick; onAction: OnAction }): JSX.Element {
   const { plannedAt } = tick;
-  const own = runs.filter((run) => isoOf(run.plannedAt) === isoOf(plannedAt));
+  const { name } = job;
+  const own = runsOf(job, tick);
+  const [last] = own;
   const run =
     own.find(({ result }) => result === 'failed') ?? own.find(({ result }) => result === 'interrupted');
   const subject = `${name} of ${timeOf(plannedAt)}`;
-  const wasRejected = own[0]?.result === 'rejected';
+  const wasRejected = last?.result === 'rejected';
   return (
     <div class="unresolved">
-      <Outcome label={LABELS[tick.state]} at={plannedAt} run={run} />
+      <Outcome label={LABELS[shownState(job, tick)]} at={plannedAt} run={run} />
       {tick.state === 'failed' && !run?.error && (
         <p class="soft small">The error is not stored. It is in the log.</p>
       )}
+      {last?.result === 'interrupted' && last !== run && (
+        <p class="soft small">
+          The last repeat was interrupted on {processName(last.replica)}, and may have done some of the work.
+        </p>
+      )}
       {wasRejected && (
-        <p class="soft small">The last repeat was rejected, because completed calls might run again.</p>
+        <p class="soft small">The last repeat was stopped at a call whose record may have expired.</p>
       )}
       {onAction ? (
         <div class="choices">
@@ -167,14 +177,17 @@ function UnresolvedTick({
 }
 
 function Outcome({ label, at, run }: { label: string; at: Date; run: Run | undefined }): JSX.Element {
+  const hasEnd = run?.result !== 'interrupted' || run.durationMs > 0;
   return (
     <p class="outcome">
       <b>{label}</b> {timeOf(at)}
-      {run && (
-        <span class="soft">{` · on ${processName(run.replica)} · took ${duration(run.durationMs)}`}</span>
-      )}
+      {run && <span class="soft"> · on {processName(run.replica)}</span>}
+      {run && hasEnd && <span class="soft"> · took {duration(run.durationMs)}</span>}
       {run && new Date(run.endedAt).getTime() - new Date(at).getTime() > LATE_END_MS && (
-        <span class="soft"> · ended {timeOf(run.endedAt)}</span>
+        <span class="soft">
+          {' '}
+          · {hasEnd ? 'ended' : 'started'} {timeOf(run.endedAt)}
+        </span>
       )}
       {run?.error && <samp>{printable(run.error)}</samp>}
     </p>

@@ -161,7 +161,7 @@ function Empty(): JSX.Element {
     );
   if (find)
     return message(
-      `No held lock matches “${find}”`,
+      `No held lock matches “${key}”`,
       'Try a part of the key, or the name of a process.',
       showAll,
     );

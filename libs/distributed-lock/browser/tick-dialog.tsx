@@ -14,7 +14,7 @@ export interface TickAction {
 }
 
 const EXPIRED_RECORDS =
-  'The records of the calls that this tick has completed may have expired. Such a call would run a second time. Check what the tick has done.';
+  'A call of this tick has no record. Either no run has reached it, or a release before 0.8 wrote its record, which has expired. It would then run a second time.';
 
 /** Confirms a repeat, or that a tick needs none. It sends the planned time, so it never changes a later tick. */
 export function TickDialog({

@@ -80,13 +80,14 @@ describe('a billing that has failed halfway', () => {
     expect(bills).toEqual(CUSTOMERS);
   });
 
-  it('needs a confirmation after a repeat that was interrupted', async () => {
+  it('needs a confirmation for a call without a record, after a repeat that was cut off', async () => {
     await failHalfway();
-    faults = { c: () => sleep(HOUR).then(fail) };
+    faults = { b: () => sleep(HOUR).then(fail) };
     void (await cluster.restartAt('03-03T09:00', billing())).jobs
       .repeat('billing', TICK)
       .catch(() => undefined);
     await advance(1_000);
+    faults = {};
     await expect(repeat(await cluster.restartAt('03-06T09:00', billing()))).rejects.toThrow(
       'confirmed: true',
     );
@@ -100,7 +101,8 @@ describe('a billing that has failed halfway', () => {
       await failHalfway();
       const app = await cluster.restartAt('03-03T09:00', billing({ catches }));
       await expect(repeat(app)).rejects.toThrow(/would run a second time.*confirmed: true/);
-      expect([bills, await lastState(app)]).toEqual([['a'], 'failed']);
+      // The record of b proves that it has not completed. Only c has none.
+      expect([bills, await lastState(app)]).toEqual([['a', 'b'], 'failed']);
       expect((await app.jobs.history('billing')).runs).toMatchObject([
         { result: 'rejected' },
         { error: 'Error: no paper' },

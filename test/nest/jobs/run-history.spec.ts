@@ -154,7 +154,7 @@ it('logs a short text for an interrupted run', async () => {
   );
   await cluster.boot(report(DAILY, { work }));
   await advance(2 * MINUTE);
-  expect(cluster.logged('RUN_INTERRUPTED').map((line) => / Error: x{493}\. Make/.test(line))).toEqual([true]);
+  expect(cluster.logged('RUN_INTERRUPTED').map((line) => / Error: x{493}\. If/.test(line))).toEqual([true]);
 });
 
 it('stores no error text under encryption', async () => {

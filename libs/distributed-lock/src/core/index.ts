@@ -186,11 +186,12 @@ export {
 } from './scheduling/ticks.js';
 export { isConfirmable, needsConfirmation } from './scheduling/confirmation.js';
 export { keysOfLimitedJobs, runJobBody, skipCurrentTick } from './scheduling/job-body.js';
-export { TickMarkers } from './scheduling/tick-markers.js';
+export { TickMarkers, type EndedRun, type TickLog } from './scheduling/tick-markers.js';
 export {
   claimCatchUp,
   recordMissedTicks,
   reportMissedTicks,
+  waitForSlowerReplicas,
   TickReader,
   type TickStatus,
   type PastTicks,

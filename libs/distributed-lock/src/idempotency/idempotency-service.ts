@@ -494,11 +494,13 @@ export class IdempotencyService {
     const outwaitsLease = options.waitMs === undefined && run !== undefined;
     const keyed = options.perTick ? keyedByTick(key, run, resolved.steps?.recovery?.call.key) : key;
     const identity = identify(keyed, this.#keys);
-    if (options.perTick && run) requireRetainedRecord(run, this.#clock, identity.key, given.retentionMs);
-    const tellTick =
-      options.perTick && run ? trackOpenCall(run, identity.id, given.steps !== undefined) : undefined;
+    const tellTick = options.perTick && run ? trackOpenCall(run, identity.id, given) : undefined;
     const call: RunOnceCall<T> = {
       identity,
+      beforeClaim:
+        options.perTick && run?.origin === 'repeat'
+          ? (claiming) => requireRetainedRecord(run, claiming, given.retentionMs)
+          : undefined,
       legacyIdentities: this.findsLegacyRecords ? legacyIdentitiesOf(keyed, identity, this.#keys) : undefined,
       options: outwaitsLease ? { ...resolved, waitMs: resolved.waitMs + resolved.leaseMs } : resolved,
       store: this.#store,

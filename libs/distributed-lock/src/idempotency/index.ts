@@ -125,4 +125,5 @@ export { isRetryableBusyLock } from './outcomes/busy-locks.js';
 export { UndoneError } from './outcomes/undone-error.js';
 export type { Steps } from './steps/steps.js';
 export { ISOLATION_LEVELS } from './options/step-options.js';
+export { requireRetainedRecords } from './attempts/scheduled-calls.js';
 export { errorLine } from './outcomes/error-line.js';

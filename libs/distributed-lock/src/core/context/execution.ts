@@ -34,6 +34,8 @@ export interface TickRecords {
   readonly isConfirmed: boolean;
   /** The record ids of the calls that have no outcome yet. Undefined before the first call. */
   openCalls?: Set<string>;
+  /** The shortest `retentionMs` of the calls so far. */
+  retentionMs?: number;
   /** Set if a call was rejected, because its record may have expired. */
   rejection?: Error;
 }

@@ -90,7 +90,7 @@ export type LockEventDetails =
       readonly earlier?: readonly Date[];
       readonly cause?: unknown;
     }
-  /** A shutdown or a lost lease has ended a scheduled run here. It is not done, so another replica repeats it. */
+  /** A shutdown or a lost lease has ended a scheduled run here. Its tick is taken over, or listed as unresolved. */
   | { readonly type: 'tick-interrupted'; readonly plannedAt: Date; readonly cause?: unknown }
   /** This scheduled run was already done by a differently named method with the same key and schedule. */
   | { readonly type: 'tick-shared'; readonly plannedAt: Date }

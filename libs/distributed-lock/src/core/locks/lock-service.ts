@@ -97,6 +97,13 @@ export class LockService {
   readonly name: string;
   /** The databases that record each new token, so that they reject stale writes. */
   readonly fences: Fences;
+  /**
+   * Aborts when the grace period of a shutdown begins, and stays aborted.
+   *
+   * In the loop of a scheduled job, call its `throwIfAborted()` outside any `try`. The tick then stays open for another
+   * replica. A job that returns instead counts as done.
+   */
+  readonly shutdownSignal: AbortSignal;
   /** @internal */
   readonly strict: Strictness;
   /** @internal */
@@ -123,6 +130,7 @@ export class LockService {
     const releases = (this.#releases = new Releases(clock));
     const pace = (this.#pace = new EventLoopPacer(clock));
     const lifecycle = (this.lifecycle = new Lifecycle(clock));
+    this.shutdownSignal = lifecycle.closing;
     this.name = ownerName(options.name);
     const process = { ownerName: this.name, processId: newOwnerId(), space: options.namespace ?? '' };
     this.#defaults = convertOptions(options.defaults ?? {}, LOCK_DEFAULT_RULES, 'Lock defaults');

@@ -9,6 +9,8 @@ import { isLive } from '../renewal/lease-monitor.js';
 export interface BodyProgress {
   /** True if the job's lock was busy, and `onBusy` has dropped the run. */
   isSkipped?: boolean;
+  /** True if the latest call of the body has thrown. Its work is then neither complete nor still running. */
+  hasThrown?: boolean;
   /** Set for a catch-up until its body starts. Checks whether a newer tick has started. */
   isSuperseded?: (() => Promise<boolean>) | undefined;
   /** Called if the body returns, and could not have noticed a loss of its lock. It has then done all its work. */
@@ -52,6 +54,7 @@ export async function runJobBody<T>(
   hold.isObserved = false; // until now, only this library has used the lease
   runningBodies.add(lease);
   const stopListening = execution.onTerminate(() => runningBodies.delete(lease));
+  progress.hasThrown = false;
   try {
     const value = await body();
     const mayBePartial =
@@ -63,6 +66,9 @@ export async function runJobBody<T>(
       hold.lossError()?.reason === 'session-ended';
     if (!mayBePartial) progress.onFinished?.();
     return value;
+  } catch (error) {
+    progress.hasThrown = true;
+    throw error;
   } finally {
     stopListening();
     runningBodies.delete(lease);

@@ -115,12 +115,21 @@ export async function claimCatchUp<T extends Tick>(
 /** Records and reports the ticks for which no replica was up. It first waits until a slower replica would have started them. */
 export async function reportMissedTicks(locks: LockService, past: PastTicks): Promise<void> {
   const waitMs = await recordMissedTicks(locks, past);
-  if (waitMs === 0) return;
-  const { closing } = locks.lifecycle;
-  await new Promise((resolve) =>
-    new Wait(locks.clock, { timeoutMs: waitMs, signals: [closing] }, resolve).unref(),
-  );
-  if (!closing.aborted) await recordMissedTicks(locks, past);
+  if (waitMs > 0 && (await staysUpFor(locks, waitMs))) await recordMissedTicks(locks, past);
+}
+
+/** Waits until every replica would have started `tick`. Returns false if there was nothing to wait for, or at a shutdown. */
+export async function waitForSlowerReplicas(locks: LockService, tick: Tick): Promise<boolean> {
+  const waitMs = overdueAtMs(tick) - locks.clock.wallMs();
+  return waitMs > 0 && staysUpFor(locks, waitMs);
+}
+
+async function staysUpFor(
+  { clock, lifecycle: { closing } }: LockService,
+  timeoutMs: number,
+): Promise<boolean> {
+  await new Promise((resolve) => new Wait(clock, { timeoutMs, signals: [closing] }, resolve).unref());
+  return !closing.aborted;
 }
 
 /**
@@ -206,7 +215,10 @@ export class TickReader {
 
   /** Whether a tick without markers should have run, and its result would still be stored if it had one. */
   async shouldHaveResult(tick: Tick): Promise<boolean> {
-    return overdueAtMs(tick) <= this.#nowMs && wasAnyExpected(this.locks, this.past, tick);
+    if (overdueAtMs(tick) > this.#nowMs) return false;
+    if (await wasAnyExpected(this.locks, this.past, tick)) return true;
+    const markers = new TickMarkers(this.locks, tick);
+    return !markers.areRetained && markers.hasBegun();
   }
 
   async #needsAction(tick: Tick, state: TickState): Promise<boolean> {

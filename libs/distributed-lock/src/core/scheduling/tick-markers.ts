@@ -54,10 +54,9 @@ export interface Tick extends LockLocation {
   readonly endsWithBody?: boolean;
   /** True in a repeat whose operator has accepted that completed work may run again. */
   readonly isConfirmed?: boolean | undefined;
-  /** Called once for each run that has started and was not skipped. It must not reject. */
-  readonly onRunEnded?: (run: EndedRun) => Promise<void>;
-  /** Called when this replica has marked the tick as missed. It must not reject. */
-  readonly onMissed?: () => Promise<void>;
+  readonly log?: TickLog | undefined;
+  /** Asks this replica to recover the tick, through the job's decorators, once the current run has ended. */
+  readonly recoverHere?: (() => void) | undefined;
   /**
    * Why the tick runs. `timer`: its schedule fired; it is marked as due, so that a replica that starts later can run
    * it. `recovery`: a replica found that `due` marker. `repeat`: the tick failed or was missed, and the application
@@ -66,18 +65,31 @@ export interface Tick extends LockLocation {
   readonly origin?: 'timer' | 'recovery' | 'repeat' | undefined;
 }
 
+/** Notes the runs of one tick in the job's history. No method rejects. */
+export interface TickLog {
+  /** Called before a run, because a crashed process notes nothing. It may be called again if the store was unavailable. */
+  addStart(): Promise<void>;
+  /** The job did not start after all. */
+  removeStart(isTickOpen: boolean): Promise<void>;
+  addRun(run: EndedRun): Promise<void>;
+  /** This replica has marked the tick as missed. */
+  addMissed(): Promise<void>;
+}
+
 export interface EndedRun {
   /** `rejected`: a repeat stopped at a `perTick` call whose record may have expired. */
   readonly result: 'succeeded' | 'failed' | 'interrupted' | 'rejected';
   readonly durationMs: number;
   readonly error?: unknown;
+  /** The shortest `retentionMs` of the run's `perTick` calls. Null if it made none. */
+  readonly retentionMs: number | null;
 }
 
 /**
- * - `running`: it runs, or waits for its turn or for a takeover.
+ * - `running`: it runs, or waits for its turn.
  * - `done`: it has succeeded, or an operator has marked it as handled.
- * - `failed`: it has thrown.
- * - `missed`: no replica has completed it.
+ * - `failed`: it has thrown, reached `maxHoldMs`, or was force-released.
+ * - `missed`: no replica has completed it, and none is running it. It may have run in part.
  * - `ended`: it is over, and no result is recorded, as after `onBusy: 'skip'`.
  * - `unknown`: the store has no record of it, or no longer.
  */
@@ -98,6 +110,8 @@ export type TickResult = 'succeeded' | 'failed' | 'failed kept' | 'ended';
  */
 type Marker =
   | 'due'
+  | 'begun'
+  | 'failing'
   | 'done'
   | 'split'
   | 'missed'
@@ -195,6 +209,20 @@ export class TickMarkers {
     return this.#set(this.#key, 'due');
   }
 
+  /** Written under the tick's lock, before each run. Returns false if an earlier run has begun. */
+  markBegun(): Promise<boolean> {
+    return this.#set(this.#key, 'begun', this.historyMs);
+  }
+
+  hasBegun(): Promise<boolean> {
+    return this.#has(this.#key, 'begun');
+  }
+
+  /** Written before `done`, so that a fault between `done` and the result does not hide the failure. */
+  async markFailing(): Promise<void> {
+    await this.#set(this.#key, 'failing', this.historyMs);
+  }
+
   async markNextExpected(): Promise<void> {
     const { next } = this.tick;
     // Ignore a failure: without the `expected` marker, a missed tick merely shows as unknown, which is no reason to
@@ -228,13 +256,17 @@ export class TickMarkers {
     if ((await this.recordedState()) === 'ended') await this.markEnded();
   }
 
+  /** False if {@link takeRetentionProof} cannot succeed. */
+  async mayHaveRetentionProof(): Promise<boolean> {
+    return (await this.#has(this.#key, 'failed kept')) && !(await this.#has(this.#key, 'failed'));
+  }
+
   /**
    * Begins a repeat, under the tick's lock. If all earlier runs have provably kept their `perTick` records, it suspends
    * that proof and returns a function that restores it. So a repeat that crashes leaves no proof behind.
    */
   async takeRetentionProof(): Promise<(() => Promise<unknown>) | undefined> {
-    if (!(await this.#has(this.#key, 'failed kept')) || (await this.#has(this.#key, 'failed')))
-      return undefined;
+    if (!(await this.mayHaveRetentionProof())) return undefined;
     for (let count = 1; ; count += 1) {
       if (await this.#set(this.#key, `repeat ${count}`, this.historyMs))
         return () => this.#set(this.#key, `repeat ${count} kept`, this.historyMs);
@@ -271,7 +303,7 @@ export class TickMarkers {
 
   async #markMissedFor(lifetimeMs: number): Promise<boolean> {
     const isFirst = await this.#set(this.#key, 'missed', lifetimeMs);
-    if (isFirst) await this.tick.onMissed?.();
+    if (isFirst) await this.tick.log?.addMissed();
     return isFirst;
   }
 
@@ -286,23 +318,33 @@ export class TickMarkers {
   }
 
   async currentState(): Promise<TickState> {
+    const state = await this.#readState();
+    // A run that began between the reads of the lock and the markers looks as if it had no holder.
+    return state === 'missed' ? this.#readState() : state;
+  }
+
+  async #readState(): Promise<TickState> {
     if (!(await this.isLocked())) return this.recordedState();
     return (await this.#has(this.#key, 'succeeded')) ? 'done' : 'running';
   }
 
   /**
-   * Derives the tick's state from its markers, without checking its lock. The `succeeded` marker overrides all others.
+   * Derives the tick's state from its markers, assuming that nobody is running it. The `succeeded` marker overrides all others.
    * It is written last, so it also expires last.
    */
   async recordedState(): Promise<TickState> {
     if (await this.#has(this.#key, 'succeeded')) return 'done';
     if ((await this.#has(this.#key, 'failed')) || (await this.#has(this.#key, 'failed kept')))
       return 'failed';
-    if ((await this.state()) !== 'open') return 'ended';
-    if (await this.wasMissed()) return 'missed';
+    if ((await this.state()) !== 'open') return this.#stateWithoutResult();
+    if ((await this.wasMissed()) || (this.areRetained && (await this.hasBegun()))) return 'missed';
     if (!(await this.isDue()) || !this.areRetained)
-      return (await this.#has(this.#key, 'ended')) ? 'ended' : 'unknown';
+      return (await this.#has(this.#key, 'ended')) ? this.#stateWithoutResult() : 'unknown';
     return this.mayStartLate ? 'running' : 'missed';
+  }
+
+  async #stateWithoutResult(): Promise<TickState> {
+    return (await this.#has(this.#key, 'failing')) ? 'failed' : 'ended';
   }
 
   /**

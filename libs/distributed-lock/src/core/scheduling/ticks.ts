@@ -50,8 +50,8 @@ const MAX_QUEUED = 100;
 const MAX_TURN_MS = 3_600_000;
 /** A search through past ticks stops once it has seen this many ticks that need no action, such as completed ones. */
 export const MAX_PASSED = 10;
-/** How long a success is still sent to an unavailable store after the tick's lock is lost. */
-const LATE_SUCCESS_MS = 60_000;
+const STOPPED_BY_SHUTDOWN = 'A shutdown has interrupted the run.';
+const BUSY_AT_TAKEOVER = 'An earlier run was interrupted, and onBusy has dropped the takeover.';
 
 /**
  * Runs `work` once for the tick, across all replicas. Resolves when the tick is done, missed, or left to other replicas.
@@ -152,6 +152,9 @@ class TickRun {
   #isMarkedDue: boolean;
   /** True while this replica holds the tick's lock, and no replica can have run the tick before. */
   #isFirstRun = false;
+  /** True if an earlier run has begun, so that the tick may be half done. */
+  #isResumed: boolean | undefined;
+  #isInterruptionReported = false;
   #restoreProof: (() => Promise<unknown>) | undefined;
   #body: BodyProgress = {};
 
@@ -227,8 +230,10 @@ class TickRun {
         // Every release marks a cron tick as due before it runs it.
         this.#isFirstRun =
           (await this.#retryCommand(leases, () => this.#markDue())) && this.#markers.areRetained;
+        await this.#markBegun(leases);
         for (const lease of leases) lease.assertHeld();
       } catch (error) {
+        await this.tick.log?.removeStart(true);
         return { error };
       }
       return await this.#execute(leases);
@@ -236,6 +241,14 @@ class TickRun {
       // Ignore a failed release: that lock expires after its TTL.
       await Promise.all(leases.map((lease) => failureOf(lease.release())));
     }
+  }
+
+  /** From here on, the tick is listed whenever it is neither locked nor done. So no exit of a run can lose it. */
+  async #markBegun(leases: readonly Lease[]): Promise<void> {
+    await this.tick.log?.addStart();
+    const isFirst = await this.#retryCommand(leases, () => this.#markers.markBegun());
+    this.#isResumed ??= !isFirst;
+    await this.tick.log?.addStart(); // in case the store was unavailable until now
   }
 
   async #isToRun(leases: readonly Lease[]): Promise<boolean> {
@@ -305,14 +318,21 @@ class TickRun {
     const endedAs = (result: EndedRun['result'], error?: unknown): EndedRun => ({
       result,
       error,
+      retentionMs: records.retentionMs ?? null,
       durationMs: locks.clock.monotonicMs() - startedAtMs,
     });
+    // The process may exit before the job has noticed that its grace period is over.
+    const { graceOver } = execution;
+    const exit = new Wait(locks.clock, { timeoutMs: Infinity, signals: [graceOver] }, () => {
+      if (graceOver.aborted) this.#reportInterruption(new Error(STOPPED_BY_SHUTDOWN));
+    });
     const thrown = await failureOf(execution.run(() => this.work(held)));
+    exit.wake();
     const failure = isFinished && hasCode(thrown?.error, 'LEASE_LOST') ? undefined : thrown;
-    if (this.#isSuperseded) return undefined;
+    if (this.#isSuperseded) return void (await tick.log?.removeStart(true));
     // The job may have caught the rejection and returned. The tick keeps its state all the same.
     if (records.rejection) {
-      await tick.onRunEnded?.(endedAs('rejected', records.rejection));
+      await tick.log?.addRun(endedAs('rejected', records.rejection));
       throw records.rejection;
     }
     const notStarted = failure
@@ -320,15 +340,15 @@ class TickRun {
       : this.#droppedRepeat();
     if (notStarted) {
       if (!records.openCalls?.size) await this.#restoreProof?.().catch(() => undefined); // the next repeat then asks
+      await tick.log?.removeStart(true);
       return notStarted;
     }
     // After `maxHoldMs` or a forced release, the body is still running, and may yet finish.
     if (failure && tick.endsWithBody)
       body.onFinished = () => void failureOf(this.#end(leases, records, endedAs('succeeded')));
     if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort)
-      await this.#interrupt(endedAs('interrupted', failure?.error));
-    else if (!failure && body.isSkipped)
-      await this.#retryCommand(leases, () => this.#markers.markDone('ended'));
+      await this.#interrupt(leases, records, endedAs('interrupted', failure?.error));
+    else if (!failure && body.isSkipped) await this.#skip(leases);
     else await this.#end(leases, records, endedAs(failure ? 'failed' : 'succeeded', failure?.error));
     return undefined;
   }
@@ -343,18 +363,34 @@ class TickRun {
     };
   }
 
-  /** Leaves the tick to another replica. Nobody takes over a repeat, so that throws, and the tick keeps its state. */
-  async #interrupt(run: EndedRun): Promise<void> {
+  /** `onBusy` drops only a tick that has not begun. The busy lock may be that of the tick's own crashed run. */
+  async #skip(leases: readonly Lease[]): Promise<void> {
     const { locks, tick } = this;
-    const isRepeat = tick.origin === 'repeat';
-    if (!isRepeat)
-      reportTick(locks, tick, { type: 'tick-interrupted', plannedAt: tick.plannedAt, cause: run.error });
-    await tick.onRunEnded?.(run);
-    if (isRepeat)
-      throw (
-        (run.error as Error | undefined) ??
-        new Error(`A shutdown has interrupted the repeat of "${tick.name}".`)
-      );
+    if (!this.#isResumed) await this.#retryCommand(leases, () => this.#markers.markDone('ended'));
+    else if (tick.recoverHere) tick.recoverHere();
+    else reportMissed(locks, tick, 'not-started', new Error(BUSY_AT_TAKEOVER));
+    await tick.log?.removeStart(this.#isResumed === true);
+  }
+
+  /** Leaves the tick open. Nobody takes over a repeat, so that throws, and the tick keeps its state. */
+  async #interrupt(leases: readonly Lease[], records: TickRecords, run: EndedRun): Promise<void> {
+    const { tick } = this;
+    const { hasThrown } = this.#body;
+    const hasOwnText = run.error !== undefined && !this.#isAbortByShutdown(run.error);
+    const error = hasOwnText ? run.error : new Error(STOPPED_BY_SHUTDOWN);
+    this.#reportInterruption(error);
+    if (hasThrown && ranAlone(leases, records)) await this.#restoreProof?.().catch(() => undefined); // the next repeat then asks
+    await tick.log?.addRun({ ...run, error });
+    if (tick.origin === 'repeat') throw error;
+    // There may be no standby. But a body that has returned may have done all its work, so that tick is only listed.
+    if (hasThrown) tick.recoverHere?.();
+  }
+
+  #reportInterruption(cause: unknown): void {
+    const { locks, tick } = this;
+    if (this.#isInterruptionReported) return;
+    this.#isInterruptionReported = true;
+    reportTick(locks, tick, { type: 'tick-interrupted', plannedAt: tick.plannedAt, cause });
   }
 
   /** Stores the result of a run that has succeeded or failed. @throws its error, or else that of the store */
@@ -364,18 +400,19 @@ class TickRun {
         ? this.#retryCommand(leases, () => this.#markFailed(leases, records))
         : this.#markSucceeded(leases),
     );
-    await this.tick.onRunEnded?.(run);
+    await this.tick.log?.addRun(run);
     if (run.result === 'failed') throw run.error;
     if (unmarked) throw unmarked.error;
   }
 
-  async #markFailed(leases: readonly Lease[], { openCalls }: TickRecords): Promise<unknown> {
+  async #markFailed(leases: readonly Lease[], records: TickRecords): Promise<unknown> {
     const markers = this.#markers;
+    await markers.markFailing();
     await markers.markDone(undefined);
     // Release 0.7 shortens the retention if it takes over the tick, repeats a missed one, or ends an open call.
-    const wasAlone = leases.every(({ state }) => isLive(state)) && !openCalls?.size;
+    const wasAlone = ranAlone(leases, records);
     if (wasAlone && this.#restoreProof) return this.#restoreProof();
-    const areKept = wasAlone && this.#isFirstRun && openCalls && !(await markers.wasMissed());
+    const areKept = wasAlone && this.#isFirstRun && records.openCalls && !(await markers.wasMissed());
     return markers.markResult(areKept ? 'failed kept' : 'failed');
   }
 
@@ -384,7 +421,7 @@ class TickRun {
     const { clock } = this.locks;
     const mark = (): Promise<void> => this.#markers.markDone('succeeded');
     let failure = await failureOf(this.#retryCommand(leases, mark));
-    const untilMs = clock.monotonicMs() + LATE_SUCCESS_MS;
+    const untilMs = clock.monotonicMs() + this.#markers.retentionMs * LATE_SHARE;
     for (const backoff = new Backoff(COMMAND_RETRIES); failure; failure = await failureOf(mark())) {
       if (this.#closing.aborted || clock.monotonicMs() > untilMs) throw failure.error;
       await pause(clock, { timeoutMs: backoff.nextMs(), signals: [this.#closing] });
@@ -392,7 +429,15 @@ class TickRun {
   }
 
   #isShutdownError(error: unknown): boolean {
-    return this.#closing.aborted && (error === this.#closing.reason || hasCode(error, 'SHUTTING_DOWN'));
+    return this.#isAbortByShutdown(error) || (this.#closing.aborted && hasCode(error, 'SHUTTING_DOWN'));
+  }
+
+  /** Node's own functions wrap the reason of a signal in an `AbortError`. */
+  #isAbortByShutdown(error: unknown): boolean {
+    const { cause } = Object(error) as Error;
+    return [this.#closing, this.locks.shutdownSignal].some(
+      ({ aborted, reason }) => aborted && (error === reason || cause === reason),
+    );
   }
 
   /** Retries a store command until it succeeds. Throws once the tick's lock is lost. */
@@ -410,6 +455,11 @@ class TickRun {
       }
     }
   }
+}
+
+/** True if the run still holds its tick, and has left no call for others to end. */
+function ranAlone(leases: readonly Lease[], { openCalls }: TickRecords): boolean {
+  return leases.every(({ state }) => isLive(state)) && !openCalls?.size;
 }
 
 function failureOf(promise: Promise<unknown>): Promise<Failure | undefined> {

@@ -21,6 +21,13 @@ export const SCHEDULING_WARNINGS = {
     fix: 'Let each decorator return the result of original.apply(this, args).',
     level: 'error',
   },
+  JOB_DATE_NOT_PASSED: {
+    message: ({ method, parameter }: Values<'method' | 'parameter'>) =>
+      `${method} does not get the planned time in "${parameter}", because the compiler has not recorded that type as Date.`,
+    fix:
+      'Annotate the parameter with ": Date". If your compiler emits no decorator metadata, as tsx and esbuild do not, add ' +
+      "@Reflect.metadata('design:paramtypes', [Date]) to the method.",
+  },
   JOB_IDEMPOTENT_NOT_LOCKED: {
     message: ({ method }: Values<'method'>) =>
       `${method} is scheduled, and its @Idempotent key is the same in every run. So it does nothing until its record has expired.`,
@@ -89,8 +96,8 @@ export const SCHEDULING_WARNINGS = {
   },
   RUN_INTERRUPTED: {
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
-      `The run of "${job}" planned for ${plannedAt} was interrupted, and is left to another replica.${reason}`,
-    fix: 'Make the job safe to repeat. If it has blocked the event loop for longer than ttlMs, raise ttlMs.',
+      `The run of "${job}" planned for ${plannedAt} was interrupted.${reason}`,
+    fix: 'If the tick stays unresolved, repeat it. If the job blocks the event loop, set ttlMs to at least twice its longest block.',
   },
   RUN_MISSED: {
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>

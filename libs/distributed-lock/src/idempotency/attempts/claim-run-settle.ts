@@ -50,6 +50,7 @@ export async function claimRunAndSettle<T>(given: RunOnceCall<T>, procedure: Pro
   requireKeyOfRecovery(call);
   const earlierEndings = leases.earlierEndings(call);
   if (earlierEndings) await earlierEndings.catch((cause) => Promise.reject(claimUnconfirmed(call, cause)));
+  if (call.beforeClaim) await call.beforeClaim(call);
 
   // The record that this call has claimed. It stays undefined with `claim: 'inside'`, because the record is then
   // claimed later, inside the work's transaction.

@@ -2,7 +2,9 @@
 // warns if one gets the record of an earlier tick. `IdempotencyService` calls it.
 
 import { exactKey, needsConfirmation, warnOnce, type Clock, type ScheduledRun } from '../../core/index.js';
-import { IdempotencyKeyInvalidError } from '../outcomes/idempotency-errors.js';
+import { readRecord } from '../claims/claiming.js';
+import type { RunOnceCall } from '../claims/owned-record.js';
+import { claimUnconfirmed, IdempotencyKeyInvalidError } from '../outcomes/idempotency-errors.js';
 import type { ResolvedOptions } from '../options/idempotency-options.js';
 import type { IdempotencyHappening } from '../outcomes/idempotency-events.js';
 import type { StoredRecord } from '../store/idempotency-store.js';
@@ -57,34 +59,72 @@ export function keyedByTick(
 }
 
 /**
- * Throws if the scheduled run repeats a tick so old that the record from the tick's first run may have expired. Without
- * that record, the work could run twice.
+ * Rejects a call in a repeat if its record from an earlier run may have expired. The work could then run twice. A record
+ * that exists, and lasts as long as its tick, proves the state of its own call.
  *
  * @throws {IdempotencyKeyInvalidError}
  */
-export function requireRetainedRecord(
-  run: ScheduledRun,
-  clock: Clock,
-  key: string,
+export async function requireRetainedRecord(
+  { plannedAt, records }: ScheduledRun,
+  call: RunOnceCall,
   retentionMs: number,
+): Promise<void> {
+  const { key } = call.identity;
+  const ageMs = call.clock.wallMs() - plannedAt.getTime();
+  const retention = retentionAt(ageMs, retentionMs, records);
+  if (retention === 'kept') return;
+  if (retention === 'doubtful' && records) {
+    const record = await readRecord(call).catch((cause) => Promise.reject(claimUnconfirmed(call, cause)));
+    const neededMs = Math.max(records.historyMs - ageMs - MAX_SKEW_MARGIN_MS, MAX_SKEW_MARGIN_MS);
+    if (record && record.expiresInMs >= neededMs) return;
+  }
+  const error =
+    retention === 'doubtful'
+      ? question(`"${key}" did not start. Either no run has reached it, or its record may have expired.`)
+      : new IdempotencyKeyInvalidError(
+          `"${key}" did not start, because its tick is older than its records are kept. It may have run already. Do the remaining work by hand, and mark the tick as handled.`,
+        );
+  if (records) records.rejection ??= error;
+  throw error;
+}
+
+/**
+ * Asks for the confirmation of {@link requireRetainedRecord} before a job starts.
+ *
+ * @throws {IdempotencyKeyInvalidError}
+ */
+export function requireRetainedRecords(
+  job: string,
+  ageMs: number,
+  retentionMs: number,
+  records: ScheduledRun['records'],
 ): void {
-  if (run.origin !== 'repeat') return;
-  const ageMs = clock.wallMs() - run.plannedAt.getTime();
+  if (retentionAt(ageMs, retentionMs, records) === 'doubtful')
+    throw question(`"${job}" did not start, because records of its perTick calls may have expired.`);
+}
+
+/** What has become of the records of a tick that is `ageMs` old. A confirmation turns `doubtful` into `kept`. */
+function retentionAt(
+  ageMs: number,
+  retentionMs: number,
+  records: ScheduledRun['records'],
+): 'kept' | 'doubtful' | 'expired' {
   const isWithin = (ms: number): boolean => ageMs < ms - Math.min(MAX_SKEW_MARGIN_MS, ms / 10);
-  const { historyMs = retentionMs, areKept = false, isConfirmed = false } = run.records ?? {};
+  const { historyMs = retentionMs, areKept = false, isConfirmed = false } = records ?? {};
   // Beyond `historyMs`, today's option proves nothing: it may have been raised since the first run.
-  if (isWithin(areKept ? historyMs : Math.min(retentionMs, historyMs))) return;
-  const mayExist = isWithin(Math.max(retentionMs, historyMs));
-  if (mayExist && isConfirmed) return;
-  const error = new IdempotencyKeyInvalidError(
-    mayExist
-      ? `"${key}" did not start, because the records of its tick may have expired. If release 0.7 or earlier has worked on this tick, it kept ` +
-          'them only for retentionMs, and its completed calls would run a second time. Raising retentionMs does not bring them back. ' +
-          'To accept the risk, repeat the tick with { confirmed: true }.'
-      : `"${key}" did not start, because its tick is older than its records are kept. It may have run already. Do the remaining work by hand, and mark the tick as handled.`,
+  if (isWithin(areKept ? historyMs : Math.min(retentionMs, historyMs))) return 'kept';
+  if (!isWithin(Math.max(retentionMs, historyMs))) return 'expired';
+  return isConfirmed ? 'kept' : 'doubtful';
+}
+
+function question(rejection: string): Error {
+  return needsConfirmation(
+    new IdempotencyKeyInvalidError(
+      `${rejection} Only records that a release before 0.8 wrote expire while their tick can be repeated, and the store cannot tell ` +
+        'whether there were any. Their completed calls would run a second time. Raising retentionMs does not bring them back. ' +
+        'To accept the risk, repeat the tick with { confirmed: true }.',
+    ),
   );
-  if (run.records) run.records.rejection ??= error;
-  throw mayExist ? needsConfirmation(error) : error;
 }
 
 /** Extends the retention of a `perTick` call to the time for which its tick can be repeated. */
@@ -110,12 +150,13 @@ export function keptForRepeats<T>(
 export function trackOpenCall(
   { records }: ScheduledRun,
   id: string,
-  hasSteps: boolean,
+  { steps, retentionMs }: Pick<ResolvedOptions<unknown>, 'steps' | 'retentionMs'>,
 ): (event: IdempotencyHappening) => void {
+  if (records) records.retentionMs = Math.min(records.retentionMs ?? Infinity, retentionMs);
   const open = records && (records.openCalls ??= new Set()).add(id);
   return (event) => {
     const hasFailed =
-      event.type === 'failed' && (event.ending === 'done' || (event.ending === 'freed' && !hasSteps));
+      event.type === 'failed' && (event.ending === 'done' || (event.ending === 'freed' && !steps));
     if (event.type === 'claimed') open?.add(id);
     else if (hasFailed || event.type === 'completed' || event.type === 'replayed') open?.delete(id);
   };

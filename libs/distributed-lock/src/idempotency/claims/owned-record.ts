@@ -34,6 +34,8 @@ import type { LocalCall } from './local-calls.js';
 /** One call of `runOnce()`: its identity, its options, and the dependencies needed to claim, run and settle it. */
 export interface RunOnceCall<T = unknown> {
   readonly identity: RecordIdentity;
+  /** Rejects if the call must not claim its record. */
+  readonly beforeClaim?: ((call: RunOnceCall) => Promise<void>) | undefined;
   /**
    * The identities under which an older record of this call may exist. They are read before the claim. See
    * legacy-records.ts.

@@ -36,7 +36,10 @@ export interface LocalJobStatus extends JobStatus {
   readonly isEnabled: boolean;
 }
 
-export type JobOverview = LocalJobStatus & JobHistory;
+export interface JobOverview extends LocalJobStatus, JobHistory {
+  /** The names that the log has for the job and its ticks. Release 0.8 sends none. */
+  readonly aliases?: readonly string[];
+}
 
 interface ListedJob {
   readonly isEnabled: boolean;
@@ -85,8 +88,13 @@ export class JobList {
       const byTime = new Map(
         [...status.unsuccessfulTicks, ...unresolvedTicks].map((tick) => [tick.plannedAt.getTime(), tick]),
       );
+      const { job } = listed;
+      const tickNames = [firstRunAfter(listed, systemClock.wallMs()), ...runs, ...byTime.values()].flatMap(
+        ({ plannedAt }) => job.tickNameAt(plannedAt) ?? [],
+      );
       return {
         ...status,
+        aliases: [...new Set([...job.definition.names(), ...tickNames])],
         runs,
         unresolvedTicks: [...byTime].sort(([a], [b]) => b - a).map(([, tick]) => tick),
       };
@@ -116,9 +124,15 @@ export class JobList {
 
   #named(name: string): ListedJob[] {
     const all = this.#jobs();
-    const exact = all.filter((one) => one.name === name);
-    const named = exact.length > 0 ? exact : all.filter(({ job }) => job.definition.names().includes(name));
-    if (named.length > 0) return named;
+    const matchers: ((one: ListedJob) => boolean)[] = [
+      (one) => one.name === name,
+      ({ job }) => job.definition.names().includes(name),
+      ({ job, cronTime }) => job.hasTickNamed(name, cronTime),
+    ];
+    for (const matches of matchers) {
+      const named = all.filter(matches);
+      if (named.length > 0) return named;
+    }
     throw new LockConfigInvalidError(`No job is named "${name}". The jobs are: ${namesOf(all)}.`);
   }
 

@@ -16,6 +16,7 @@ import {
   TickMarkers,
   TickQueue,
   TickReader,
+  waitForSlowerReplicas,
   warnOnce,
   type HeldTick,
   type LockService,
@@ -23,6 +24,7 @@ import {
   type Tick,
   type TickStatus,
 } from '../../core/index.js';
+import { requireRetainedRecords } from '../../idempotency/index.js';
 import type { ScheduledFunction } from '../framework/nest-internals.js';
 import { unlessItThrows } from '../framework/unless-it-throws.js';
 import type { PlannedRun } from '../methods/scheduled-call.js';
@@ -43,8 +45,8 @@ import { RunLog, type JobRun } from './run-log.js';
 /** The past of a scheduled job, as `ScheduledJobs.history()` returns it. */
 export interface JobHistory {
   /**
-   * The last ten runs, the last success, and the last failure of each unresolved tick. Newest first. A run is absent if
-   * its replica crashed. Empty on Redlock, etcd, Consul and ZooKeeper.
+   * The last ten runs, the last success, and the last failure and interruption of each unresolved tick. Newest first.
+   * Empty on Redlock, etcd, Consul and ZooKeeper.
    */
   readonly runs: readonly JobRun[];
   /** The ticks that wait for `repeat()` or `markHandled()`, even if later ticks have succeeded. Newest first. */
@@ -133,7 +135,12 @@ export class Job {
     const { locks } = this;
     const { catchUpMs } = this.definition;
     const past = this.#pastTicks(cronTime);
-    const run = (planned: PlannedRun): Promise<void> => this.#run(planned, TIMER_ARGS, 'recovery', cronTime);
+    const taken = new Set<PlannedRun>();
+    const run = async (planned: PlannedRun): Promise<void> => {
+      if (taken.has(planned)) return;
+      taken.add(planned);
+      await this.#run(planned, TIMER_ARGS, 'recovery', cronTime);
+    };
     const catchUp = async (): Promise<void> => {
       const tick =
         catchUpMs === undefined
@@ -145,7 +152,12 @@ export class Job {
     const [latest] = past();
     if (latest) await new TickMarkers(locks, latest).keepIfEnded();
     const unfinished = await findUnfinishedTicks(locks, past());
-    await Promise.all([...unfinished.map(run), catchUp()]);
+    // A replica with a slower clock may yet start the latest tick, for which this one has no timer.
+    const standBy = async (): Promise<void> => {
+      if (latest && (await waitForSlowerReplicas(locks, latest)))
+        await Promise.all((await findUnfinishedTicks(locks, [latest])).map(run));
+    };
+    await Promise.all([...unfinished.map(run), catchUp(), standBy()]);
   }
 
   /** @param cronTime undefined for an interval */
@@ -155,23 +167,37 @@ export class Job {
 
   /** @param next the job's next run, or any other */
   async history(next: PlannedRun, cronTime: CronTime | undefined): Promise<JobHistory> {
-    const { runs, openMs } = await this.#logOf(this.#tickOf(next, []), []).read();
-    const open = openMs
-      .map((ms) => (cronTime ? runAt(cronTime, ms) : { ...next, plannedAt: new Date(ms) }))
-      .flatMap((planned) => (planned ? this.#scheduledTick(planned, [], cronTime) : []));
-    return {
-      runs,
-      unresolvedTicks: await new TickReader(this.locks, this.#pastTicks(cronTime)).unresolved(open),
-    };
+    return this.#logOf(this.#tickOf(next, []), []).history((openMs) => {
+      const open = openMs
+        .map((ms) => (cronTime ? runAt(cronTime, ms) : { ...next, plannedAt: new Date(ms) }))
+        .flatMap((planned) => (planned ? this.#scheduledTick(planned, [], cronTime) : []));
+      return new TickReader(this.locks, this.#pastTicks(cronTime)).unresolved(open);
+    });
+  }
+
+  /** The name that the log gives a tick. Undefined if the job's key is known only inside a run. */
+  tickNameAt(plannedAt: Date, args: Args = []): string | undefined {
+    return unlessItThrows(() => this.definition.identify({ plannedAt, everyMs: 0 }, args).name);
+  }
+
+  /** Whether the log gives this name to a tick that can still be repeated. A key may contain the planned time. */
+  hasTickNamed(name: string, cronTime: CronTime | undefined): boolean {
+    const nowMs = systemClock.wallMs();
+    const current = this.tickNameAt(new Date(nowMs));
+    if (current === undefined || current === this.tickNameAt(new Date(0))) return current === name;
+    for (const tick of this.#pastTicks(cronTime)()) {
+      if (tick.name === name) return true;
+      if (nowMs - tick.plannedAt.getTime() > (tick.historyMs ?? 0)) break;
+    }
+    return false;
   }
 
   /** Ends a tick that needs action, without running the job. */
   async markHandled(planned: PlannedRun, cronTime: CronTime | undefined): Promise<void> {
     const tick = await this.#requireUnresolved(planned, cronTime, true);
     await new TickMarkers(this.locks, tick).markHandled();
-    const onRunEnded = (): Promise<void> =>
-      this.#logOf(tick, TIMER_ARGS).addRun({ result: 'handled', durationMs: 0 });
-    await repeatTick(this.locks, { ...tick, origin: 'repeat', isConfirmed: true, onRunEnded }, () =>
+    const log = this.#logOf(tick, TIMER_ARGS, 'handled');
+    await repeatTick(this.locks, { ...tick, origin: 'repeat', isConfirmed: true, log }, () =>
       Promise.resolve(),
     );
   }
@@ -193,14 +219,30 @@ export class Job {
     const state = await markers.currentState();
     if (state !== 'unknown' || !(await new TickReader(locks, past).shouldHaveResult(tick)))
       requireRepeatable(tick, state);
-    else if (!isConfirmed)
+    else if (!isConfirmed) {
+      const guess = (await markers.hasBegun())
+        ? 'A run has begun. It may have done some of its work'
+        : 'Probably no replica was up. But it may have run in part, or on a release before 0.7';
       throw needsConfirmation(
         new LockConfigInvalidError(
-          `The result of "${tick.name}" planned for ${tick.plannedAt.toISOString()} is not recorded. Probably no replica was up. But it may ` +
-            'have run in part, or on a release before 0.7, and a repeat would then do that work twice. Nothing ran. Check its effects. To accept the risk, repeat it with { confirmed: true }.',
+          `The result of "${tick.name}" planned for ${tick.plannedAt.toISOString()} is not recorded. ${guess}, ` +
+            'and a repeat would then do that work twice. Nothing ran. Check its effects. To accept the risk, repeat it with { confirmed: true }.',
         ),
       );
+    }
     return tick;
+  }
+
+  /** Asks before the job starts if its calls would ask. Otherwise its `catch` would see each of them as a failure. */
+  async #requireRecords(tick: Tick): Promise<void> {
+    const retentionMs = await this.#logOf(tick, TIMER_ARGS).retentionWithoutRecords();
+    if (retentionMs === undefined) return;
+    const markers = new TickMarkers(this.locks, tick);
+    requireRetainedRecords(tick.name, markers.ageMs, retentionMs, {
+      historyMs: tick.historyMs ?? tick.rememberMs,
+      areKept: await markers.mayHaveRetentionProof(),
+      isConfirmed: false,
+    });
   }
 
   /** Runs a failed or missed tick again, through the same decorators as a timer does. Rejects unless the run succeeds. */
@@ -211,6 +253,7 @@ export class Job {
   ): Promise<void> {
     const { locks } = this;
     const tick = await this.#requireUnresolved(planned, cronTime, confirmed);
+    if (!confirmed) await this.#requireRecords(tick);
     // Collect the tick's own promises to learn whether it succeeded. The outer call cannot tell, because the scheduler
     // and other decorators may swallow the job's error.
     const runs: Promise<void>[] = [];
@@ -324,12 +367,17 @@ export class Job {
     }
   }
 
-  #run(planned: PlannedRun, args: Args, origin: Tick['origin'], cronTime?: CronTime): Promise<void> {
+  async #run(planned: PlannedRun, args: Args, origin: Tick['origin'], cronTime?: CronTime): Promise<void> {
     const { locks, definition } = this;
-    if (locks.lifecycle.isScript) return Promise.resolve();
-    return this.#compete(planned, args, { origin, cronTime }, (tick, work) =>
-      definition.queues ? this.#queue.run(locks, tick, work) : runOncePerTick(locks, tick, work),
-    );
+    if (locks.lifecycle.isScript) return;
+    // A recovery asks for no further one, so a job that always loses its lock does not run for ever.
+    let needsRecovery = false;
+    const recoverHere = origin === 'timer' ? (): void => void (needsRecovery = true) : undefined;
+    await this.#compete(planned, args, { origin, cronTime }, (given, work) => {
+      const tick = { ...given, recoverHere };
+      return definition.queues ? this.#queue.run(locks, tick, work) : runOncePerTick(locks, tick, work);
+    });
+    if (needsRecovery && !locks.shutdownSignal.aborted) await this.#run(planned, args, 'recovery', cronTime);
   }
 
   /**
@@ -363,18 +411,13 @@ export class Job {
       ...planned,
       ...definition.identify(planned, args),
       ...timesOf(planned, definition.everyMs !== undefined),
-      onRunEnded: (run) => this.#logOf(tick, args).addRun(run),
-      onMissed: () => this.#logOf(tick, args).addMissed(),
     };
-    return tick;
+    return { ...tick, log: this.#logOf(tick, args) };
   }
 
   /** A job's key may contain the planned time. Its ticks still share one log, which has their name at a fixed time. */
-  #logOf(tick: Tick, args: Args): RunLog {
-    const fixed = unlessItThrows(() =>
-      this.definition.identify({ plannedAt: new Date(0), everyMs: 0 }, args),
-    );
-    return new RunLog(this.locks, tick, (fixed ?? tick).name);
+  #logOf(tick: Tick, args: Args, success?: 'handled'): RunLog {
+    return new RunLog(this.locks, tick, () => this.tickNameAt(new Date(0), args) ?? tick.name, success);
   }
 }
 

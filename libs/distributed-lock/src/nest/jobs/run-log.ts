@@ -1,7 +1,7 @@
 // Stores the recent runs of a job in one note of the process registry, and logs its failures. `Job` calls it.
 //
-// The note is for display, and may have gaps: a crashed replica, or one of 0.7, writes nothing. Only the tick's markers
-// decide what runs and what alerts.
+// The note is for display, and may have gaps: a write can fail, and 0.7 writes nothing. Only the tick's markers allow
+// a run or raise an alert.
 
 import { randomUUID } from 'node:crypto';
 
@@ -12,9 +12,11 @@ import {
   StoreUnavailableError,
   warn,
   withinTime,
+  type EndedRun,
   type LeaseLostError,
   type LockService,
   type Tick,
+  type TickLog,
 } from '../../core/index.js';
 import { errorLine } from '../../idempotency/index.js';
 import { idempotencyOf } from '../methods/app-services.js';
@@ -27,7 +29,8 @@ export interface JobRun {
   /** The `name` of the process. */
   readonly replica: string;
   /**
-   * - `interrupted`: a shutdown or a lost lock has stopped the run.
+   * - `interrupted`: a shutdown, a crash or a lost lock has stopped the run. If it could not note its end, `endedAt` is
+   *   its start, and `durationMs` is 0.
    * - `rejected`: a repeat has stopped at a `perTick` call whose record may have expired.
    * - `handled`: an operator has marked the tick as handled. Nothing ran.
    */
@@ -40,13 +43,23 @@ interface StoredRun extends Omit<JobRun, 'plannedAt' | 'endedAt'> {
   readonly id: string;
   readonly plannedMs: number;
   readonly endedMs: number;
+  /** See {@link EndedRun}. Absent if that is not known. */
+  readonly retentionMs?: number | null;
+}
+
+interface OpenTick {
+  readonly plannedMs: number;
+  /** When the tick's markers expire. */
+  readonly untilMs: number;
+  /** The run that has started, and has not noted its end. Release 0.8 would show it too early if it were in `runs`. */
+  readonly started?: StoredRun | undefined;
 }
 
 interface StoredLog {
   /** Newest first. */
   readonly runs: readonly StoredRun[];
-  /** The failed and missed ticks, newest first. Each has the time at which its markers expire. */
-  readonly open: readonly { readonly plannedMs: number; readonly untilMs: number }[];
+  /** The running, failed and missed ticks, newest first. */
+  readonly open: readonly OpenTick[];
 }
 
 const MAX_RECENT_RUNS = 10;
@@ -58,19 +71,113 @@ const WRITE_TIMEOUT_MS = 2_000;
 const READ_TIMEOUT_MS = 5_000;
 const MAX_HOLD_TEXT =
   'The run exceeded maxHoldMs and lost its lock. It may still be running, so check that before you repeat it. If the job needs that long, raise maxHoldMs';
+const NO_END_TEXT = 'The run has left no result. Its replica has exited, or could not reach the store';
 
-export class RunLog {
-  /** @param name identifies the note. It is the same for all ticks of a job */
+export class RunLog implements TickLog {
+  #started: StoredRun | undefined;
+  #isStartStored = false;
+
+  /**
+   * @param nameOf identifies the note. It is the same for all ticks of a job
+   * @param success what a successful run is noted as
+   */
   constructor(
     private readonly locks: LockService,
     private readonly tick: Tick,
-    private readonly name: string,
+    private readonly nameOf: () => string,
+    private readonly success: 'succeeded' | 'handled' = 'succeeded',
   ) {}
 
-  /** The runs of the tick's job, and the planned times of the ticks that may need action. */
-  async read(): Promise<{ runs: JobRun[]; openMs: number[] }> {
+  /** @param findUnresolved gets the planned times of the ticks that may need action, and returns the ticks that do */
+  async history<T extends { readonly plannedAt: Date }>(
+    findUnresolved: (openMs: number[]) => Promise<T[]>,
+  ): Promise<{ runs: JobRun[]; unresolvedTicks: T[] }> {
+    const before = await this.#read();
+    const unresolvedTicks = await findUnresolved(before.open.map(({ plannedMs }) => plannedMs));
+    const unresolvedMs = new Set(unresolvedTicks.map(({ plannedAt }) => plannedAt.getTime()));
+    // An unresolved tick has no holder, so its started run is over. It may have noted its end since the first read.
+    const overIds = before.open.flatMap(({ plannedMs, started }) =>
+      started && unresolvedMs.has(plannedMs) ? started.id : [],
+    );
+    const { runs, open } = overIds.length > 0 ? await this.#read() : before;
+    const all = [...runs];
+    for (const { started } of open) {
+      if (!started || !overIds.includes(started.id)) continue;
+      const index = all.findIndex(
+        (run) => run.plannedMs === started.plannedMs || run.endedMs <= started.endedMs,
+      );
+      all.splice(index < 0 ? all.length : index, 0, started);
+    }
+    return { runs: all.map(jobRunOf), unresolvedTicks };
+  }
+
+  /**
+   * The shortest `retentionMs` of the job's latest `perTick` calls. Undefined if a failed run of this tick may have left
+   * records, because those can prove that a repeat is safe.
+   */
+  async retentionWithoutRecords(): Promise<number | undefined> {
+    const { runs } = await this.#read();
+    const own = runs.filter(({ plannedMs }) => plannedMs === this.#plannedMs);
+    if (own.some(({ result, retentionMs }) => result === 'failed' && retentionMs !== null)) return undefined;
+    return runs.find(({ retentionMs }) => retentionMs)?.retentionMs ?? undefined;
+  }
+
+  async addStart(): Promise<void> {
+    if (this.#isStartStored) return;
+    const started = (this.#started ??= this.#storedRun('interrupted', 0, NO_END_TEXT));
+    this.#isStartStored = await this.#update((log) => {
+      const earlier = this.#ownTick(log)?.started;
+      if (earlier?.id === started.id) return undefined;
+      const open = this.#openTicks(log, true, started);
+      return { open, runs: earlier ? worthKeeping([earlier, ...log.runs], open) : log.runs };
+    });
+  }
+
+  async removeStart(isTickOpen: boolean): Promise<void> {
+    const id = this.#started?.id;
+    if (id === undefined) return;
+    this.#isStartStored = false;
+    const isRemoved = await this.#update((log) =>
+      this.#ownTick(log)?.started?.id === id ? { ...log, open: this.#openTicks(log, isTickOpen) } : undefined,
+    );
+    if (isRemoved) this.#started = undefined;
+  }
+
+  async addRun({ result, durationMs, error, retentionMs }: EndedRun): Promise<void> {
+    const { locks, tick } = this;
+    const isOverLimit = hasCode(error, 'LEASE_LOST') && (error as LeaseLostError).reason === 'max-hold';
+    const text = isOverLimit ? MAX_HOLD_TEXT : errorLine(error);
+    if (result === 'failed')
+      warn('RUN_FAILED', { job: tick.name, plannedAt: tick.plannedAt.toISOString(), reason: text });
+    const isSecret = !isOverLimit && idempotencyOf(locks)?.service.isEncrypted;
+    const isSuccess = result === 'succeeded';
+    const run = {
+      ...this.#storedRun(
+        isSuccess ? this.success : result,
+        durationMs,
+        error === undefined || isSecret ? null : text,
+      ),
+      retentionMs,
+    };
+    const startId = this.#started?.id;
+    await this.#update((log) => {
+      if (log.runs.some(({ id }) => id === run.id)) return undefined;
+      // A successor may have started meanwhile, and moved the start of this run into `runs`.
+      const started = this.#ownTick(log)?.started;
+      const open = this.#openTicks(log, !isSuccess, started?.id === startId ? undefined : started);
+      return { open, runs: worthKeeping([run, ...log.runs.filter(({ id }) => id !== startId)], open) };
+    });
+  }
+
+  async addMissed(): Promise<void> {
+    await this.#update((log) =>
+      this.#ownTick(log) ? undefined : { ...log, open: this.#openTicks(log, true) },
+    );
+  }
+
+  async #read(): Promise<StoredLog> {
     const { board } = this.locks.storeNamed(this.tick.store);
-    const { runs, open } = parse(
+    return parse(
       await withinTime(this.locks.clock, READ_TIMEOUT_MS, async () =>
         board?.readNote?.(this.#id, READ_TIMEOUT_MS),
       ).catch((error: unknown) => {
@@ -82,74 +189,49 @@ export class RunLog {
         });
       }),
     );
+  }
+
+  #storedRun(result: JobRun['result'], durationMs: number, error: string | null): StoredRun {
     return {
-      runs: runs.map(({ plannedMs, endedMs, durationMs, replica, result, error }) => ({
-        plannedAt: new Date(plannedMs),
-        endedAt: new Date(endedMs),
-        durationMs,
-        replica,
-        result,
-        error,
-      })),
-      openMs: open.map(({ plannedMs }) => plannedMs),
-    };
-  }
-
-  /** Never rejects. */
-  addRun({
-    result,
-    durationMs,
-    error,
-  }: Pick<JobRun, 'result' | 'durationMs'> & { readonly error?: unknown }): Promise<void> {
-    const { locks, tick } = this;
-    const isOverLimit = hasCode(error, 'LEASE_LOST') && (error as LeaseLostError).reason === 'max-hold';
-    const text = isOverLimit ? MAX_HOLD_TEXT : errorLine(error);
-    if (result === 'failed')
-      warn('RUN_FAILED', { job: tick.name, plannedAt: tick.plannedAt.toISOString(), reason: text });
-    const isSecret = !isOverLimit && idempotencyOf(locks)?.service.isEncrypted;
-    const run: StoredRun = {
       id: randomUUID().slice(0, 8),
-      plannedMs: tick.plannedAt.getTime(),
-      endedMs: locks.clock.wallMs(),
-      durationMs: Math.round(durationMs),
-      replica: locks.name,
+      plannedMs: this.#plannedMs,
+      endedMs: this.locks.clock.wallMs(),
+      durationMs: result === 'handled' ? 0 : Math.round(durationMs),
+      replica: this.locks.name,
       result,
-      error: error === undefined || isSecret ? null : text,
+      error,
     };
-    return this.#update((log) => {
-      if (log.runs.some(({ id }) => id === run.id)) return undefined;
-      const open = this.#openTicks(log, result !== 'succeeded' && result !== 'handled');
-      return { open, runs: worthKeeping([run, ...log.runs], open) };
-    });
   }
 
-  /** Never rejects. */
-  addMissed(): Promise<void> {
-    const ownMs = this.tick.plannedAt.getTime();
-    return this.#update((log) =>
-      log.open.some(({ plannedMs }) => plannedMs === ownMs)
-        ? undefined
-        : { ...log, open: this.#openTicks(log, true) },
-    );
+  get #plannedMs(): number {
+    return this.tick.plannedAt.getTime();
   }
 
   get #id(): string {
-    return sha256(this.locks.qualify(this.name, this.tick.tenant));
+    return sha256(this.locks.qualify(this.nameOf(), this.tick.tenant));
   }
 
-  #openTicks({ open }: StoredLog, includesOwn: boolean): StoredLog['open'] {
+  #ownTick({ open }: StoredLog): OpenTick | undefined {
+    return open.find(({ plannedMs }) => plannedMs === this.#plannedMs);
+  }
+
+  #openTicks({ open }: StoredLog, includesOwn: boolean, started?: StoredRun): StoredLog['open'] {
     const { plannedAt, historyMs = 0 } = this.tick;
     const nowMs = this.locks.clock.wallMs();
-    const own = { plannedMs: plannedAt.getTime(), untilMs: nowMs + historyMs };
+    const own = { plannedMs: plannedAt.getTime(), untilMs: nowMs + historyMs, started };
     const others = open.filter(({ plannedMs, untilMs }) => plannedMs !== own.plannedMs && untilMs > nowMs);
     return includesOwn ? [own, ...others].slice(0, MAX_OPEN_TICKS) : others;
   }
 
-  /** @param change returns undefined once the note contains the change */
-  async #update(change: (log: StoredLog) => StoredLog | undefined): Promise<void> {
+  /**
+   * Returns false if the store has failed. The result of a tick does not depend on the note.
+   *
+   * @param change returns undefined once the note contains the change
+   */
+  async #update(change: (log: StoredLog) => StoredLog | undefined): Promise<boolean> {
     const { locks, tick } = this;
     const keepForMs = MIN_RETENTION_MS + (tick.historyMs ?? 0);
-    await withinTime(locks.clock, WRITE_TIMEOUT_MS, async () => {
+    return withinTime(locks.clock, WRITE_TIMEOUT_MS, async () => {
       const { board } = locks.storeNamed(tick.store);
       if (!board?.readNote || !board.swapNote) return;
       const id = this.#id;
@@ -159,19 +241,26 @@ export class RunLog {
         if (!after) return;
         await board.swapNote({ id, text: JSON.stringify(after), keepForMs }, before, WRITE_TIMEOUT_MS);
       }
-    }).catch(() => undefined); // The result of a tick does not depend on the note.
+    }).then(
+      () => true,
+      () => false,
+    );
   }
 }
 
-/** The recent runs, the last success, and the last failure of each open tick. */
+function jobRunOf({ plannedMs, endedMs, durationMs, replica, result, error }: StoredRun): JobRun {
+  return { plannedAt: new Date(plannedMs), endedAt: new Date(endedMs), durationMs, replica, result, error };
+}
+
+/** The recent runs, the last success, and the last failure and interruption of each open tick. */
 function worthKeeping(runs: readonly StoredRun[], open: StoredLog['open']): StoredRun[] {
-  const unexplained = new Set(open.map(({ plannedMs }) => plannedMs));
+  const unexplained = new Set(
+    open.flatMap(({ plannedMs }) => [`failed ${plannedMs}`, `interrupted ${plannedMs}`]),
+  );
   const lastSuccess = runs.find(({ result }) => result === 'succeeded');
   return runs.filter(
     (run, index) =>
-      (run.result === 'failed' && unexplained.delete(run.plannedMs)) ||
-      run === lastSuccess ||
-      index < MAX_RECENT_RUNS,
+      unexplained.delete(`${run.result} ${run.plannedMs}`) || run === lastSuccess || index < MAX_RECENT_RUNS,
   );
 }
 

@@ -142,7 +142,8 @@ export class ScheduledJobs implements OnApplicationBootstrap {
    * Runs a failed or missed tick again, in this process, and resolves when it has succeeded. Its completed `perTick` calls are
    * replayed.
    *
-   * @param name the name of the `@Cron`, the key of its `@Locked`, `Class.method`, or the name given to {@link oncePerTick}
+   * @param name the name of the `@Cron`, the key of its `@Locked`, `Class.method`, the name given to {@link oncePerTick}, or
+   * the name in a log line
    * @param options `confirmed: true` accepts the risk that an earlier rejection has named: completed work may run again
    * @throws the error of the job
    * @throws {IdempotencyKeyInvalidError} the records of completed `perTick` calls may have expired

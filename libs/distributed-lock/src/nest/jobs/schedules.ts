@@ -33,6 +33,7 @@ import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { Job, type JobIdentity } from './job.js';
 import { addIntervalJob } from './job-list.js';
+import { warnIfDateIsNotPassed, withDate } from './date-parameter.js';
 import { WrappedRun } from './tick-attempts.js';
 import { markArmed } from './unarmed-jobs.js';
 
@@ -72,6 +73,7 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
   declaredJobs.set(locks, all);
   all.push(declared);
   markArmed(instance, name);
+  unlessItThrows(() => warnIfDateIsNotPassed(method));
   const scheduled = toCallback(asOuterCall(target));
   /**
    * True once a decorator above `@Locked` has returned first and called the method later. This suppresses the warning
@@ -184,21 +186,6 @@ function identityOf(
     tenant: options.tenant,
     ttlMs: options.ttlMs,
   };
-}
-
-/**
- * Passes the planned time to a method whose first parameter is a `Date`. The scheduler itself passes no useful
- * argument.
- */
-function withDate(
-  { owner, name }: LockedMethod,
-  { plannedAt }: Pick<PlannedRun, 'plannedAt'>,
-  args: readonly unknown[],
-): readonly unknown[] {
-  const types = Reflect.getMetadata('design:paramtypes', owner, name) as
-    { readonly name?: string }[] | undefined;
-  // Compare by name too, because fake timers may replace the global Date after the class has been loaded.
-  return types?.[0] === Date || types?.[0]?.name === 'Date' ? [plannedAt, ...args.slice(1)] : args;
 }
 
 /**
