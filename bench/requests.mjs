@@ -1,5 +1,5 @@
-// Measures the README's examples over HTTP: routes without a database, a locked update and two kinds of payment. Each
-// is compared with a baseline that does the same work without this library.
+// Measures the README's examples over HTTP: routes without a database, a locked update, the write trigger, permits and
+// two kinds of payment. Each is compared with a baseline that does the same work.
 import { withDeployments } from './requests/deployment.mjs';
 import { figureOf, interleave, median, warmUp, warmUpText } from './setup/rounds.mjs';
 
@@ -82,6 +82,32 @@ const TABLES = [
           plain_update: 'redis-semaphore',
         },
         readme: { update: 'Fenced update' },
+      },
+    ],
+  },
+  {
+    block: 'trigger',
+    title: 'The write trigger',
+    hasDatabase: true,
+    warmUpFactor: 1,
+    comparisons: [
+      {
+        workload: { path: 'pay', lines: 0 },
+        baseline: 'fenced_transaction',
+        labels: { with_trigger: '**With the trigger**', fenced_transaction: '**Without the trigger**' },
+      },
+    ],
+  },
+  {
+    block: 'permits',
+    title: 'Permits',
+    hasDatabase: true,
+    warmUpFactor: 1,
+    comparisons: [
+      {
+        workload: { path: 'pay', lines: 0 },
+        baseline: 'redis_permits',
+        labels: { postgres_permits: '**On PostgreSQL**', redis_permits: '**On Redis**' },
       },
     ],
   },

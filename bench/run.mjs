@@ -15,7 +15,7 @@ import { installPeers } from './setup/peers.mjs';
 const PUBLISHED = ['requests', 'no-locks'];
 const MEASUREMENTS = [...PUBLISHED, 'payload', 'memory'];
 /** @type {import('./setup/rounds.mjs').Effort} */
-const EFFORT = { rounds: 5, roundMs: 2_000, slices: 4, warmUpMs: 30_000, memoryRequests: 1_000_000 };
+const EFFORT = { rounds: 5, roundMs: 1_500, slices: 4, warmUpMs: 11_000, memoryRequests: 1_000_000 };
 const SMOKE_TEST = { rounds: 2, roundMs: 100, slices: 2, warmUpMs: 15, memoryRequests: 2_000 };
 
 const { options, measurements, effort } = readArguments();

@@ -11,11 +11,12 @@ import { EntitySchema } from 'typeorm';
 import { decorate } from '../setup/decorate.mjs';
 import { effects } from './work.mjs';
 
+/** @typedef {import('./work.mjs').Handler} Handler */
 /** @typedef {{ database?: string, redis: string }} Urls */
 /**
  * @typedef {object} Route
  * @property {MethodDecorator[]} [decorators]
- * @property {(app: import('@nestjs/common').INestApplication) => import('./work.mjs').Handler} handlerOf
+ * @property {(app: import('@nestjs/common').INestApplication) => Handler | Promise<Handler>} handlerOf
  */
 /**
  * @typedef {object} Contender What it adds to the application.
@@ -52,7 +53,7 @@ export async function contender(name, urls) {
   const typeOrm = urls.database ? [typeOrmModule(urls.database, tokenColumn)] : [];
   const root = { module: class Shop {}, imports: [...typeOrm, ...imports], controllers, providers };
   const app = await NestFactory.create(root, { logger: ['error'] });
-  for (const [path, { handlerOf }] of Object.entries(routes)) handlers[path] = handlerOf(app);
+  for (const [path, { handlerOf }] of Object.entries(routes)) handlers[path] = await handlerOf(app);
   const server = await app.listen(0, '127.0.0.1');
   server.keepAliveTimeout = 0;
 

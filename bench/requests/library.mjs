@@ -1,12 +1,21 @@
 // The benchmarked implementations that use this library, written as the documentation recommends. `application.mjs`
 // serves them.
 import { Injectable } from '@nestjs/common';
-import { CurrentAttempt, DistributedLockModule, Idempotent, Locked } from 'nestjs-distributed-lock';
+import {
+  CurrentAttempt,
+  DistributedLockModule,
+  Idempotent,
+  Locked,
+  lockKey,
+  LockService,
+} from 'nestjs-distributed-lock';
+import { FencedDatabase, installWriteTriggerSql, pgAdapter } from 'nestjs-distributed-lock/orm';
+import { sqlDatabase } from 'nestjs-distributed-lock/sql';
 import { DistributedLockTypeOrmModule, lockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
 import { decorate } from '../setup/decorate.mjs';
-import { chargeCard, markPaid, order, payWithPendingRow, reserve } from './work.mjs';
+import { chargeCard, effects, markPaid, order, payWithPendingRow, reserve } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
 /** @typedef {import('./application.mjs').Urls} Urls */
@@ -14,12 +23,19 @@ import { chargeCard, markPaid, order, payWithPendingRow, reserve } from './work.
 const HOUR = 3_600_000;
 const [OTHER_MODULES, PROVIDERS_PER_MODULE] = [100, 10];
 
+const invoiceKey = lockKey('invoice:<id>');
+
 class CardDeclined extends Error {}
 
 /** @type {Record<string, (urls: Urls) => Contender>} */
 export const CONTENDERS = {
   update: ({ redis }) => locked(redis, markPaid),
   prepared_update: ({ redis }) => locked(redis, markPaid, { preparedStatements: true }),
+  fenced_transaction: (urls) => inFencedTransaction(urls, []),
+  with_trigger: (urls) =>
+    inFencedTransaction(urls, installWriteTriggerSql('postgres', 'invoice', { key: 'invoice:<id>' })),
+  redis_permits: ({ redis }) => withPermit(redis),
+  postgres_permits: ({ database }) => withPermit({ url: database, createTables: true }),
   pending_row: ({ redis }) => locked(redis, payWithPendingRow),
   steps: (urls) => withSteps(urls, Array.from({ length: OTHER_MODULES }, otherModule)),
 
@@ -48,7 +64,7 @@ function methodOf(instance, name) {
   return (...request) => instance[name](...request);
 }
 
-/** @param {string} store @param {object} [idempotency] @returns {unknown} */
+/** @param {string | object} store @param {object} [idempotency] @returns {unknown} */
 function libraryModule(store, idempotency) {
   // Each benchmarked application has its own namespace, because all of them share one Redis server.
   return DistributedLockModule.forRoot({
@@ -68,6 +84,33 @@ function locked(store, work, guardOptions) {
   }
   decorate(Invoices, 'handle', [Locked('invoice:<id>')], []);
   return fenced(Invoices, [libraryModule(store)], guardOptions);
+}
+
+/** The update of `markPaid()`, through the driver `pg`. @param {Urls} urls @param {string[]} migration @returns {Contender} */
+function inFencedTransaction(urls, migration) {
+  const handlerOf = async (app) => {
+    const [pool, locks] = [app.get(DataSource).driver.master, app.get(LockService)];
+    const database = sqlDatabase(urls.database, { createTables: true });
+    const db = new FencedDatabase({ adapter: pgAdapter(pool), database, keys: ['invoice:<id>'], locks });
+    await db.open();
+    for (const statement of migration) await pool.query(statement);
+    return (id) =>
+      locks.withLock(invoiceKey({ id }), async () => {
+        effects.count += 1;
+        await db.transaction((tx) => tx.query("UPDATE invoice SET status = 'PAID' WHERE id = $1", [id]));
+        return { id };
+      });
+  };
+  return { imports: [libraryModule(urls.redis)], routes: { pay: { handlerOf } } };
+}
+
+/** All requests share one key, which has a permit for each. @param {string | object} store @returns {Contender} */
+function withPermit(store) {
+  const handlerOf = (app) => {
+    const [database, locks] = [app.get(DataSource), app.get(LockService)];
+    return (id) => locks.withLock('exports', { permits: 100 }, () => markPaid(database, id));
+  };
+  return { imports: [libraryModule(store)], routes: { pay: { handlerOf } } };
 }
 
 /** Locks are on Redis, and records in the application's database. @param {Urls} urls @param {unknown[]} others @returns {Contender} */
