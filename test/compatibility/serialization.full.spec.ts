@@ -37,8 +37,9 @@ const USES: Record<string, (serializer: Serializer, value: unknown) => unknown> 
     toTypedJson(fromTypedJson(toTypedJson(value, { classes, known }), classes, known), { classes, known }),
 };
 
-/** The one difference between the messages: the example in that of 0.7 does not compile. */
-const withCurrentExample = (message: string) => message.replace('money.cents', '(money as Money).cents');
+/** The messages differ only in their examples: in 0.7, one does not compile, and one ignores the job's name. */
+const withCurrentExample = (message: string) =>
+  message.replace('money.cents', '(money as Money).cents').replace('=> job.data', '=> [job.name, job.data]');
 
 function outcomeOf(use: () => unknown) {
   calls.length = 0;
