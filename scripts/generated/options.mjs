@@ -21,6 +21,7 @@ const SECTIONS = {
   '`@Idempotent()`': ['IdempotentOptions'],
   '`runOnce()`': ['RunOnceOptions'],
   '`attempt.step()`': ['StepOptions'],
+  '`attempt.transaction()`': ['AttemptTransactionOptions'],
   '`transactional`': ['TransactionalOptions'],
   '`@Leading()`': ['LeaderOptions'],
   '`ScheduledJobs.oncePerTick()`': ['ScheduledJobOptions'],
@@ -33,6 +34,7 @@ const SECTIONS = {
   '`FencedMongoDatabase`': ['FencedMongoDatabaseOptions'],
   '`FencedTransactionalAdapter`': ['FencedTransactionalAdapterOptions'],
   '`@Transactional()` with that adapter': ['FencedTransactionalOptions'],
+  '`installWriteTrigger()`, `installWriteTriggerSql()`': ['WriteTriggerOptions'],
   '`readAndFence()`': ['ReadAndFenceOptions'],
   '`transition()`': ['TransitionOptions'],
   '`insertOnce()`': ['InsertOnceOptions'],
@@ -85,6 +87,7 @@ const SHOWN_WHOLE = [
   'onUnavailable',
   'preparedStatements',
   'required',
+  'transactional',
 ];
 
 const HIDDEN_TAGS = ['deprecated', 'internal'];

@@ -78,7 +78,7 @@ export const IDEMPOTENCY_WARNINGS = {
       'gets the first response twice, unless the option caller includes the host.',
     fix:
       'Return the tenant of the host from forRoot({ tenant }). That moves all records and locks, so do not add it in a rolling ' +
-      'deploy. Follow docs/locks/tenants.md.',
+      'deploy. Follow node_modules/nestjs-distributed-lock/docs/locks/tenants.md.',
   },
   OUTCOME_FROM_SOURCE: {
     message: ({ call }: Values<'call'>) =>
