@@ -62,7 +62,8 @@ module.exports = {
     '<rootDir>/test/support/array-lengths.ts',
   ],
   transform: { '^.+\\.ts$': ['@swc/jest', typescript], '^.+\\.m?js$': ['@swc/jest', esModules] },
-  transformIgnorePatterns: ['/node_modules/(?!@nestjs/|p-queue/|p-timeout/)'],
+  // The MongoDB driver has an `import()` in runtime_adapters.js, which Jest cannot run without a flag.
+  transformIgnorePatterns: ['/node_modules/(?!.*mongodb/lib/runtime_adapters|@nestjs/|p-queue/|p-timeout/)'],
   resolver: '<rootDir>/test/support/resolver.cjs',
   moduleNameMapper: {
     ...entryPoints,
