@@ -1,7 +1,7 @@
 import { execFileSync, fork, type ForkOptions } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { dirname, join, posix } from 'node:path';
 
 import type { Commands as SharedCommands } from './replica-process.js';
 
@@ -83,11 +83,11 @@ export function sourcesOf(release: Release) {
 function checkOut(release: Release, application: string) {
   const root = sourcesOf(release);
   const { paths } = JSON.parse(readFileSync(join(root, 'tsconfig.json'), 'utf8')).compilerOptions;
-  const sourceOf = (name: string) => `../../${paths[name][0]}`;
   // The browser code of a release is not checked out. Its dashboard serves its data, and an empty page.
   const assets = join(root, 'libs/distributed-lock/src/dashboard/assets.ts');
   if (existsSync(assets)) writeFileSync(assets, "export const pageAssets = { html: '', css: '', js: '' };");
   for (const file of [application, 'test/support/store-places.ts']) {
+    const sourceOf = (name: string) => posix.relative(dirname(file), paths[name][0]);
     mkdirSync(dirname(join(root, file)), { recursive: true });
     writeFileSync(
       join(root, file),

@@ -24,6 +24,7 @@ describeWithServers(['redis'], 'an existing API with idempotentRoutes', () => {
       const options = {
         store: redis.url,
         idempotentRoutes: { onUnavailable: 'run' },
+        httpExceptions: true,
         defaults: { waitMs: 0 },
       } as const;
       const url = await api.do('start', adapter, options);

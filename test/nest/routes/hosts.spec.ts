@@ -1,6 +1,6 @@
 import { Controller, HostParam, Inject, Post } from '@nestjs/common';
 import { Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
-import { FencedBy, guardDataSource, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
+import { createLockTablesSql, FencedBy, guardDataSource, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
 
 import { exportsOf } from '../../guarantees/payments/recipe-files.js';
@@ -88,6 +88,7 @@ describeWithServers(['redis', 'postgres'], 'adding tenants as docs/locks/tenants
           synchronize: true,
         }).initialize();
         apps.opened.atEnd(() => database.destroy());
+        for (const statement of createLockTablesSql('postgres')) await database.query(statement);
         await database.query(
           `INSERT INTO account (id, orders) VALUES ('acme', 0), ('beta', 0) ON CONFLICT DO NOTHING`,
         );
