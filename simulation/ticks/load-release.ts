@@ -10,8 +10,9 @@ import type { VirtualTime } from './time.js';
 export type LoadedRelease = typeof import('./application.js');
 
 const REPOSITORY = join(import.meta.dirname, '../..');
+/** The packages that use clocks or `Reflect`, or are ES modules. The others are loaded as usual. */
 const BUNDLED =
-  /^(?:@nestjs\/(?:common|core|schedule)\b|(?:nestjs-distributed-lock|cron|luxon|reflect-metadata|acorn|iterare)$)/;
+  /^(?:@nestjs\/(?:common|core|schedule)\b|(?:nestjs-distributed-lock|cron|luxon|reflect-metadata|tslib|acorn|iterare)$)/;
 
 /** @param root the folder with the sources of a release */
 export async function loadRelease(

@@ -16,6 +16,7 @@ export async function play(time: VirtualTime, releases: Releases, story: TickSto
   const cluster = new Cluster(time, releases, story, ledger);
   for (let index = 0; index < story.replicas; index += 1) cluster.boot(index * 2_000);
   await time.advance(10_000);
+  if (cluster.up.length === 0) throw new Error(`No replica has booted.\n${ledger.timeline.join('\n')}`);
   await cluster.suffer(story.faults, QUIET_MS);
 
   // A script, so that looking at a tick does not recover it.

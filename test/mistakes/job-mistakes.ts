@@ -142,4 +142,12 @@ export const JOB_MISTAKES = [
     write: ']',
     test: 'slower replica',
   },
+  {
+    name: 'the skip of a stale holder hides an interrupted takeover',
+    ...UNFINISHED,
+    file: 'core/scheduling/ticks.ts',
+    instead: 'if (this.#isResumed) await',
+    write: 'if (false) await',
+    test: 'a stale holder marks it',
+  },
 ];

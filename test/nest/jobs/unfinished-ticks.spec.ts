@@ -108,6 +108,15 @@ describe('a tick that has lost its lock', () => {
     expect(cluster.logged('RUN_MISSED')).toHaveLength(1);
   });
 
+  it('is listed if a stale holder marks it as skipped', async () => {
+    await cluster.mark('report (report)', 'begun');
+    const app = await cluster.boot(report(DAILY, { work: () => loseLocks().then(fail) }));
+    await until('03-01T06:00:01');
+    for (const marker of ['done', 'ended']) await cluster.mark('report (report)', marker);
+    await advance(2 * MINUTE);
+    expect(await historyOf(app)).toEqual({ runs: ['interrupted'], unresolved: ['failed'] });
+  });
+
   it.each([
     [20, 'missed'],
     [95, 'unknown'],

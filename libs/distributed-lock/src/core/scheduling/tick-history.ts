@@ -4,7 +4,8 @@
 import type { LockService } from '../locks/lock-service.js';
 import { Wait } from '../runtime/wait.js';
 import { TickMarkers, type Tick, type TickState } from './tick-markers.js';
-import { MAX_PASSED, reportTick } from './ticks.js';
+import { reportTick } from './tick-reports.js';
+import { MAX_PASSED } from './ticks.js';
 
 /**
  * A function that lists the earlier ticks of one job, newest first. Every call starts again from the same newest tick.

@@ -218,7 +218,7 @@ export class TickMarkers {
     return this.#has(this.#key, 'begun');
   }
 
-  /** Written before `done`, so that a fault between `done` and the result does not hide the failure. */
+  /** Makes `done` without a success count as a failure, so that a fault before the result hides nothing. */
   async markFailing(): Promise<void> {
     await this.#set(this.#key, 'failing', this.historyMs);
   }

@@ -8,13 +8,12 @@ import type { ScheduledRun, TickRecords } from '../context/execution.js';
 import type { Lease } from '../leases/lease.js';
 import { isLive } from '../renewal/lease-monitor.js';
 import type { LockService } from '../locks/lock-service.js';
-import { DEFAULT_STORE } from '../options/options.js';
 import { Backoff, type BackoffPolicy } from '../runtime/backoff.js';
 import { didNotRun, hasCode, LockConfigInvalidError } from '../errors/errors.js';
-import type { LockEventDetails } from '../events/events.js';
 import { pause, Wait } from '../runtime/wait.js';
 import { trackBody, type BodyProgress } from './job-body.js';
 import { LATE_SHARE, TickMarkers, type EndedRun, type Tick, type TickState } from './tick-markers.js';
+import { abandon, reportMissed, reportTick } from './tick-reports.js';
 
 export { isTick } from '../keys/tick-keys.js';
 export type { Tick } from './tick-markers.js';
@@ -248,6 +247,8 @@ class TickRun {
     await this.tick.log?.addStart();
     const isFirst = await this.#retryCommand(leases, () => this.#markers.markBegun());
     this.#isResumed ??= !isFirst;
+    // The earlier holder may have skipped the tick, and may yet write `done`. That must not hide this run.
+    if (this.#isResumed) await this.#retryCommand(leases, () => this.#markers.markFailing());
     await this.tick.log?.addStart(); // in case the store was unavailable until now
   }
 
@@ -482,25 +483,4 @@ function isTransient(error: unknown): boolean {
     'IDEMPOTENCY_KEY_REUSED',
   ] as const;
   return !final.some((code) => hasCode(error, code));
-}
-
-type MissReason = Extract<LockEventDetails, { type: 'tick-missed' }>['reason'];
-
-/** Gives up on a tick in this process, and marks it as missed, so that an operator can repeat it at once. */
-async function abandon(locks: LockService, tick: Tick, reason: MissReason, cause?: unknown): Promise<void> {
-  reportMissed(locks, tick, reason, cause);
-  // Ignore a failure: an unavailable store may be the reason why the tick could not start.
-  await failureOf(new TickMarkers(locks, tick).markAbandoned());
-}
-
-function reportMissed(locks: LockService, tick: Tick, reason: MissReason, cause?: unknown): void {
-  reportTick(locks, tick, { type: 'tick-missed', plannedAt: tick.plannedAt, reason, cause });
-}
-
-export function reportTick(
-  locks: LockService,
-  { name, store = DEFAULT_STORE, tenant }: Tick,
-  details: LockEventDetails,
-): void {
-  locks.events.tell({ key: name, template: name, store, tenant }, () => details);
 }
