@@ -66,12 +66,14 @@ async function read(client: Client, tx: unknown, id: number): Promise<() => unkn
 const replicas = [];
 for (const [i, { name, ...accounts }] of libraries.entries()) {
   const client = await (LIBRARIES[name] ?? driver)(url, kind, 3);
+  // The successor ends sessions of the first pool. A write without tx could fail on one of them, or hang in postgres.js 3.
+  const root = await (LIBRARIES[name] ?? driver)(url, kind, 1);
   const options = { database: url, keys: [`account:${i}:<id>`], locks, idleLimitMs: 3_000, poolSize: 1 };
   const db = new FencedDatabase({ adapter: freezingAtEnd(client.adapter), ...options });
   await db.open();
   const deposit = (id: number, moment?: Moment) =>
     locks.withLock(`account:${i}:${id}`, async () => {
-      if (moment === 'without tx') return freeze().then(() => client.write(client.main, id, 1));
+      if (moment === 'without tx') return freeze().then(() => root.write(root.main, id, 1));
       if (moment === 'before') await freeze();
       return db.transaction(async (tx) => {
         const write = await read(client, tx, id);
@@ -80,7 +82,7 @@ for (const [i, { name, ...accounts }] of libraries.entries()) {
         if (moment === 'at the end') freezesAtEnd.add(tx);
       });
     });
-  replicas.push({ ...accounts, client, db, deposit });
+  replicas.push({ ...accounts, client, root, db, deposit });
 }
 
 await Promise.all(
@@ -90,5 +92,5 @@ const outcomes = await Promise.allSettled(
   replicas.flatMap(({ deposit, frozen }) => frozen.map(({ id, moment }) => deposit(id, moment))),
 );
 await locks.close(0);
-await Promise.all(replicas.flatMap(({ client, db }) => [client.close(), db.close()]));
+await Promise.all(replicas.flatMap(({ client, root, db }) => [client.close(), root.close(), db.close()]));
 process.stdout.write(JSON.stringify(outcomes.map(({ status }) => status)));

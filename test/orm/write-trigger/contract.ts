@@ -1,9 +1,10 @@
 import fc from 'fast-check';
+import { installWriteTriggerSql } from 'nestjs-distributed-lock/orm';
 import { withExpectedLockToken } from 'nestjs-distributed-lock/typeorm';
 
 import { SEED } from '../../support/seed.js';
 import { type Bank, deposit } from '../bank.js';
-import { install, outcomeOf } from './outcome.js';
+import { dialectOf, install, outcomeOf } from './outcome.js';
 import { programs, runProgram, type Step } from './programs.js';
 
 const PROGRAMS = Number(process.env['PROGRAMS'] ?? 4);
@@ -13,7 +14,11 @@ export function writeTrigger(bank: Bank): void {
   describe('with the write trigger', () => {
     beforeAll(async () => {
       await bank.admin.query('CREATE TABLE entry (account_id int, amount int)');
-      await install(bank, 'account', { key: 'account:<id>' });
+      // Through the library, as its migration would.
+      const client = await bank.library(bank.url, bank.kind, 1);
+      bank.afterTest(() => client.close());
+      for (const sql of installWriteTriggerSql(dialectOf(bank), 'account', { key: 'account:<id>' }))
+        await client.execute(client.main, sql);
       await install(bank, 'entry', { key: 'account:<account_id>', inserts: true });
     });
     const onConflict =
