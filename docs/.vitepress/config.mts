@@ -28,7 +28,8 @@ function followLinks(md: MarkdownRenderer): void {
     link
       .replace(/^(?:\.\.\/)+README\.md/, '/start/')
       .replace(/^(?:docs\/|(?:\.\.\/)*)public\//, '/')
-      .replace(/^docs\//, '/');
+      .replace(/^docs\//, '/')
+      .replace(/(?<=\.md#)\d/, '_$&'); // as in slugify below
   md.core.ruler.push('links_of_the_repository', ({ tokens }) => {
     for (const token of tokens.flatMap(({ children }) => children ?? []))
       for (const name of ['href', 'src']) {

@@ -205,10 +205,8 @@ function summaryOf([first = '', ...details]) {
     const isValue = /^- (?:`(?:'|true|false)|A function|Unset)/.test(part);
     const continuesFirst = first.endsWith(':') && part.startsWith('- ');
     if (isValue || continuesFirst) return [part];
-    return part
-      .replace(/^- /, '')
-      .split(/(?<=\.) (?=[A-Z`])/)
-      .filter((sentence) => /^(?:Default|The default is)|\bby default\b/i.test(sentence));
+    // The sentences after a default may limit it, so they stay.
+    return /(?<=^|^- |\. )(?:Default|By default|The default is)\b.*/.exec(part)?.[0] ?? [];
   });
   return [first, ...kept];
 }
