@@ -189,6 +189,8 @@ const generated = {
 Object.defineProperty(Generated.prototype, 'create', generated);
 for (const [index, decorate] of [Param('id'), Body(), Query('q'), Headers('x-user')].entries())
   decorate(Generated.prototype, 'create', index);
+// Swagger 7 fails on a route without parameter types.
+Reflect.defineMetadata('design:paramtypes', [String, Object, String, String], Generated.prototype, 'create');
 Post(':id')(Generated.prototype, 'create', generated);
 
 @Catch()

@@ -16,7 +16,7 @@ const PROGRAMS = CHOICES.flatMap((method) =>
 function controllersOf({ method, base, heir }: (typeof PROGRAMS)[number], index: number): Type[] {
   const made = (names: Decorators) =>
     names.map((name) => DECORATORS[name]() as ClassDecorator & MethodDecorator);
-  const onMethod: MethodDecorator = (...target) => Reflect.decorate(made(method), ...target) as never;
+  const onMethod: MethodDecorator = (...target) => Reflect.decorate(made(method), ...target);
   @Controller(`base/${index}`)
   class Base {
     constructor(@Inject(Calls) private readonly calls: Calls) {}

@@ -101,11 +101,13 @@ describe('what is known of Nest beyond its public API', () => {
       besideData: [1],
       hasCustomDecorator: true,
       takesFiles: false,
+      reachesResponse: false,
     });
     expect(nestParametersOf(at('plain'), 1)).toEqual({
       besideData: [],
       hasCustomDecorator: false,
       takesFiles: false,
+      reachesResponse: false,
     });
     expect(which(sendsOwnResponse)).toEqual(['sends', 'next']);
   });
