@@ -12,6 +12,14 @@ import { type Bank, type Layer, openBank } from './bank.js';
 import { startSilentProxy } from './silent-proxy.js';
 import { watchWarnings } from './warnings.js';
 
+function limitsOfFenceWrites({ client }: Bank): number[] {
+  const limitsMs: number[] = [];
+  client.on('commandStarted', ({ command }) => {
+    if (command['findAndModify'] === 'lock_fence') limitsMs.push(command['maxTimeMS']);
+  });
+  return limitsMs;
+}
+
 describeWithServers(['mongodb'], 'a command for MongoDB', () => {
   const opened = new Opened();
   let set: MongoReplicaSet;
@@ -130,6 +138,17 @@ describeWithServers(['mongodb'], 'a command for MongoDB', () => {
     expect([await other.balanceOf(id), after['count'] - before['count']]).toEqual([1, 2]);
   });
 
+  it('gives a fence write the remaining time if only its replication is slow', async () => {
+    const bank = await open(set.url);
+    const limitsMs = limitsOfFenceWrites(bank);
+    const writeConcernError = { code: 50, errmsg: 'operation exceeded time limit' };
+    const data = { failCommands: ['findAndModify'], namespace: 'app.lock_fence', writeConcernError };
+    await set.admin({ configureFailPoint: 'failCommand', mode: { times: 1 }, data });
+    await bank.locks.withLock('account:far', String);
+    expect(limitsMs[0]).toBe(250);
+    expect(limitsMs.at(-1)).toBeGreaterThan(500);
+  });
+
   it('ends more abandoned transactions than its pool has connections', async () => {
     const ids = ['a', 'b', 'c', 'd'];
     const bank = await open(`${set.url}&maxPoolSize=2`, 'Mongoose');
@@ -146,11 +165,7 @@ describeWithServers(['mongodb'], 'a command for MongoDB', () => {
     opened.atEnd(() => bank.close());
     const end = await abandon('strict');
     const warnings = watchWarnings(opened);
-    const limitsMs: number[] = [];
-    bank.client.on(
-      'commandStarted',
-      ({ command }) => command['findAndModify'] === 'lock_fence' && limitsMs.push(command['maxTimeMS']),
-    );
+    const limitsMs = limitsOfFenceWrites(bank);
     await expect(bank.deposit('strict', 1)).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
     expect(warnings()).toContain('MONGODB_KILL_REJECTED');
     // Of the five seconds that the call has waited.

@@ -19,6 +19,11 @@ const BLOCKED_LIMIT_MS = 25;
 /** The owner id of a received token is empty. */
 export type NewestOwner = Pick<Lease, 'storeId' | 'token' | 'ownerId'>;
 type Owner = Pick<Lease, 'qualifiedKey' | 'token'> & Partial<NewestOwner>;
+/** `replication`: the primary has the write, and waits for a majority. */
+type Delay =
+  | { readonly kind: 'replication' }
+  | { readonly kind: 'slow-server' }
+  | { readonly kind: 'stale-owner'; readonly token: number };
 
 export class FenceDocuments {
   /** The id of a signature is an object, so it cannot be the key of a lock. */
@@ -88,16 +93,18 @@ export class FenceDocuments {
         return await this.server.modify<NewestOwner>(FENCES, change, remainingMs(), { serverLimitMs });
       } catch (error) {
         if (!isTransient(error) || remainingMs() <= 0) throw error;
-        const stale = isTimeout(error)
-          ? await this.#killStale(owner, remainingMs).catch(() => 'unknown' as const)
-          : 'unknown';
-        // If nothing blocks the write, the server is slow, and needs more time.
-        serverLimitMs = stale === 'none' ? Math.max(2 * serverLimitMs, graceMs) : BLOCKED_LIMIT_MS;
-        if (typeof stale === 'number' && !hasKilled) {
-          [serverLimitMs, hasKilled] = [graceMs, true];
-          onKill?.(stale);
-        } else if (stale !== 'none') {
+        const delay = isTimeout(error)
+          ? await this.#unblock(owner, remainingMs).catch(() => undefined)
+          : undefined;
+        if (delay?.kind === 'replication') serverLimitMs = timeoutMs;
+        else if (delay?.kind === 'slow-server') serverLimitMs = 2 * Math.max(serverLimitMs, graceMs);
+        else if (delay && !hasKilled) {
+          hasKilled = true;
+          serverLimitMs = 4 * graceMs;
+          onKill?.(delay.token);
+        } else {
           if (remainingMs() <= graceMs) throw error;
+          serverLimitMs = BLOCKED_LIMIT_MS;
           await pause(graceMs);
         }
       }
@@ -113,16 +120,23 @@ export class FenceDocuments {
     return (await this.server.send<{ n: number }>({ update: FENCES, updates }, timeoutMs, { session })).n > 0;
   }
 
-  /** Resolves with the token of the stale owner whose sessions were killed. */
-  async #killStale(
-    { qualifiedKey, token, storeId }: Owner,
+  /** Finds out why a raise has timed out, and kills the sessions of a stale owner. */
+  async #unblock(
+    { qualifiedKey, token, storeId, ownerId }: Owner,
     remainingMs: () => number,
-  ): Promise<number | 'none'> {
-    const blocker = await this.read(qualifiedKey, remainingMs());
-    if (!blocker || blocker.storeId !== storeId || blocker.token >= token) return 'none';
-    return (await this.sessions.killOwner({ qualifiedKey, token: blocker.token }, remainingMs()))
-      ? blocker.token
-      : 'none';
+  ): Promise<Delay> {
+    // An outdated read is harmless: every lower token is stale.
+    const [stored] = await this.server.find<NewestOwner>(
+      FENCES,
+      { filter: { _id: qualifiedKey } },
+      remainingMs(),
+    );
+    if (!stored || stored.storeId !== storeId) return { kind: 'slow-server' };
+    if (stored.token === token && stored.ownerId === ownerId) return { kind: 'replication' };
+    const isKilled =
+      stored.token < token &&
+      (await this.sessions.killOwner({ qualifiedKey, token: stored.token }, remainingMs()));
+    return isKilled ? { kind: 'stale-owner', token: stored.token } : { kind: 'slow-server' };
   }
 }
 
