@@ -138,6 +138,32 @@ describe('idempotentRoutes', () => {
     expect(app.calls.count).toBe(0);
   });
 
+  it("protects controllers that Nest's option instrument has put behind a proxy", async () => {
+    const traced = (method: () => unknown, instance: object) =>
+      Object.setPrototypeOf((...args: []) => method.apply(instance, args), method);
+    const get = (instance: object, name: string | symbol) => {
+      const value = Reflect.get(instance, name);
+      return typeof value === 'function' && name !== 'constructor' ? traced(value, instance) : value;
+    };
+    const instanceDecorator = (one: unknown) => (one instanceof Shop ? new Proxy(one, { get }) : one);
+    @Module({
+      imports: [LockTesting.module({ idempotentRoutes: true, idempotency: { caller: 'anybody' } })],
+      controllers: [Shop],
+      providers: [Calls],
+    })
+    class Root {}
+    const app = await NestFactory.create(Root, {
+      instrument: { instanceDecorator },
+      logger: false,
+      abortOnError: false,
+    });
+    apps.opened.atEnd(() => app.close());
+    await app.listen(0, '127.0.0.1');
+    for (const path of ['/plain', '/locked', '/plain', '/locked'])
+      expect((await send(await app.getUrl(), `POST ${path}`, { key: 'k' })).text).toBe('done');
+    expect(app.get(Calls).count).toBe(2);
+  });
+
   it('reads the key from another header', async () => {
     const app = await apps.start([Shop], { options: { idempotentRoutes: { header: 'X-Key' } } });
     expect(await runsOf(app, '/plain', { headers: { 'x-user': 'ann', 'x-key': 'k' } })).toBe(1);
