@@ -47,9 +47,11 @@ export function writeTrigger(bank: Bank): void {
         'no lock': (write) => db.transaction(write, { requireLock: false }),
         "another row's lock": (write) => locks.withLock(other.key, () => db.transaction(write)),
       };
-      for (const [name, mistake] of Object.entries(mistakes))
+      for (const [name, mistake] of Object.entries(mistakes)) {
+        const advice = name === "another row's lock" ? 'Wrong lock' : 'Use the tx';
         for (const write of writes)
-          expect([name, await outcomeOf(mistake(write))]).toEqual([name, 'rejected']);
+          expect([name, await outcomeOf(mistake(write), advice)]).toEqual([name, 'rejected']);
+      }
       expect([await balance(), await other.balance()]).toEqual([0, 0]);
     });
 

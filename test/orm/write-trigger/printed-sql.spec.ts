@@ -74,6 +74,8 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the printed trigger', (_s
     const print = async (...more: string[]) =>
       (await cli('schema', dialect, '--trigger', 'account', ...more)).text;
     await apply(await print('--key', `${prefix}<id>`, '--inserts', '--columns', 'balance'), client.main);
+    const mistyped = await print('--key', `${prefix}<id>`, '--columns', 'balanse');
+    await expect(async () => apply(mistyped, client.main)).rejects.toThrow();
     await locks.withLock(prefix + id, () => db.transaction((tx) => client.write(tx, id, 1)));
     expect(await outcomeOf(client.write(client.main, id, 2))).toBe('rejected');
     expect(await outcomeOf(bank.account())).toBe('rejected');

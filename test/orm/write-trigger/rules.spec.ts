@@ -3,7 +3,12 @@ import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 import { lockKey } from 'nestjs-distributed-lock';
-import { removeWriteTriggerSql, type WriteTriggerOptions } from 'nestjs-distributed-lock/orm';
+import {
+  installWriteTriggerSql,
+  removeWriteTriggerSql,
+  type WriteTriggerOptions,
+} from 'nestjs-distributed-lock/orm';
+import { installWriteTriggerSql as typeOrmTriggerSql } from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
 
 import { REPOSITORY } from '../../architecture/repository-files.js';
@@ -41,6 +46,12 @@ async function item(columns: string, row: unknown[], options: WriteTriggerOption
       ),
   };
 }
+
+it.each([undefined, null, {}, { key: '' }, 'item:<a>'])('asks for a key, given the options %j', (options) => {
+  expect(() => installWriteTriggerSql('postgres', 'item', options as never)).toThrow(
+    "{ key: 'account:<id>' }",
+  );
+});
 
 describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the trigger with a key', (_start, dialect, kind) => {
   useBank(new Bank(kind, driver));
@@ -109,7 +120,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the trigger with a key', 
       const update = () => bank.admin.query(`UPDATE ${table} SET ${column} = 2`);
       await install(bank, name, { key: 'row:<select>', columns: ['select'] });
       await expect(update()).rejects.toThrow(`UPDATE of ${name}. Use the tx of db.transaction()`);
-      await install(bank, name);
+      for (const sql of typeOrmTriggerSql(dialect, name)) await bank.admin.query(sql);
       await expect(update()).rejects.toThrow(`UPDATE of table ${name} did not`);
     },
   );
@@ -157,6 +168,53 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the trigger with a key', 
     const remove = removeWriteTriggerSql(dialectOf(bank), 'item');
     for (const sql of [...remove, ...remove]) await bank.admin.query(sql);
     expect(await bare()).toBe('passed');
+  });
+
+  it.each([{ key: 'item:<typo>' }, { key: 'item:<item>' }, { key: 'item:<a>', columns: ['n', 'typo'] }])(
+    'stays if its replacement %j names an unknown column',
+    async (options) => {
+      const { under, bare } = await item('a int', [1]);
+      await expect(install(bank, 'item', options)).rejects.toThrow(/column/);
+      expect([await bare(), await bare('DELETE FROM item'), await under({ a: 1 })]).toEqual([
+        'rejected',
+        'rejected',
+        'passed',
+      ]);
+    },
+  );
+
+  it('names a key that does not match the locks, and no value of the row', async () => {
+    await item('a int', [1], { key: 'itme:<a>' });
+    const { locks, db, client } = await bank.replica({ keys: ['item:<a>'], poolSize: 1 });
+    const update = (tx: unknown) => client.execute(tx, UPDATE);
+    await expect(locks.withLock('item:1', () => db.transaction(update))).rejects.toThrow(
+      /^UNFENCED_WRITE: UPDATE of item. Wrong lock or trigger key. Lock this row as itme:<a>$/,
+    );
+    await expect(update(client.main)).rejects.toThrow('Use the tx');
+  });
+
+  if (isPostgres)
+    it('names a statement that lets TRUNCATE pass', async () => {
+      const { bare } = await item('a int', [1]);
+      const message: string = await bank.admin.query('TRUNCATE item').catch(String);
+      const [, advice] = message.split('first send: ');
+      expect([await bare(`BEGIN; ${advice}; TRUNCATE item; COMMIT`), await bare('TRUNCATE item')]).toEqual([
+        'passed',
+        'rejected',
+      ]);
+    });
+
+  it('names a forgotten tx that waits for a row of its own transaction', async () => {
+    await item('a int', [1]);
+    const { locks, db, client } = await bank.replica({ keys: ['item:<a>'], idleLimitMs: 1_000 });
+    let stray: Promise<string> | undefined;
+    const work = async (tx: unknown) => {
+      await client.execute(tx, UPDATE);
+      await (stray = outcomeOf(client.execute(client.main, UPDATE)));
+    };
+    await expect(locks.withLock('item:1', () => db.transaction(work))).rejects.toThrow('forgets tx');
+    await stray;
+    expect(await bank.admin.query('SELECT n FROM item')).toEqual([{ n: 0 }]);
   });
 
   it("accepts the manual's repair, and checks that connection again afterwards", async () => {

@@ -21,8 +21,5 @@ export {
   FencedDatabase,
   type FencedDatabaseOptions,
 } from './fenced-database.js';
-export {
-  installWriteTriggerSql,
-  removeWriteTriggerSql,
-  type WriteTriggerOptions,
-} from '../sql/write-trigger/index.js';
+export { removeWriteTriggerSql, type WriteTriggerOptions } from '../sql/write-trigger/index.js';
+export { installWriteTriggerSql } from './write-trigger.js';

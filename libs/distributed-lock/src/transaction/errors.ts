@@ -36,8 +36,8 @@ export class SessionEndedError extends Error {
       idleLimitMs === undefined
         ? `The database session of this transaction has ended: ${rootCauseMessage(cause)}. The transaction was rolled back.`
         : `This transaction sent no statement for ${idleLimitMs} ms, which is its idle limit, so it was rolled back. Move slow calls ` +
-            'out of it, or increase ttlMs or idleLimitMs. If it waits for a second connection of an exhausted pool, send that query ' +
-            'through the transaction.',
+            'out of it, or increase ttlMs or idleLimitMs. A query that forgets tx can also cause this: it waits for a row that the ' +
+            'transaction has locked, or for a connection of an exhausted pool. Send that query through the transaction.',
       cause === undefined ? undefined : { cause },
     );
     this.code = driverCode(cause) || undefined;

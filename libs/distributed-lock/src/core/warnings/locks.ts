@@ -105,7 +105,7 @@ export const LOCK_WARNINGS = {
   SESSION_IDLE: {
     message: ({ pid, key, idleLimitMs }: Values<'pid' | 'key' | 'idleLimitMs'>) =>
       `The database ended ${sessionName(pid)}: its transaction under lock "${key}" was idle for ${idleLimitMs} ms.`,
-    fix: 'Move slow calls out of the transaction, or raise idleLimitMs.',
+    fix: 'Move slow calls out of the transaction, or raise idleLimitMs. If it awaits a query that forgets tx, send that query through the transaction.',
   },
   SESSION_TERMINATED: {
     message: ({ pid, key, token }: Values<'pid' | 'key' | 'token'>) =>

@@ -5,6 +5,7 @@ import { checkedName, type TableName } from '../table-names.js';
 import {
   createMysqlTrigger,
   createPostgresFunction,
+  mysqlSignal,
   postgresFunction,
   REJECTED_SQLSTATE,
   triggerName,
@@ -32,7 +33,7 @@ export function createGuardTrigger(
   if (dialect === 'postgres') return onPostgres(table);
   if (dialect === 'sqlite') return onSqlite(table, primaryKey);
   return ['UPDATE', 'DELETE'].map((verb) =>
-    createMysqlTrigger(table, verb, IS_UNMARKED.mysql, rejection(verb, table.name)),
+    createMysqlTrigger(table, verb, IS_UNMARKED.mysql, mysqlSignal(rejection(verb, table.name))),
   );
 }
 

@@ -16,6 +16,12 @@ const MOST_SPELLINGS = 32;
 
 export type ServerDialect = 'postgres' | 'mysql';
 
+/** A condition that is true in a fenced transaction that has a lock. */
+export const HAS_KEYS: Readonly<Record<ServerDialect, string>> = {
+  postgres: `current_setting('${KEYS_SETTING}', true) <> ''`,
+  mysql: `LENGTH(${KEYS_VARIABLE}) > 0`,
+};
+
 /** The digests of `key`, each followed by a comma: one for each way in which a row may spell its values. */
 export function keyDigests(template: KeyTemplate, key: string): string {
   const [first = '', ...literals] = template.literals.map(markSeparators);

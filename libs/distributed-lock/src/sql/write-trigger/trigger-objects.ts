@@ -34,11 +34,15 @@ export function createPostgresFunction(table: TableName, quotedBody: string): st
 }
 
 /** MySQL and MariaDB need one trigger for each kind of statement. */
-export function createMysqlTrigger(table: TableName, verb: string, when: string, message: string): string {
-  // SIGNAL takes no expression, escapes depend on `sql_mode`, and a message has no four-byte characters.
-  const text = message.replace(/['\\?]|[^\0-\uffff]/gu, '_').slice(0, LONGEST_MESSAGE);
+export function createMysqlTrigger(table: TableName, verb: string, when: string, statement: string): string {
   return (
     `CREATE TRIGGER ${triggerName('mysql', table, verb)} BEFORE ${verb} ON ${table.quoted} FOR EACH ROW IF ${when} THEN\n  ` +
-    `SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '${text}'; END IF`
+    `${statement}; END IF`
   );
+}
+
+export function mysqlSignal(message: string): string {
+  // SIGNAL takes no expression, escapes depend on `sql_mode`, and a message has no four-byte characters.
+  const text = message.replace(/['\\?]|[^\0-\uffff]/gu, '_').slice(0, LONGEST_MESSAGE);
+  return `SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '${text}'`;
 }

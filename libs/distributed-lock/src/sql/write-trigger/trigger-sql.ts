@@ -4,14 +4,15 @@ import { LockConfigInvalidError, type OptionRules, parseKeyTemplate, readOptions
 import type { Dialect } from '../dialect.js';
 import { tableName, type TableName } from '../table-names.js';
 import { createGuardTrigger } from './guard-trigger.js';
-import { createKeyedTrigger } from './keyed-trigger.js';
+import { checkColumns, createKeyedTrigger } from './keyed-trigger.js';
 import { dropTriggers, postgresFunction } from './trigger-objects.js';
 
 /** What the trigger has to know about the table. */
 export interface WriteTriggerOptions {
   /**
    * The lock of a row, with the database's column names as placeholders: `'account:<account_id>'`. The trigger then
-   * also accepts a transaction of `FencedDatabase` under that lock. Default: it accepts only the TypeORM guard.
+   * also accepts a transaction of `FencedDatabase` under that lock. The function of `/orm` requires it.
+   * Default: it accepts only the TypeORM guard.
    *
    * A row with NULL in such a column needs no lock. Not for SQLite.
    */
@@ -48,11 +49,11 @@ export function installWriteTriggerSql(
   table: string,
   options: WriteTriggerOptions = {},
 ): string[] {
-  const name = checkedTable(dialect, table);
-  return [
-    ...dropTriggers(dialect, name),
-    ...createTrigger(dialect, name, readOptions('the write trigger', options, RULES)),
-  ];
+  return replaceTrigger(
+    dialect,
+    checkedTable(dialect, table),
+    readOptions('the write trigger', options, RULES),
+  );
 }
 
 /**
@@ -67,12 +68,12 @@ export function removeWriteTriggerSql(dialect: Dialect, table: string): string[]
   return dialect === 'postgres' ? [...drops, `DROP FUNCTION IF EXISTS ${postgresFunction(name)}`] : drops;
 }
 
-function createTrigger(dialect: Dialect, table: TableName, options: WriteTriggerOptions): string[] {
+function replaceTrigger(dialect: Dialect, table: TableName, options: WriteTriggerOptions): string[] {
   const { key, columns, inserts = false, observe = false, primaryKey = [] } = options;
   if (key === undefined) {
     if (columns || inserts || observe)
       throw invalid("needs a key for columns, inserts and observe, such as 'account:<id>'");
-    return createGuardTrigger(dialect, table, primaryKey);
+    return [...dropTriggers(dialect, table), ...createGuardTrigger(dialect, table, primaryKey)];
   }
   if (typeof key !== 'string') throw invalid("needs its key as text, with column names: 'account:<id>'");
   if (columns !== undefined && !isListOfNames(columns))
@@ -84,7 +85,13 @@ function createTrigger(dialect: Dialect, table: TableName, options: WriteTrigger
     throw invalid(
       "can observe only on PostgreSQL, because MySQL and MariaDB discard a trigger's warnings. Try it in staging first",
     );
-  return createKeyedTrigger(dialect, table, { template: parseKeyTemplate(key), columns, inserts, observe });
+  const trigger = { template: parseKeyTemplate(key), columns, inserts, observe };
+  // The check is first, because each DROP may commit by itself. A mistyped column would leave the table unprotected.
+  return [
+    checkColumns(dialect, table, trigger),
+    ...dropTriggers(dialect, table),
+    ...createKeyedTrigger(dialect, table, trigger),
+  ];
 }
 
 function isListOfNames(value: unknown): boolean {
