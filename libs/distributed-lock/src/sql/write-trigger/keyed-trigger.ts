@@ -44,7 +44,9 @@ export function createKeyedTrigger(
 export function checkColumns(dialect: ServerDialect, table: TableName, trigger: KeyedTrigger): string {
   const conditions = namedColumns(trigger).map((column) => ` AND ${checkedName(dialect, column)} IS NULL`);
   // Without an alias, PostgreSQL would accept the table's name as a column.
-  return `SELECT 1 FROM ${table.quoted} AS lock_guard WHERE 1 = 0${conditions.join('')}`;
+  const select = `SELECT 1 FROM ${table.quoted} AS lock_guard WHERE 1 = 0${conditions.join('')}`;
+  // A raw query of Sequelize fails on a result set of MariaDB. DO returns none.
+  return dialect === 'mysql' ? `DO (${select})` : select;
 }
 
 function namedColumns({ template, columns = [] }: KeyedTrigger): string[] {
