@@ -31,4 +31,27 @@ describe('the command line', () => {
     expect(await locks.show('tenant:7')).toMatchObject({ holder: { name: 'billing-1' }, others: [] });
     await Promise.all([one.close(0), other.close(0)]);
   });
+
+  it.each([{ permits: 2 }, {}])('offers no release of a cooldown, with %j', async (mode) => {
+    const clock = new ManualClock();
+    const store = memoryStore({ clock });
+    const locks = new LockService({ stores: { default: store }, clock });
+    const place = { locks, at: { locks: store }, address: 'default', prefix: '' } as unknown as OpenStore;
+    const run = async (...words: string[]): Promise<string> =>
+      (await commands[words[0]!]!(parseCliArgs(words), place)).text;
+    const release = (token: string): Promise<string> =>
+      run('release', 'rate', '--token', token, '--reason', 'a test');
+    await locks.withLock('rate', { ...mode, minHoldMs: 5_000 }, () => undefined);
+
+    for (const text of [await run('show', 'rate'), await release('0')]) {
+      expect(text).toContain('A cooldown cannot be force-released');
+      expect(text).not.toMatch(/--token|null/);
+    }
+    if (mode.permits) {
+      await locks.acquire('rate', mode);
+      const [, token] = /--token (\d+)/.exec(await run('show', 'rate'))!;
+      expect(await release(token!)).toContain('is free');
+    }
+    await locks.close(0);
+  });
 });

@@ -122,12 +122,14 @@ async function lookUp(args: CliArgs, store: OpenStore): Promise<readonly [LockSt
   return findHeld(typed, (key) => store.locks.show(key, { store: store.address }), keys);
 }
 
+const COOLDOWN_STAYS = 'A cooldown cannot be force-released: wait for its end.';
+
 async function describe(args: CliArgs, status: LockStatus, store: OpenStore): Promise<CommandResult> {
   const { key, holder } = status;
   if (!holder) return { ...(await describeUnheld(args, status, store)), isFine: true };
   if (status.permits !== undefined) return describePermits(args, key, status);
   if (holder.token === null) {
-    const text = `No work runs under "${readableKey(key)}". It was released, and stays taken for ${describeDuration(status.remainingMs ?? 0)} (minHoldMs).`;
+    const text = `No work runs under "${readableKey(key)}". It was released, and stays taken for ${describeDuration(status.remainingMs ?? 0)} (minHoldMs). ${COOLDOWN_STAYS}`;
     return { text, data: status, isFine: true };
   }
   const lock = await findReport(status, store);
@@ -153,11 +155,14 @@ function describePermits(args: CliArgs, key: string, status: LockStatus): Comman
       ? ['-', '(released, and kept for minHoldMs)', '-']
       : [describeDuration(heldMs ?? 0), name || 'A process without a name', String(token)],
   );
+  const [heldToken] = holders.flatMap(({ token }) => token ?? []);
   const text = [
     `${holders.length} of ${status.permits} permits of "${readableKey(key)}" are taken:`,
     table([['HELD FOR', 'HOLDER', 'TOKEN'], ...rows]),
     describeWaiters(status),
-    `\nTo force-release one of them, with its token:\n  ${releaseCommand(args, key, holders[0]?.token ?? 0)}`,
+    heldToken === undefined
+      ? `\n${COOLDOWN_STAYS}`
+      : `\nTo force-release one of them, with its token:\n  ${releaseCommand(args, key, heldToken)}`,
   ];
   return { text: text.join('\n'), data: status, isFine: true };
 }
@@ -220,9 +225,11 @@ async function release(args: CliArgs, store: OpenStore): Promise<CommandResult> 
   const rejectsStaleWrites = released && fence !== undefined && permits === undefined;
   const data = { key, ...result, reason, refusesLateWrites: rejectsStaleWrites };
   if (!released) {
-    const now = holder
-      ? `${describeHolder(key, holder)} Its token is ${holder.token}.`
-      : `No process holds "${readableKey(key)}".`;
+    const now = !holder
+      ? `No process holds "${readableKey(key)}".`
+      : holder.token === null
+        ? (await show(args, store)).text
+        : `${describeHolder(key, holder)} Its token is ${holder.token}.`;
     return { text: `Nothing was released: the holder with this token has gone. ${now}`, data, isFine: false };
   }
   const text = [

@@ -231,9 +231,11 @@ function ambiguous(tokens: readonly HandedOverToken[]): LockConfigInvalidError {
 const MAX_WARNINGS = 100;
 
 const PASS_LEASE =
-  'This call waits for a lock that the work around it holds. Pass the lease on: withLock(key, { lease }, …). For a method, add the ' +
+  'Pass the lease on: withLock(key, { lease }, …). For a method, add the ' +
   'parameter `@CurrentLease() lease?: Lease`, and call this.inner(…, lease). For a command or an event, write ' +
   `@Locked(key, { lease: (command) => command.lease }). ${KEEP_CONTEXT_ADVICE}`;
+const SAME_LOCK = `This call waits for a lock that the work around it holds. ${PASS_LEASE}`;
+const SECOND_PERMIT = `This call needs a second permit while the work around it holds one. Such calls deadlock once their callers hold all permits. ${PASS_LEASE}`;
 const PASS_INNER_LEASE =
   'This call waits for its own caller, because it was passed the lease of a method further out. Pass on the lease that the caller ' +
   `itself was given. ${KEEP_CONTEXT_ADVICE}`;
@@ -258,7 +260,8 @@ export class ChainWarnings {
     for (const held of leasesAround()) {
       if (held.state.kind === 'released') continue;
       if (held.qualifiedKey === request.qualifiedKey) {
-        if (held.hold.lockStore === store && !held.over) return this.#ownChain(request, PASS_LEASE);
+        if (held.hold.lockStore === store && !held.over)
+          return this.#ownChain(request, held.hold.mode.isExclusive ? SAME_LOCK : SECOND_PERMIT);
       } else if (held.qualifiedKey > request.qualifiedKey) {
         this.#once(request, `${held.template}\n${request.template}`, {
           type: 'order-inversion',

@@ -101,6 +101,18 @@ describe('permits', () => {
     });
   });
 
+  it('warn of a possible deadlock if a nested call takes a second one', async () => {
+    const { one } = twoServices();
+    const advice: string[] = [];
+    one.events.subscribe((event) => event.type === 'own-chain-wait' && advice.push(event.advice));
+    await one.withLock(KEY, TWO, (lease) => one.withLock(KEY, { ...TWO, lease }, () => 1));
+    expect(advice).toEqual([]);
+    await one.withLock(KEY, TWO, () => one.withLock(KEY, TWO, () => 1));
+    expect(advice).toEqual([
+      expect.stringMatching(/^This call needs a second permit.*deadlock.*Pass the lease on/),
+    ]);
+  });
+
   it('are reported individually, with their holders and events', async () => {
     const { one, other } = twoServices();
     const events: LockEvent[] = [];
@@ -135,6 +147,8 @@ describe('permits', () => {
     await expect(scripted.acquire(KEY, TWO)).rejects.toThrow('Omit permits, or name a store on Redis');
     const { one } = twoServices();
     for (const permits of [0, 1.5, Infinity, 'five' as unknown as number])
-      await expect(one.acquire(KEY, { permits })).rejects.toThrow('Write a whole number from 1 to 1000');
+      await expect(one.acquire(KEY, { permits })).rejects.toThrow(
+        'Write a whole number from 1 to 1000. A SQL store allows at most 100.',
+      );
   });
 });

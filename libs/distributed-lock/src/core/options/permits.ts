@@ -17,7 +17,7 @@ export const PERMITS_RULE = new NumberRule('permits', {
   default: undefined,
   atLeast: 1,
   atMost: 1_000, // the store scans all owners of a key on each attempt
-  advice: 'Omit it to allow one call at a time.',
+  advice: `A SQL store allows at most ${MAX_SLOTS}. Omit permits to allow one call at a time.`,
 });
 
 /** @throws {LockConfigInvalidError} the number is invalid, or the store does not support that many */

@@ -81,7 +81,7 @@ export const LOCK_WARNINGS = {
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   NESTED_CALL_WAITS: {
-    message: ({ key }: Values<'key'>) => `"${key}" waits.`,
+    message: ({ key }: Values<'key'>) => `"${key}" may have to wait.`,
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   ONE_LOCK_FOR_ALL: {

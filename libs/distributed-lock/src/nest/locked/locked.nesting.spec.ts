@@ -125,7 +125,7 @@ describe('a locked method that waits for the lock of its own caller', () => {
     const warnings = warned.mock.calls;
     warned.mockRestore();
     expect(warnings).toEqual([
-      [expect.stringMatching(/^\[NESTED_CALL_WAITS\] "invoice:1" waits\. .*Pass the lease on/)],
+      [expect.stringMatching(/^\[NESTED_CALL_WAITS\] "invoice:1" may have to wait\. .*Pass the lease on/)],
     ]);
   });
 });
