@@ -104,6 +104,8 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   STEP_KEY_TTL_MISSING: "A step has `onUnknown: 'rerun'` without `keyTtlMs`, so a late rerun could pay twice",
   STEP_RESULT_OMITTED: "A step's result cannot be stored, so a rerun must ask the provider or an operator",
   STEP_SKIPPED: 'A rerun has skipped a step or transaction that was already done',
+  TRANSACTION_DATABASE_AMBIGUOUS:
+    '`attempt.transaction()` without `{ database }` runs on SQL, but may be meant for MongoDB',
   WRITE_BEFORE_STEP:
     'A method writes outside `attempt.transaction()` before a step, so a rerun repeats the write',
 

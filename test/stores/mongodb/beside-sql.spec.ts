@@ -6,7 +6,9 @@ import {
   memoryStore,
 } from 'nestjs-distributed-lock';
 import { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
+import { FencedDatabase, pgAdapter } from 'nestjs-distributed-lock/orm';
 import { createLockTables, guardDataSource } from 'nestjs-distributed-lock/typeorm';
+import { Pool } from 'pg';
 import { DataSource, EntityManager } from 'typeorm';
 
 import { Opened } from '../../support/opened.js';
@@ -18,6 +20,7 @@ import {
   startProxy,
   type TestServer,
 } from '../../support/servers/index.js';
+import { watchWarnings } from './warnings.js';
 
 const crash = () => Promise.reject(new Error('crashed'));
 
@@ -50,7 +53,7 @@ describeWithServers(
         await step('charge', {}, () => 'charged', { onUnknown: 'reject' });
         await transaction('book', write, { database });
       };
-      return { proxy, locks, journal: store.journal!, pay, write, chargeAndBook };
+      return { proxy, locks, calls, database, source, journal: store.journal!, pay, write, chargeAndBook };
     }
 
     beforeAll(
@@ -64,6 +67,70 @@ describeWithServers(
         locks.withLock('account:1', () => transaction('book', (manager) => manager instanceof EntityManager)),
       );
       expect(await call).toBe(true);
+    });
+
+    it.each([
+      ['locked', 'account:1', undefined, 1],
+      ['unfenced', 'other:1', undefined, 1],
+      ['mongo', 'account:1', 'database', 0],
+      ['sql', 'account:1', 'source', 0],
+    ] as const)(
+      'warns once of an ambiguous database, until it is named: %s',
+      async (name, key, named, count) => {
+        const app = await start();
+        const warnings = watchWarnings(opened);
+        const options = named && { database: app[named] };
+        await app.calls.runOnce(name, {}, ({ transaction }) =>
+          app.locks.withLock(key, async () => {
+            for (const part of ['reserve', 'book']) await transaction(part, () => 1, options);
+          }),
+        );
+        expect(warnings().match(/runs on SQL.*?\{ database \}/g) ?? []).toHaveLength(count);
+      },
+    );
+
+    it.each([
+      ['db', true, 2],
+      ['attempt', false, 1],
+    ] as const)(
+      'warns only if a rerun repeats the write before a step: %s.transaction()',
+      async (name, warns, writes) => {
+        const { calls, locks, database, write } = await start();
+        const warnings = watchWarnings(opened);
+        const rerun = { onUnknown: 'rerun', keyTtlMs: Infinity } as const;
+        const pay = (sendReceipt: () => unknown) =>
+          calls.runOnce(name, {}, ({ step, transaction }) =>
+            locks.withLock('account:1', async () => {
+              await step('charge', {}, () => 1, rerun);
+              const book = () => database.transaction(write);
+              await (name === 'db' ? book() : transaction('book', book, { database }));
+              await step('receipt', {}, sendReceipt, rerun);
+            }),
+          );
+        await expect(pay(crash)).rejects.toThrow();
+        await pay(() => 1);
+        expect([warnings().includes('WRITE_BEFORE_STEP'), write.mock.calls.length]).toEqual([warns, writes]);
+      },
+    );
+
+    it.each([
+      ['account', true],
+      ['ledger', false],
+    ])('warns under a lock of SQL only if it protects MongoDB too: %s', async (name, warns) => {
+      const { calls, locks } = await start();
+      const pool = new Pool({ connectionString: postgres.url });
+      const sql = new FencedDatabase({
+        adapter: pgAdapter(pool),
+        database: pool,
+        keys: [`${name}:<id>`],
+        locks,
+      });
+      opened.atEnd(() => sql.close().then(() => pool.end()));
+      const warnings = watchWarnings(opened);
+      await calls.runOnce(name, {}, ({ transaction }) =>
+        locks.withLock(`${name}:1`, () => transaction('book', () => 1)),
+      );
+      expect(warnings().includes('TRANSACTION_DATABASE_AMBIGUOUS')).toBe(warns);
     });
 
     it('finishes a call on SQL during an outage of MongoDB', async () => {

@@ -114,6 +114,11 @@ export const STEP_WARNINGS = {
       'Keep the records in your SQL database: forRoot({ idempotency: { store: process.env.DATABASE_URL } }). The locks can stay where they are. ' +
       'For a running system, see node_modules/nestjs-distributed-lock/docs/upgrading/older.md#moving-the-records-of-steps.',
   },
+  TRANSACTION_DATABASE_AMBIGUOUS: {
+    message: ({ label }: Values<'label'>) =>
+      `attempt.transaction() of "${label}" runs on SQL, but may be meant for MongoDB. A write to MongoDB is not part of it, so a rerun can repeat that write.`,
+    fix: 'Name the database: attempt.transaction(name, work, { database }), with your FencedMongoDatabase, FencedDatabase or DataSource.',
+  },
   WRITE_BEFORE_STEP: {
     message: ({ label, table }: Values<'label' | 'table'>) =>
       `"${label}" writes to ${table}, and then begins a step. If that step fails, the rerun repeats the write.`,

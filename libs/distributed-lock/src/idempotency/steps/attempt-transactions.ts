@@ -1,7 +1,7 @@
 // Runs the calls of `attempt.transaction()` in one attempt. Each transaction commits a marker row with its result. A
 // rerun that finds the marker returns that result instead of running the transaction again.
 
-import { contextLeases, newOwnerId } from '../../core/index.js';
+import { contextLeases, newOwnerId, warnOnce } from '../../core/index.js';
 import { flushedAfter } from '../store/deferred-writes.js';
 import type { SavedCall } from '../journal/saved-call.js';
 import { unfinished } from '../outcomes/idempotency-errors.js';
@@ -130,7 +130,11 @@ export class AttemptTransactions {
     const { progress } = this;
     const { call, journal } = progress;
     const { label, tenant } = call.identity;
-    const database = markerDatabasesOf(call.fences).choose(chosen, tenant, contextLeases());
+    const databases = markerDatabasesOf(call.fences);
+    const leases = contextLeases();
+    const database = databases.choose(chosen, tenant, leases);
+    if (!chosen && databases.isAmbiguous(database, tenant, leases))
+      warnOnce('TRANSACTION_DATABASE_AMBIGUOUS', { label });
     progress.requireOwner();
     const isContinued = journal.call !== undefined && journal.call.callId !== progress.ownCallId;
     if (isContinued || isReplay) this.#inDoubt.add(name);

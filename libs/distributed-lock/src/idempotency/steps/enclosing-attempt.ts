@@ -35,7 +35,7 @@ export function isInRecoverableCall(): boolean {
 }
 
 /**
- * Reports a SQL statement to the innermost idempotent call. That call warns if a step follows a write, because a rerun
+ * Reports a statement to the innermost idempotent call. That call warns if a step follows a write, because a rerun
  * would repeat the write.
  *
  * @param table returns the table that the statement writes to, if any

@@ -105,6 +105,15 @@ export class MarkerDatabases {
     );
   }
 
+  /** Whether a transaction that runs on `chosen` by default may be meant for MongoDB. Only its locks can rule that out. */
+  isAmbiguous(chosen: MarkerDatabase, tenant: string | null | undefined, leases: readonly Lease[]): boolean {
+    const isLocked = (one: MarkerDatabase): boolean => leases.some((lease) => one.isProtectedBy(lease));
+    return (
+      !chosen.isAuxiliary &&
+      this.#of(tenant).some((one) => one.isAuxiliary && (isLocked(one) || !isLocked(chosen)))
+    );
+  }
+
   /**
    * Returns the marker ids of an unfinished call, by database, and keeps those markers from expiring until the call has
    * ended.

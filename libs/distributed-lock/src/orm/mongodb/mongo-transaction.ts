@@ -18,6 +18,7 @@ import {
   warn,
   type WarnOnce,
 } from '../../core/index.js';
+import { noteWrite } from '../../idempotency/index.js';
 import { OLD_SNAPSHOT, RolledBackAtCommitError, tieRecords } from '../../transaction/index.js';
 import {
   abort,
@@ -197,6 +198,7 @@ export class MongoTransaction {
     for (const { template } of inner)
       if (warned.isFirst(template))
         warn('WRITE_IN_OUTER_TRANSACTION', { ...OLD_SNAPSHOT, template, fix: LOCK_FIRST });
+    noteWrite(() => 'MongoDB (unless its db.transaction() only reads)');
     tieRecords(
       scope,
       { effect: 'unknown', calls: nesting.callsInside(scope), enclosing: nesting.enclosing() },
