@@ -228,6 +228,11 @@ export class IdempotencyService {
     return this.#store;
   }
 
+  /** @internal */
+  get leases(): RecordLeases {
+    return this.#leases;
+  }
+
   /** @internal The option `findLegacyRecords`, or its default. */
   get findsLegacyRecords(): boolean {
     return this.options.findLegacyRecords !== false;

@@ -2,7 +2,7 @@
 // Nest layer uses `SentResponseStore` to store HTTP responses.
 
 import { systemClock, withinTime, type Clock } from '../../core/index.js';
-import type { RunOnceCall } from '../claims/owned-record.js';
+import type { RecordLeases, RunOnceCall } from '../claims/owned-record.js';
 import { resultOmitted } from '../outcomes/idempotency-errors.js';
 import { resolveDefaults, type Attempt, type IdempotencyDefaults } from '../options/idempotency-options.js';
 import type { ResultEncryption } from '../serialization/encryption.js';
@@ -151,6 +151,7 @@ export class SentResponseStore {
       readonly encryption?: ResultEncryption;
       readonly clock?: Clock;
     },
+    private readonly leases: RecordLeases,
   ) {
     this.#defaults = resolveDefaults(options.defaults);
   }
@@ -168,21 +169,32 @@ export class SentResponseStore {
    * Stores `value` in the record, without checking its size. If it cannot be serialized, the result becomes `omitted`.
    *
    * Rejects if the store does not accept it.
+   *
+   * @param keepsTrying whether a failed write is also retried in the background. Retries of the call in this process
+   * wait for that, so set it only if the record has nothing else to replay
    */
   async put(
     attempt: Attempt | Pick<RecordOwner, 'id' | 'ownerId'>,
     outcome: 'value' | 'error',
     value: unknown,
     classes?: ResultClasses,
+    keepsTrying = false,
   ): Promise<void> {
     const { store, encryption, clock = systemClock } = this.options;
     // At runtime every attempt has `id` and `ownerId`, although the public `Attempt` type omits them.
     const { id, ownerId } = attempt as RecordOwner;
     const rules = { options: { classes, maxResultBytes: Infinity }, encryption };
     const { result } = await encodeResult(id, outcome, value, rules);
-    const settlement = await withinTime(clock, TIMEOUT_MS, () =>
-      store.settle(id, ownerId, { kind: 'answered', result }, TIMEOUT_MS),
-    );
-    if (settlement !== 'settled') throw new Error('the record of this call is not complete yet, or is gone');
+    const ending = { kind: 'answered', result } as const;
+    try {
+      const settlement = await withinTime(clock, TIMEOUT_MS, () =>
+        store.settle(id, ownerId, ending, TIMEOUT_MS),
+      );
+      if (settlement !== 'settled')
+        throw new Error('the record of this call is not complete yet, or is gone');
+    } catch (error) {
+      if (keepsTrying) this.leases.resendResponse(id, ownerId, ending, this.#defaults.leaseMs);
+      throw error;
+    }
   }
 }

@@ -24,7 +24,13 @@ import { leaseLost, type IdempotencyLeaseLostError } from '../outcomes/idempoten
 import type { IdempotencyHappening } from '../outcomes/idempotency-events.js';
 import type { ResolvedOptions } from '../options/idempotency-options.js';
 import type { ResultEncryption } from '../serialization/encryption.js';
-import type { Claimed, IdempotencyStore, OwnedClaim, RecordEnding } from '../store/idempotency-store.js';
+import type {
+  Claimed,
+  FinalAnswer,
+  IdempotencyStore,
+  OwnedClaim,
+  RecordEnding,
+} from '../store/idempotency-store.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 import { ClaimQueue } from './claim-queue.js';
 import { ClaimedAttempt, type StepsHook } from './claimed-attempt.js';
@@ -178,7 +184,8 @@ const TIMEOUT_MS = 2_000;
 const LONGEST_OUTAGE_MS = 10 * 60_000;
 /**
  * Bounds memory during a store outage. Once this many commands that store an attempt's outcome are unconfirmed, a
- * further command that only releases a claim is retried for `leaseMs` instead of `LONGEST_OUTAGE_MS`.
+ * further command that only releases a claim is retried for `leaseMs` instead of `LONGEST_OUTAGE_MS`, and an HTTP
+ * response is not retried.
  */
 const MAX_PENDING_ENDINGS = 1_000;
 const CLOSE_MS = 1_000;
@@ -246,6 +253,15 @@ export class RecordLeases {
   }
 
   /**
+   * Retries the write of an HTTP response in the background. It queues behind the attempt's outcome, because only a
+   * done record accepts a response.
+   */
+  resendResponse(id: string, ownerId: string, ending: FinalAnswer, leaseMs: number): void {
+    if (this.#pendingEndings.size < MAX_PENDING_ENDINGS)
+      void this.#sendUntilConfirmed({ key: id, ownerId, ending }, leaseMs);
+  }
+
+  /**
    * Releases a record whose claim got no response. The store may have granted the claim, and retries would then wait
    * for work that never started.
    *
@@ -297,7 +313,8 @@ export class RecordLeases {
   async close(): Promise<void> {
     this.#lateClaims.close();
     for (const { ending, identity } of await this.#pendingEndings.close(CLOSE_MS))
-      if (ending.kind === 'done') warn('RESULT_UNCONFIRMED', { label: identity.label, key: identity.key });
+      if (identity && ending.kind === 'done')
+        warn('RESULT_UNCONFIRMED', { label: identity.label, key: identity.key });
   }
 
   #sendUntilConfirmed(
@@ -330,7 +347,8 @@ interface RecordLease extends LockClaim {
 
 interface RecordRelease {
   readonly key: string;
-  readonly identity: RecordIdentity;
+  /** Absent for an HTTP response. */
+  readonly identity?: RecordIdentity;
   readonly ownerId: string;
-  readonly ending: RecordEnding;
+  readonly ending: RecordEnding | FinalAnswer;
 }

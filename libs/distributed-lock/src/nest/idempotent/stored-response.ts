@@ -80,7 +80,9 @@ const OWN_CLASSES: ResultClasses = {
   'http-to-follow': { type: PendingBody },
 };
 
-const SENT_BY_HANDLER = new UnstoredResult('the handler sent it through the response. Return it instead.');
+const SENT_BY_HANDLER = new UnstoredResult(
+  'the handler sent it through the response. Return the body instead, or use @Redirect().',
+);
 const HEAD_UNKNOWN = new UnstoredResult(
   'an error response, such as a timeout, was sent in its place, so the status and headers that it sets through @Res() are unknown. ' +
     'Use @HttpCode() and @Header() instead.',
@@ -205,7 +207,7 @@ export class ResponseRecorder {
       if (!this.#attempt || !(result.value instanceof PendingBody)) return;
       const late = this.#lateResponse(result, this.#own?.returned);
       if (late instanceof UnstoredResult) this.#warnOfOmitted(late.why);
-      await this.results.put(this.#attempt, 'value', late, OWN_CLASSES);
+      await this.results.put(this.#attempt, 'value', late, OWN_CLASSES, true);
     };
     if (this.#hasFailedOutside) putLate().catch((error: unknown) => this.#warnOfFailedPut(error));
     this.#holdUntilStored(result, (sent) => this.#putResponse(result, sent), putLate);
@@ -347,7 +349,13 @@ export class ResponseRecorder {
     const isResultStored = !(result.value instanceof PendingBody || result.value instanceof Oversized);
     if (isSharedByAllCallers(this.method) && isResultStored) return undefined;
     if (sent && this.reader !== undefined)
-      return this.results.put(this.#attempt, 'value', asSent(sent, this.reader), OWN_CLASSES);
+      return this.results.put(
+        this.#attempt,
+        'value',
+        asSent(sent, this.reader),
+        OWN_CLASSES,
+        !isResultStored,
+      );
     if (!(result.value instanceof PendingBody)) return undefined;
     const why = sent ? UNKNOWN_READER : this.#tooLarge;
     this.#warnOfOmitted(why);

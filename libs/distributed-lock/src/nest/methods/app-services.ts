@@ -366,7 +366,7 @@ export function provideIdempotency(
   service.subscribe((event) => reportRecordLoss(event, locks));
   idempotencies.set(locks, {
     service,
-    finalResults: new SentResponseStore(storage),
+    finalResults: new SentResponseStore(storage, service.leases),
     enterTenant,
     ...callerSettings(caller),
   });
