@@ -37,4 +37,20 @@ describeWithServers(['redis'], 'idempotentRoutes beside the class decorator of 0
       routes.length,
     ]);
   });
+
+  it('replays what a generated handler has stored under a business key on 0.8', async () => {
+    const store = opened.server(await startRedis()).url;
+    opened.atEnd(() => Promise.all([old.do('stopAll'), present.do('stopAll')]));
+    const [routes] = await Promise.all([old.do('addBusinessKeyRoutes'), present.do('addBusinessKeyRoutes')]);
+    const oldUrl = await old.do('start', 'Express', { store });
+    const newUrl = await present.do('start', 'Express', { store });
+    for (const route of routes) {
+      const { text } = await send(oldUrl, route, { user: 'ann' });
+      for (const url of [oldUrl, newUrl])
+        expect(await send(url, route, { user: 'ann' })).toMatchObject({ status: 201, text });
+      expect((await send(newUrl, route, { user: 'ann', item: 'desk' })).status).toBe(422);
+    }
+    expect((await send(newUrl, 'POST /invoices/both', { user: 'bob' })).status).toBe(422);
+    expect(await present.do('runs', newUrl)).toBe(0);
+  });
 });

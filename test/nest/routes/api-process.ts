@@ -11,6 +11,7 @@ import {
   Body,
   Catch,
   Controller,
+  createParamDecorator,
   Delete,
   type ExecutionContext,
   Get,
@@ -193,6 +194,14 @@ for (const [index, decorate] of [Param('id'), Body(), Query('q'), Headers('x-use
 Reflect.defineMetadata('design:paramtypes', [String, Object, String, String], Generated.prototype, 'create');
 Post(':id')(Generated.prototype, 'create', generated);
 
+const CurrentUser = createParamDecorator((_, context) => context.switchToHttp().getRequest().user.id);
+
+/** Has no routes until `addBusinessKeyRoutes()`. */
+@Controller('invoices')
+class Invoices {
+  constructor(readonly runs: Runs) {}
+}
+
 @Catch()
 class OwnFormat {
   catch(error: unknown, host: ArgumentsHost) {
@@ -237,6 +246,7 @@ const commands = {
         Carts,
         Site,
         Generated,
+        Invoices,
         ...(adapter === 'Express' ? [Avatars] : []),
       ],
       providers: [Runs],
@@ -265,6 +275,27 @@ const commands = {
 
   async useClassDecorator() {
     for (const type of [Orders, Carts, Avatars]) library.Idempotent({ required: false })(type);
+  },
+
+  /** Adds handlers that declare only `(...args)`, and read the user. Returns their routes. */
+  async addBusinessKeyRoutes() {
+    const handlers = {
+      user: [Body(), CurrentUser()],
+      request: [Body(), Req()],
+      both: [Req(), CurrentUser()],
+    };
+    return Object.entries(handlers).map(([name, parameters]) => {
+      const value = async function (this: Invoices, ..._args: unknown[]) {
+        return this.runs.next();
+      };
+      const descriptor = { value, configurable: true };
+      Object.defineProperty(Invoices.prototype, name, descriptor);
+      parameters.forEach((decorate, index) => decorate(Invoices.prototype, name, index));
+      for (const decorate of [library.Idempotent(name) as MethodDecorator, Post(name)])
+        decorate(Invoices.prototype, name, descriptor);
+      Object.defineProperty(Invoices.prototype, name, descriptor);
+      return `POST /invoices/${name}`;
+    });
   },
 
   runs: async (url: string) => applications.get(url)!.get(Runs).count,

@@ -166,9 +166,25 @@ export class CallIdentity {
         ...this.#legacy?.ofBusinessKey(key),
       },
       fingerprint: current(this.#data),
-      equivalentFingerprints: () => this.#equivalents(current, !owner && !hashes),
+      equivalentFingerprints: () =>
+        this.#withThoseOf08(this.#equivalents(current, !owner && !hashes), hashes),
       isBoundToCredentials: Array.isArray(owner),
     };
+  }
+
+  /** Adds the fingerprints that 0.8 accepted. They may lack the user whom a `(...args)` handler reads. */
+  *#withThoseOf08(
+    equivalents: Iterable<string | undefined>,
+    hashes: FileHashes | undefined,
+  ): Iterable<string | undefined> {
+    yield* equivalents;
+    if (!this.method.parametersIn08) return;
+    const method = { ...this.method, ...this.method.parametersIn08, parametersIn08: undefined };
+    const address = ifComparable(() =>
+      new CallIdentity(method, this.app, this.self, this.args, this.exchange).address(hashes),
+    );
+    yield address?.fingerprint;
+    yield* address?.equivalentFingerprints?.() ?? [];
   }
 
   /**

@@ -140,6 +140,8 @@ export interface IdempotentMethod extends DecoratedMethod {
    * for the header of a fencing token.
    */
   readonly requestIndex: number;
+  /** Set if Nest fills more parameters than the method declares, as with `(...args)`. 0.8 saw only the declared ones. */
+  readonly parametersIn08: Pick<IdempotentMethod, 'nestParameters' | 'requestIndex'> | undefined;
   /**
    * Whether the method's source assigns nothing and makes at most one call, up to and including its first `await`
    * statement. If so, and that call fails without starting, the method is taken to have had no effect. Decorators are
@@ -186,7 +188,8 @@ export function idempotentMethod(
     );
   }
   const parameters = source?.parameters;
-  const count = argumentCountOf(decorated, parameters?.length ?? decorated.method.length);
+  const declaredCount = parameters?.length ?? decorated.method.length;
+  const count = argumentCountOf(decorated, declaredCount);
   const nestParameters = nestParametersOf(decorated, count);
   const declared = declaredSourceOf(place);
   return {
@@ -199,6 +202,10 @@ export function idempotentMethod(
     isFromClass: declaredIn !== undefined,
     cookies: new CookieWatch(label, nestParameters.reachesResponse),
     requestIndex: count + 1,
+    parametersIn08:
+      count > declaredCount
+        ? { nestParameters: nestParametersOf(decorated, declaredCount), requestIndex: declaredCount + 1 }
+        : undefined,
     startsWithOneCall: declared !== undefined && startsWithOneCall(declared),
   };
 }
