@@ -74,6 +74,8 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   RUNNING_UNPROTECTED: "The store is unavailable, and calls with `onUnavailable: 'run'` run without a record",
   STREAM_HELD_BACK: 'An idempotent route returns a slow stream, whose chunks reach the client late',
   VALUE_TOO_DEEP: 'Arguments or results are nested more than 1,000 levels deep',
+  VERSIONS_SHARE_RECORDS:
+    "Two versions of a route have the same path, so one can replay the other's response",
   WRITE_BYPASSED_TRANSACTION: "A write did not use the call's transaction, so a retry would repeat it",
   WRITE_IN_OLDER_TRANSACTION:
     'A transactional call may write in an outer transaction, whose rollback keeps the record',

@@ -201,7 +201,7 @@ class Events {
 describe.each(['Express', 'Fastify'] as const)('at boot on %s, @Idempotent()', (adapter) => {
   it.each<[string, Type, RegExp]>([
     ['@Res()', WithResponse, /WithResponse\.run: .*passthrough: true/],
-    ['@Next()', WithNext, /WithNext\.run: .*Return it/],
+    ['@Next()', WithNext, /WithNext\.run: .*Return the body.*@Redirect/],
     ['@Sse()', Events, /Events\.run: a stream of events/],
   ])('is rejected with %s, each time', async (_what, controller, why) => {
     for (let turn = 0; turn < 2; turn += 1)

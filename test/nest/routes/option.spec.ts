@@ -194,6 +194,14 @@ describe('idempotentRoutes', () => {
     await expect(apps.start([], { options: options as never })).rejects.toThrow(message);
   });
 
+  it('names all misplaced options of a factory at once', async () => {
+    const useFactory = () => ({ store: 'memory:', idempotentRoutes: true, httpExceptions: true });
+    const imports = [DistributedLockModule.forRootAsync({ useFactory })];
+    await expect(Test.createTestingModule({ imports }).compile()).rejects.toThrow(
+      'forRootAsync({ idempotentRoutes, httpExceptions, useFactory })',
+    );
+  });
+
   it.each(['idempotentRoutes', 'httpExceptions'])('fails the boot if a factory returns %s', async (name) => {
     const imports = [DistributedLockModule.forRootAsync({ useFactory: () => ({ [name]: true }) })];
     await expect(Test.createTestingModule({ imports }).compile()).rejects.toThrow(

@@ -140,7 +140,8 @@ export interface StaticLockOptions {
   readonly convertErrors?: boolean;
   /**
    * Whether your own exception filters send the HTTP responses for all errors of this library. They get an
-   * `HttpException` with our status and `code`, and `Retry-After` is already set. Default false.
+   * `HttpException` with our status and `code`, and `Retry-After` is already set. In `forRootAsync()`, it goes beside
+   * `useFactory`. Default false.
    *
    * An error tracker that ignores every `HttpException` then misses an outage of the store, which is still logged. If
    * none of your filters catches the exception, the response is the same as without this option. It overrides
@@ -149,7 +150,7 @@ export interface StaticLockOptions {
   readonly httpExceptions?: boolean;
   /**
    * Makes each POST, PUT, PATCH and DELETE route idempotent for requests that have an `Idempotency-Key` header. Exempt a
-   * route or a controller with `@SkipIdempotency()`. Default false.
+   * route or a controller with `@SkipIdempotency()`. In `forRootAsync()`, it goes beside `useFactory`. Default false.
    *
    * Anonymous callers, uploads that the library cannot read, and handlers with `@Res()` or `@Sse()` run unprotected, and
    * log `CLIENT_KEY_IGNORED` once. A route with an `@Idempotent` takes no options from here. `@All()` routes and GraphQL
@@ -259,11 +260,13 @@ export function checkFactoryOptions(
   made: (DistributedLockOptions & StaticLockOptions) | undefined,
   beside: StaticLockOptions,
 ): DistributedLockOptions {
-  for (const name of ['idempotentRoutes', 'httpExceptions'] as const)
-    if (made?.[name] !== undefined && made[name] !== beside[name])
-      throw invalidOption(
-        `${name} cannot come from a factory. Write it one level higher: forRootAsync({ ${name}: true, useFactory })`,
-      );
+  const misplaced = (['idempotentRoutes', 'httpExceptions'] as const).filter(
+    (name) => made?.[name] !== undefined && made[name] !== beside[name],
+  );
+  if (misplaced.length > 0)
+    throw invalidOption(
+      `${misplaced.join(' and ')} cannot come from a factory. Write forRootAsync({ ${misplaced.join(', ')}, useFactory })`,
+    );
   return checkOptions(made);
 }
 

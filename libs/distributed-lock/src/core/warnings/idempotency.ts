@@ -21,7 +21,8 @@ export const IDEMPOTENCY_WARNINGS = {
       'runs it again from the start.',
     fix:
       'If it only reads and calls locked or idempotent methods, one after another, set @Idempotent({ onlyDelegates: true }): a busy lock then ' +
-      'gives 423, unless another of those calls has started. If it has effects of its own, set onlyDelegates: false.',
+      'gives 423, unless another of those calls has started. If it has effects of its own, set onlyDelegates: false. ' +
+      'Add required: false if clients may omit the key.',
   },
   CALLER_MISSING: {
     message: ({ routes }: Values<'routes'>) =>
@@ -125,7 +126,9 @@ export const IDEMPOTENCY_WARNINGS = {
   },
   ROUTE_NOT_IDEMPOTENT: {
     message: ({ method }: Values<'method'>) => `${method} is not idempotent: it sends its own response.`,
-    fix: 'Return it, and use @Res({ passthrough: true }). If it is safe to run again, write @SkipIdempotency() on it.',
+    fix:
+      'Return the body. Use @Res({ passthrough: true }) only for headers and status, and @Redirect() for a redirect. ' +
+      'If the route is safe to run again, write @SkipIdempotency() on it.',
   },
   STREAM_HELD_BACK: {
     message: ({ method }: Values<'method'>) =>
@@ -147,6 +150,14 @@ export const IDEMPOTENCY_WARNINGS = {
       'rejected and results are not stored.',
     fix: 'Flatten the value.',
     process: { type: 'LockLimit', code: 'LOCK_CONFIG_INVALID' },
+  },
+  VERSIONS_SHARE_RECORDS: {
+    message: ({ methods, route }: Values<'methods' | 'route'>) =>
+      `${methods} are versions of ${route}, and share their records. A user who sends the same key and data to two ` +
+      'versions gets the first response twice.',
+    fix:
+      'If each version must run, give each newer handler its own name: @Idempotent({ name }), with required: false if clients ' +
+      'may omit the key. Retries of its requests from before that change run again.',
   },
   WRITE_BYPASSED_TRANSACTION: {
     message: ({ operation }: Values<'operation'>) =>

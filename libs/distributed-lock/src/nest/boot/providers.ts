@@ -2,7 +2,7 @@
 // registers this provider.
 
 import { Inject, Injectable, Optional, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
-import { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
+import { ApplicationConfig, ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
 import {
   contextWasKept,
@@ -25,7 +25,7 @@ import { warnOfLateClasses } from '../diagnostics/late-classes.js';
 import { missedPlaceholdersOf } from '../diagnostics/likely-mistakes.js';
 import { rejectNestedCalls } from '../diagnostics/nested-calls.js';
 import { queuedFunctions } from '../diagnostics/queued-functions.js';
-import { sharedBetweenHosts, sharedRecords } from '../diagnostics/shared-records.js';
+import { sharedBetweenHosts, sharedBetweenVersions, sharedRecords } from '../diagnostics/shared-records.js';
 import { httpExceptionClasses } from '../framework/http-exceptions.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { assignStoredNames } from './stored-names.js';
@@ -78,6 +78,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     @Inject(LockService) locks: LockService,
     @Inject(ExternalContextCreator) contexts: ExternalContextCreator,
     @Inject(STRICTNESS) private readonly strict: Strictness,
+    @Inject(ApplicationConfig) private readonly config: ApplicationConfig,
     @Optional() @Inject(IdempotentRoutes) private readonly routes?: IdempotentRoutes,
   ) {
     wrapHandlers(contexts);
@@ -194,9 +195,11 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
 
   #idempotentMistakes(): readonly Warning[] {
     const methods = [...this.#checked].flatMap((owner) => decoratedMethodsOf(owner)).filter(isIdempotent);
+    const withRoutes = [...methods, ...(this.routes?.methods ?? [])];
     return [
       ...sharedRecords(methods, idempotencyOf(this.locks)),
-      ...(this.locks.hasTenants ? [] : sharedBetweenHosts([...methods, ...(this.routes?.methods ?? [])])),
+      ...(this.locks.hasTenants ? [] : sharedBetweenHosts(withRoutes)),
+      ...sharedBetweenVersions(withRoutes, this.modules, this.config.getVersioning()),
       ...unstorableParameters(methods),
     ];
   }

@@ -146,8 +146,8 @@ function checkHttpHandler(method: IdempotentMethod, app: AppIdempotency): void {
   if (sendsEvents(method)) reject('a stream of events cannot be stored and replayed. Remove @Idempotent.');
   if (sendsOwnResponse(method)) {
     reject(
-      'a handler with @Res() or @Next() sends its response itself, so there is none to store. Return it, and write ' +
-        '@Res({ passthrough: true }) for headers and status.',
+      'a handler with @Res() or @Next() sends its response itself, so there is none to store. Return the body. Use ' +
+        '@Res({ passthrough: true }) only for headers and status, and @Redirect() for a redirect.',
     );
   }
   // Global guards do not count, because a throttler is a guard too. Behind those, a request with an unknown sender is

@@ -1,10 +1,20 @@
-// Finds idempotent methods whose records can be shared by mistake: between two methods, users or hosts.
+// Finds idempotent methods whose records can be shared by mistake: between two methods, users, hosts or versions.
 // `DecoratedProviders` calls it at boot and for the audit.
 
+import { VersioningType, type VersioningOptions } from '@nestjs/common';
+import type { ModulesContainer } from '@nestjs/core';
+
 import { warningOf, type Warning } from '../../core/index.js';
-import { hostParametersOf, isGraphQlMethod, isHttpHandler } from '../framework/nest-internals.js';
+import {
+  hostParametersOf,
+  isGraphQlMethod,
+  isHttpHandler,
+  routesOf,
+  versionOf,
+} from '../framework/nest-internals.js';
 import { type AppIdempotency, hasCaller } from '../methods/app-services.js';
-import { readMethodSource } from '../methods/method-source.js';
+import { methodsOf, readMethodSource } from '../methods/method-source.js';
+import { labelOf } from '../methods/wrap-method.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 
 export function sharedRecords(
@@ -50,6 +60,34 @@ function missingCallers(methods: readonly IdempotentMethod[]): readonly Warning[
     .filter(({ keyOf, options }) => !keyOf && options.caller === undefined)
     .map(({ label }) => label);
   return routes.length > 0 ? [warningOf('CALLER_MISSING', { routes: routes.join(', ') })] : [];
+}
+
+/** A record's id has the path of its route, and so includes only a URI version. */
+export function sharedBetweenVersions(
+  methods: readonly IdempotentMethod[],
+  modules: ModulesContainer,
+  versioning: VersioningOptions | undefined,
+): readonly Warning[] {
+  if (!versioning || versioning.type === VersioningType.URI) return [];
+  const namedByRoute = methods.filter(({ keyOf, options }) => !keyOf && options.name === undefined);
+  const labelsByRouteAndVersion = new Map<string, Map<unknown, string>>();
+  for (const { metatype } of [...modules.values()].flatMap(({ controllers }) => [...controllers.values()])) {
+    if (!metatype?.prototype) continue;
+    const prototype = metatype.prototype as object;
+    for (const place of methodsOf(prototype)) {
+      if (!namedByRoute.some(({ owner, name }) => owner === place.owner && name === place.name)) continue;
+      for (const route of routesOf(metatype, place)) {
+        const labels = labelsByRouteAndVersion.get(route) ?? new Map<unknown, string>();
+        labels.set(versionOf(metatype, place), labelOf(prototype, place.name));
+        labelsByRouteAndVersion.set(route, labels);
+      }
+    }
+  }
+  return [...labelsByRouteAndVersion]
+    .filter(([, labels]) => labels.size > 1)
+    .map(([route, labels]) =>
+      warningOf('VERSIONS_SHARE_RECORDS', { route, methods: [...labels.values()].join(' and ') }),
+    );
 }
 
 /** For an application without `tenant`. The host is part of neither a record's id nor its fingerprint. */

@@ -12,6 +12,8 @@ import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 const HTTP_PATH = 'path';
 /** The HTTP method of a route, as a `RequestMethod`. */
 const HTTP_METHOD = 'method';
+/** `@Version()`, or the option `version` of `@Controller()`. */
+const VERSION = '__version__';
 /** `@HttpCode()` */
 const HTTP_CODE = '__httpCode__';
 /** `@Sse()` */
@@ -106,6 +108,21 @@ export function isHttpHandler(place: Place): boolean {
 export function changesData(place: Place): boolean {
   const { POST, PUT, PATCH, DELETE } = RequestMethod;
   return [POST, PUT, PATCH, DELETE].includes(metadataAt(place, HTTP_METHOD) as RequestMethod);
+}
+
+/** The HTTP method and path of each route of a handler in this controller, without global and module prefixes. */
+export function routesOf(controller: object, place: Place): string[] {
+  const listOf = (paths: unknown): string[] => [paths ?? []].flat() as string[];
+  const verb = RequestMethod[metadataAt(place, HTTP_METHOD) as RequestMethod];
+  return listOf(Reflect.getMetadata(HTTP_PATH, controller)).flatMap((prefix) =>
+    listOf(metadataAt(place, HTTP_PATH)).map(
+      (path) => `${verb} /${`${prefix}/${path}`.split('/').filter(Boolean).join('/')}`,
+    ),
+  );
+}
+
+export function versionOf(controller: object, place: Place): unknown {
+  return metadataAt(place, VERSION) ?? Reflect.getMetadata(VERSION, controller);
 }
 
 /** The status that Nest sends when the route returns. */

@@ -29,7 +29,7 @@ export function SkipIdempotency(): MethodDecorator & ClassDecorator;
 export function SkipIdempotency(...given: unknown[]): MethodDecorator & ClassDecorator {
   if (given.length > 0)
     throw new LockConfigInvalidError(
-      '@SkipIdempotency() takes no argument. To protect one route of an exempt controller, write @Idempotent() on it.',
+      '@SkipIdempotency() takes no argument. To protect one route of an exempt controller, write @Idempotent({ required: false }) on it.',
     );
   return (target: object, name?: string | symbol): void => {
     const prototype = name === undefined ? (target as { readonly prototype: object }).prototype : target;

@@ -31,7 +31,8 @@ interface Obstacle {
 
 const OWN_RESPONSE: Obstacle = {
   reason: 'the handler sends its own response',
-  advice: 'return the response, and use @Res({ passthrough: true })',
+  advice:
+    'return the body. Use @Res({ passthrough: true }) only for headers and status, and @Redirect() for a redirect',
 };
 const STREAM: Obstacle = { reason: 'the handler returns a stream', advice: 'return a promise of one value' };
 const ANONYMOUS: Obstacle = {

@@ -124,7 +124,7 @@ export function nameByFunction(
     `The caller function in ${place}, called for ${method.label},`,
     "It gets the request if the client sends the key, and otherwise the method's arguments. If it reads request.user, " +
       'a guard must set that first. On a login, write @SkipIdempotency() in place of @Idempotent. ' +
-      "On a public route, write @Idempotent({ caller: 'anybody' }). Without authentication, write " +
+      `${PUBLIC_ROUTE_ADVICE} Without authentication, write ` +
       "forRoot({ idempotency: { caller: 'anybody' } }).",
   ]);
   const name = nameFromResult(result);
@@ -143,7 +143,7 @@ function describeWithFix(result: unknown): string {
     return (
       `${result === '' ? 'an empty string' : String(result)}. Return the id from a field that your guard sets, such as sub ` +
       'in a JWT, and let the guard reject requests without it. On a login, write @SkipIdempotency() in place of ' +
-      "@Idempotent. On a public route, write @Idempotent({ caller: 'anybody' })."
+      `@Idempotent. ${PUBLIC_ROUTE_ADVICE}`
     );
   return `${typeof result === 'object' ? 'an object' : `a ${typeof result}`}. Return the id as a string or a number.`;
 }
@@ -169,6 +169,10 @@ function nameFrom(value: unknown): string | undefined {
   return Number.isFinite(value) ? String(value) : undefined;
 }
 
+const PUBLIC_ROUTE_ADVICE =
+  "On a public route, write @Idempotent({ caller: 'anybody' }), with required: false if clients may omit the key.";
+
 export const CALLER_ADVICE =
   '@Idempotent({ caller: (request) => request.user.id }), or the same in ' +
-  "forRoot({ idempotency: { caller } }). If all callers may see every response, write caller: 'anybody'.";
+  "forRoot({ idempotency: { caller } }). If all callers may see every response, write caller: 'anybody'. " +
+  'A new decorator needs required: false if clients may omit the key.';
