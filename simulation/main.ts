@@ -42,7 +42,8 @@ if (
   process.exit(2);
 }
 
-if (values.jobs !== undefined) process.exit((await printTickStories(seed, Number(values.jobs))) ? 0 : 1);
+if (values.jobs !== undefined)
+  process.exit((await printTickStories(seed, Number(values.jobs), console.log)) ? 0 : 1);
 
 const isRedis = values.store === 'redis';
 const world = isRedis ? await loadRedisWorld() : loadWorld(await bundleWorld());

@@ -63,7 +63,7 @@ function billingOf(story: TickStory, outside: Outside): Type {
 
     @Scheduled
     @Locked('billing', story.lock)
-    @(Reflect.metadata('design:paramtypes', [Date, Object]) as MethodDecorator)
+    @Reflect.metadata('design:paramtypes', [Date, Object])
     async run(plannedAt: Date, @CurrentLease() lease: Lease): Promise<void> {
       const tickMs = plannedAt.getTime();
       if (!billingTicksOf(story).includes(tickMs)) return;

@@ -30,19 +30,23 @@ export async function exploreTicks(
 }
 
 /** Prints the timeline of the first story that violates an invariant. Returns true if there is none. */
-export async function printTickStories(firstSeed: number, stories: number): Promise<boolean> {
+export async function printTickStories(
+  firstSeed: number,
+  stories: number,
+  print: (text: string) => void,
+): Promise<boolean> {
   const time = new VirtualTime();
   const releases = [await loadRelease(time)] as const;
   const { broken, completedCalls, resumedTicks } = await exploreTicks(time, releases, firstSeed, stories);
   const [seed] = Object.values(broken).flat();
   if (seed !== undefined) {
     const story = tickStoryOf(seed);
-    console.log([JSON.stringify(story), ...(await play(time, releases, story)).timeline].join('\n'));
+    print([JSON.stringify(story), ...(await play(time, releases, story)).timeline].join('\n'));
   }
-  console.log(
+  print(
     `${stories} stories from seed ${firstSeed}, ${completedCalls} completed calls, ${resumedTicks} resumed ticks.`,
   );
   for (const [invariant, seeds] of Object.entries(broken))
-    console.log(`Violated: ${invariant}. Seeds: ${seeds.join(', ')}`);
+    print(`Violated: ${invariant}. Seeds: ${seeds.join(', ')}`);
   return seed === undefined;
 }

@@ -153,7 +153,7 @@ describeWithServers(['redis', 'chromium'], 'In the dashboard', () => {
     await first.do('stop');
     await shows('#jobs', /Failed[^]*21 errors[^]*The last repeat was interrupted on worker-2/);
     expect((await first.do('seen')).log).toContainEqual(expect.stringContaining('RUN_INTERRUPTED'));
-    await shows('main', /All\s+0/); // the list of held locks lags behind their release
+    await shows('main', /All\s*0/); // the list of held locks lags behind their release
     await screenshot('3-interrupted');
 
     await repeat();

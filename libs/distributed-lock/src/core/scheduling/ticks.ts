@@ -378,7 +378,7 @@ class TickRun {
     const { tick } = this;
     const { hasThrown } = this.#body;
     const hasOwnText = run.error !== undefined && !this.#isAbortByShutdown(run.error);
-    const error = hasOwnText ? run.error : new Error(STOPPED_BY_SHUTDOWN);
+    const error = hasOwnText ? (run.error as Error) : new Error(STOPPED_BY_SHUTDOWN);
     this.#reportInterruption(error);
     if (hasThrown && ranAlone(leases, records)) await this.#restoreProof?.().catch(() => undefined); // the next repeat then asks
     await tick.log?.addRun({ ...run, error });
