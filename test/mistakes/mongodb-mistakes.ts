@@ -1,5 +1,3 @@
-import type { PlantedMistake } from './mistakes.js';
-
 const steps = (test: string) => ({ spec: 'test/stores/mongodb/steps.spec.ts', on: 'mongodb', test });
 const besideSql = (test: string) => ({
   spec: 'test/stores/mongodb/beside-sql.spec.ts',
@@ -7,7 +5,7 @@ const besideSql = (test: string) => ({
   test,
 });
 
-export const MONGODB_MISTAKES: readonly PlantedMistake[] = [
+export const MONGODB_MISTAKES = [
   {
     name: 'MongoDB pins the fence of any owner',
     file: 'stores/mongodb/fence-documents.ts',

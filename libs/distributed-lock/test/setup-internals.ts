@@ -3,3 +3,4 @@
 export { OLDEST_PEERS } from '../src/addresses/index.js';
 export { logWarningsWith } from '../src/core/index.js';
 export { SignatureRows } from '../src/sql/fence/signature-rows.js';
+export { isServerAway } from '../src/core/index.js';

@@ -3,8 +3,7 @@ import { storesAt } from 'nestjs-distributed-lock';
 import { inspectRedis, redisStore } from 'nestjs-distributed-lock/redis';
 
 import { run } from '../../../libs/distributed-lock/src/cli/run.js';
-import { isServerAway } from '../../../libs/distributed-lock/src/core/store/connection-errors.js';
-import { logWarningsWith } from '../../../libs/distributed-lock/src/core/warnings/index.js';
+import { isServerAway, logWarningsWith } from '../../../libs/distributed-lock/test/setup-internals.js';
 import { Opened } from '../../support/opened.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
 

@@ -11,16 +11,7 @@ export {
   unsafeWrite,
 } from './errors.js';
 export { driverCode } from './driver-code.js';
-export type { FenceRow, PinOwner } from './fence/owner.js';
-export {
-  isNewestToken,
-  ownerRejection,
-  requireFromThePast,
-  staleTokenError,
-  voidTransaction,
-} from './fence/rejections.js';
-export { staleWriteEvent } from './fence/stale-write-event.js';
-export { TenantKeys } from './fence/tenant-keys.js';
+export * from './fence/index.js';
 export { collectUntracked, markTracked } from './handles/index.js';
 export type { Effect, SavepointCommand } from './statement.js';
 export { IdempotentCall, tieRecords } from './idempotent-call.js';

@@ -1,0 +1,10 @@
+export type { FenceRow, PinOwner } from './owner.js';
+export {
+  isNewestToken,
+  ownerRejection,
+  requireFromThePast,
+  staleTokenError,
+  voidTransaction,
+} from './rejections.js';
+export { staleWriteEvent } from './stale-write-event.js';
+export { TenantKeys } from './tenant-keys.js';
