@@ -8,6 +8,7 @@ export const ALWAYS = [
   'test/newest',
   'test/orm',
   'test/packaging/nest-versions.full.spec.ts',
+  'test/packaging/nest-versions.routes.full.spec.ts',
   'test/packaging/tracing-agents.full.spec.ts',
   'test/stores/mongodb',
   'test/typeorm/typeorm-0.3.full.spec.ts',

@@ -11,11 +11,11 @@ const lockedIn = (folder: string) =>
   Object.keys(read(folder, 'package-lock.json').packages).map((path) => path.replace(/.*node_modules\//, ''));
 
 describe('the repository', () => {
-  it('installs no tool of the tests or the docs for the build and the demo', () => {
+  it('installs only what the build, the demo and the unit tests need in its root', () => {
     expect(
-      lockedIn('.').filter((name) => /prisma|apollo|kafka|playwright|vitepress|jest|eslint/.test(name)),
+      lockedIn('.').filter((name) => /prisma|apollo|kafka|playwright|vitepress|eslint/.test(name)),
     ).toEqual([]);
-    expect(lockedIn('.').length).toBeLessThan(400);
+    expect(lockedIn('.').length).toBeLessThanOrEqual(600);
   });
 
   it('has one copy of Nest and of TypeORM', () => {

@@ -114,16 +114,16 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
     expect(charges('2')).toHaveLength(1);
   });
 
-  it('fails a known message with other data, and a job that does not declare its payload', async () => {
+  it('fails a known message with other data, with and without a fingerprint function', async () => {
     work();
     await resultOf(await add('4'));
     await expect(resultOf(await add('4', {}, 6))).rejects.toThrow(/used before for another request/);
-    await expect(resultOf(await add('5', {}, 5, 'hasty'))).rejects.toThrow(
-      /fingerprint: \(job\) => job\.data/,
-    );
+    await resultOf(await add('5', {}, 5, 'hasty'));
+    await expect(resultOf(await add('5', {}, 6, 'hasty'))).rejects.toThrow(/used before for another request/);
     expect(await queue.getFailedCount()).toBe(2);
     expect(charges('4')).toHaveLength(1);
-    expect(news.filter(({ type }) => type === 'begun')).toHaveLength(1);
+    expect(charges('5')).toHaveLength(1);
+    expect(news.filter(({ type }) => type === 'begun')).toHaveLength(2);
   });
 
   it('runs a job that failed once more, as its second attempt', async () => {
