@@ -240,7 +240,8 @@ export interface IdempotencyModuleOptions {
   readonly enterTenant?: (tenant: string, run: () => unknown) => unknown;
   /**
    * Whether a call also looks for its record under an older id: that of an earlier release of this library, or that
-   * from before you set `caller`. `false` saves some calls a round trip. Default true.
+   * from before you set `caller`. `false` saves some calls a round trip, but a retry of such a record runs again.
+   * Default true.
    *
    * - In a new application, set `false`.
    * - In an existing one, set `false` only when the older records have expired, and their unfinished calls have ended.
