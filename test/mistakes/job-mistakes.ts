@@ -150,4 +150,12 @@ export const JOB_MISTAKES = [
     write: 'if (false) await',
     test: 'a stale holder marks it',
   },
+  {
+    name: 'a crash lists a successful takeover as failed',
+    ...UNFINISHED,
+    file: 'core/scheduling/ticks.ts',
+    instead: 'const isOnlyRun = this.#isFirstRun &&',
+    write: 'const isOnlyRun =',
+    test: 'a takeover that exits',
+  },
 ];

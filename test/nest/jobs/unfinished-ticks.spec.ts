@@ -27,11 +27,13 @@ const CALL_MS = 3_000;
 let bills: string[];
 let caught: string[];
 let failing: string[];
+let hasCalls: boolean;
+let stopAtEnd: () => Promise<unknown>;
 
 leaveToMatrix();
 useJobCluster();
 beforeEach(() => {
-  [bills, caught, failing] = [[], [], []];
+  [bills, caught, failing, hasCalls] = [[], [], [], true];
 });
 
 /** The loop of the manual. */
@@ -42,6 +44,7 @@ class Billing {
   @Locked('billing')
   async run() {
     if (failing.includes('start')) await fail();
+    if (!hasCalls) return;
     const errors: unknown[] = [];
     for (const id of CUSTOMERS) {
       this.locks.shutdownSignal.throwIfAborted();
@@ -52,6 +55,7 @@ class Billing {
         errors.push(error);
       }
     }
+    if (failing.includes('end')) await stopAtEnd();
     if (errors.length > 0) throw new AggregateError(errors);
   }
 
@@ -80,6 +84,7 @@ describe('a tick that has lost its lock', () => {
     const app = await cluster.boot(report(DAILY, { work }));
     await advance(2 * MINUTE);
     expect(await historyOf(app)).toEqual({ runs: ['succeeded', 'interrupted'], unresolved: [] });
+    expect(cluster.logged('RUN_INTERRUPTED')).toEqual([expect.stringContaining('ttlMs')]);
   });
 
   it('is listed if that recovery loses its lock too', async () => {
@@ -155,6 +160,37 @@ it('a failure is listed if the store fails between done and the result', async (
   expect(await lastState(await cluster.restartAt('03-02T05:55', report(DAILY)))).toBe('failed');
 });
 
+it.each([1, 2])('a takeover that exits after %i writes of its success does not run again', async (writes) => {
+  await cluster.mark('report (report)', 'due');
+  await cluster.mark('report (report)', 'begun');
+  const tryAcquire = cluster.store.tryAcquire.bind(cluster.store);
+  let left = Infinity;
+  const outage = jest
+    .spyOn(cluster.store, 'tryAcquire')
+    .mockImplementation((claim, ms) => ((left -= 1) < 0 ? fail() : tryAcquire(claim, ms)));
+  await cluster.boot(report(DAILY, { work: () => (left = writes) }));
+  await advance(15_000);
+  await cluster.stop();
+  await advance(MINUTE);
+  outage.mockRestore();
+  const app = await cluster.restartAt('03-01T06:05', report(DAILY));
+  await expect(settled(app.jobs.repeat('report', TICK))).rejects.toThrow('has succeeded');
+  expect([await lastState(app), cluster.runs.length]).toEqual(['done', 1]);
+});
+
+it.each([
+  [100, 'LOCK_CONFIG_INVALID'],
+  [MINUTE, 'LOCK_TIMEOUT'],
+])('the loser of two repeats of %i ms gets %s, and logs no error', async (ms, code) => {
+  const work = () => (cluster.runs.length === 1 ? fail() : sleep(ms));
+  const { jobs } = await cluster.boot(report(DAILY, { work }));
+  await advance(MINUTE);
+  cluster.log.length = 0;
+  const results = await settled(Promise.allSettled([1, 2].map(() => jobs.repeat('report', TICK))));
+  expect(results).toMatchObject([{ status: 'fulfilled' }, { reason: { code } }]);
+  expect([cluster.runs.length, cluster.log.filter((line) => line.includes('Error'))]).toEqual([2, []]);
+});
+
 it('a success is stored after an outage of ten minutes', async () => {
   const work = () => {
     const outage = (['renew', 'tryAcquire'] as const).map((name) =>
@@ -180,6 +216,7 @@ describe('at a deploy', () => {
       expect([bills, caught]).toEqual([CUSTOMERS, []]);
       expect(await historyOf(app, 'billing')).toEqual({ runs: ['succeeded', 'interrupted'], unresolved: [] });
       expect(old.get(LockService).shutdownSignal.aborted).toBe(true);
+      expect(cluster.logged('RUN_INTERRUPTED')).toEqual([expect.not.stringContaining('ttlMs')]);
     },
   );
 
@@ -254,6 +291,33 @@ describe('a late repeat of a tick that another release may have run', () => {
       .spyOn(cluster.records, 'read')
       .mockImplementation(async (...args) => ({ ...(await read(...args))!, expiresInMs: HOUR }));
     await expect(settled(jobs.repeat('billing', TICK))).rejects.toThrow(/"bill:a@.*confirmed: true/);
+  });
+
+  it('does not ask if the job no longer makes perTick calls', async () => {
+    await cluster.boot(Billing);
+    await advance(MINUTE);
+    hasCalls = false;
+    await cluster.restartAt('03-02T09:00', Billing);
+    await cluster.restartAt('03-03T05:59:58', Billing);
+    const { jobs } = await cluster.restartAt('03-03T09:00', Billing);
+    await settled(jobs.repeat('billing', utc('03-02T06:00')));
+    expect((await jobs.history('billing')).unresolvedTicks).toEqual([]);
+  });
+
+  it.each([
+    ['has noted its end', () => loseLocks().then(fail)],
+    ['has left no result', () => sleep(10 * DAY)],
+  ])('does not ask if an interrupted run has all its records, and %s', async (_, stop) => {
+    [failing, stopAtEnd] = [['end'], stop];
+    await cluster.boot(Billing);
+    await advance(3 * MINUTE);
+    await cluster.mark(`billing (${DAILY})`, 'missed', 8 * DAY);
+    failing = [];
+    await cluster.restartAt('03-02T05:59:58', Billing);
+    await advance(MINUTE);
+    const { jobs } = await cluster.restartAt('03-02T09:00', Billing);
+    await settled(jobs.repeat('billing', TICK));
+    expect([bills, caught]).toEqual([[...CUSTOMERS, ...CUSTOMERS], []]);
   });
 
   it('asks before the job starts, if its run has left no records', async () => {

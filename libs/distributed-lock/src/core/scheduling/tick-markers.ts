@@ -218,6 +218,10 @@ export class TickMarkers {
     return this.#has(this.#key, 'begun');
   }
 
+  hasSucceeded(): Promise<boolean> {
+    return this.#has(this.#key, 'succeeded');
+  }
+
   /** Makes `done` without a success count as a failure, so that a fault before the result hides nothing. */
   async markFailing(): Promise<void> {
     await this.#set(this.#key, 'failing', this.historyMs);
@@ -325,15 +329,15 @@ export class TickMarkers {
 
   async #readState(): Promise<TickState> {
     if (!(await this.isLocked())) return this.recordedState();
-    return (await this.#has(this.#key, 'succeeded')) ? 'done' : 'running';
+    return (await this.hasSucceeded()) ? 'done' : 'running';
   }
 
   /**
    * Derives the tick's state from its markers, assuming that nobody is running it. The `succeeded` marker overrides all others.
-   * It is written last, so it also expires last.
+   * It is written after those of earlier runs, so it outlasts them.
    */
   async recordedState(): Promise<TickState> {
-    if (await this.#has(this.#key, 'succeeded')) return 'done';
+    if (await this.hasSucceeded()) return 'done';
     if ((await this.#has(this.#key, 'failed')) || (await this.#has(this.#key, 'failed kept')))
       return 'failed';
     if ((await this.state()) !== 'open') return this.#stateWithoutResult();

@@ -133,7 +133,8 @@ export async function findUnfinishedTicks<T extends Tick>(
     if (!markers.areRetained || passed >= MAX_PASSED || unfinished.length >= MAX_QUEUED) break;
     if (!(await markers.isDue()) || (await markers.state()) !== 'open') passed += 1;
     else if (markers.mayStartLate) unfinished.unshift(tick);
-    else if (!(await markers.isLocked())) reportMissed(locks, tick, 'expired');
+    else if (!(await markers.isLocked()) && !(await markers.hasSucceeded()))
+      reportMissed(locks, tick, 'expired');
   }
   return unfinished;
 }
@@ -263,7 +264,13 @@ class TickRun {
     if (state === 'done-as-renamed')
       reportTick(locks, tick, { type: 'tick-shared', plannedAt: tick.plannedAt });
     if (state !== 'open' && tick.origin === 'timer') await failureOf(this.#markers.keepIfEnded());
-    if (state !== 'open' || this.#closing.aborted) return false;
+    if (state !== 'open') return false;
+    if (await this.#retryCommand(leases, () => this.#markers.hasSucceeded())) {
+      // Its replica has exited before `done`, which is the only marker that stops earlier releases.
+      await this.#retryCommand(leases, () => this.#markers.markDone(undefined));
+      return false;
+    }
+    if (this.#closing.aborted) return false;
     if (tick.newer && (await this.#retryCommand(leases, () => this.#markers.isCatchUp()))) {
       if (await this.#dropIfSuperseded(leases)) return false;
       this.#body.isSuperseded = () => this.#dropIfSuperseded(leases);
@@ -420,7 +427,12 @@ class TickRun {
   /** A success stays true after the tick's lock is lost, so it is sent for longer. A standby may still start first. */
   async #markSucceeded(leases: readonly Lease[]): Promise<void> {
     const { clock } = this.locks;
-    const mark = (): Promise<void> => this.#markers.markDone('succeeded');
+    const mark = async (): Promise<void> => {
+      // A takeover may have written `failing`. A crash just after `done` would then list this success as a failure.
+      const isOnlyRun = this.#isFirstRun && leases.every(({ state }) => isLive(state));
+      if (!isOnlyRun) await this.#markers.markResult('succeeded');
+      await this.#markers.markDone(isOnlyRun ? 'succeeded' : undefined);
+    };
     let failure = await failureOf(this.#retryCommand(leases, mark));
     const untilMs = clock.monotonicMs() + this.#markers.retentionMs * LATE_SHARE;
     for (const backoff = new Backoff(COMMAND_RETRIES); failure; failure = await failureOf(mark())) {

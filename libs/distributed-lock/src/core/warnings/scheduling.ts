@@ -97,7 +97,7 @@ export const SCHEDULING_WARNINGS = {
   RUN_INTERRUPTED: {
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
       `The run of "${job}" planned for ${plannedAt} was interrupted.${reason}`,
-    fix: 'If the tick stays unresolved, repeat it. If the job blocks the event loop, set ttlMs to at least twice its longest block.',
+    fix: 'If the tick stays unresolved, repeat it.',
   },
   RUN_MISSED: {
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>

@@ -4,6 +4,7 @@
 import {
   claimCatchUp,
   findUnfinishedTicks,
+  hasCode,
   LockConfigInvalidError,
   needsConfirmation,
   pause,
@@ -258,12 +259,17 @@ export class Job {
     // and other decorators may swallow the job's error.
     const runs: Promise<void>[] = [];
     await this.#compete(planned, TIMER_ARGS, { origin: 'repeat' }, (one, work) => {
+      let isAccepted = false;
       const run = repeatTick(locks, { ...one, isConfirmed: confirmed }, (held) => {
+        isAccepted = true;
         onAccepted?.();
         return work(held);
       });
       runs.push(run);
-      return run;
+      // If another run has the tick, or has resolved it, only the caller is told. The scheduler would log a failed job.
+      return run.catch((error: unknown) => {
+        if (isAccepted || !hasCode(error, 'LOCK_CONFIG_INVALID', 'LOCK_TIMEOUT')) throw error;
+      });
     });
     if (runs.length === 0)
       throw new LockConfigInvalidError(

@@ -112,14 +112,18 @@ export class RunLog implements TickLog {
   }
 
   /**
-   * The shortest `retentionMs` of the job's latest `perTick` calls. Undefined if a failed run of this tick may have left
-   * records, because those can prove that a repeat is safe.
+   * The shortest `retentionMs` of the `perTick` calls in the job's latest run. Undefined if it made none, or if a run of
+   * this tick may have left records, because those can prove that a repeat is safe.
    */
   async retentionWithoutRecords(): Promise<number | undefined> {
-    const { runs } = await this.#read();
-    const own = runs.filter(({ plannedMs }) => plannedMs === this.#plannedMs);
-    if (own.some(({ result, retentionMs }) => result === 'failed' && retentionMs !== null)) return undefined;
-    return runs.find(({ retentionMs }) => retentionMs)?.retentionMs ?? undefined;
+    const log = await this.#read();
+    const runs = log.runs.filter(({ result }) => result !== 'handled');
+    const own = runs.filter(
+      ({ plannedMs, result }) => plannedMs === this.#plannedMs && result !== 'rejected',
+    );
+    if (this.#ownTick(log)?.started || own.some(({ retentionMs }) => retentionMs !== null)) return undefined;
+    // This tick's own runs have stopped before their first call, so they do not show whether the job makes any.
+    return runs.find((run) => !own.includes(run))?.retentionMs ?? undefined;
   }
 
   async addStart(): Promise<void> {

@@ -89,7 +89,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     );
     this.sharedNames = new SharedNames(this.locks);
     this.jobs = new JobList(this.locks, modules);
-    locks.events.subscribeToRare(logTick);
+    locks.events.subscribeToRare((event) => logTick(event, locks.shutdownSignal.aborted));
   }
 
   /** @internal */
@@ -283,7 +283,9 @@ const WHY_MISSED = {
   'recovery-limit': 'Several replicas in a row stopped before they finished it.',
 } as const;
 
-function logTick(event: LockEvent): void {
+const TTL_ADVICE = ' If the job blocks the event loop, set ttlMs to at least twice its longest block.';
+
+function logTick(event: LockEvent, isShuttingDown: boolean): void {
   if (!('plannedAt' in event)) return;
   const run = { job: event.key, plannedAt: event.plannedAt.toISOString() };
   const cause = 'cause' in event && event.cause instanceof Error ? ` ${event.cause.message}` : '';
@@ -300,7 +302,8 @@ function logTick(event: LockEvent): void {
   else if (event.type === 'tick-interrupted')
     warn('RUN_INTERRUPTED', {
       ...run,
-      reason: event.cause === undefined ? '' : ` ${errorLine(event.cause)}.`,
+      reason:
+        (event.cause === undefined ? '' : ` ${errorLine(event.cause)}.`) + (isShuttingDown ? '' : TTL_ADVICE),
     });
   else warn('RUN_SHARED', run);
 }
