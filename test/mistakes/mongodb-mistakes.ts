@@ -67,6 +67,6 @@ export const MONGODB_MISTAKES = [
     file: 'idempotency/journal/call-journal.ts',
     instead: ", 'usesAuxiliary'",
     write: '',
-    ...besideSql('until its markers can be read'),
+    ...besideSql('has used MongoDB while it is silent'),
   },
 ];

@@ -22,6 +22,8 @@ import {
 } from '../../support/servers/index.js';
 import { watchWarnings } from './warnings.js';
 
+const UNAUTHORIZED = 13;
+const FAULTS = ['is silent', 'denies access'] as const;
 const crash = () => Promise.reject(new Error('crashed'));
 
 describeWithServers(
@@ -53,7 +55,18 @@ describeWithServers(
         await step('charge', {}, () => 'charged', { onUnknown: 'reject' });
         await transaction('book', write, { database });
       };
-      return { proxy, locks, calls, database, source, journal: store.journal!, pay, write, chargeAndBook };
+      const denyReads = (mode: string) =>
+        set.admin({
+          configureFailPoint: 'failCommand',
+          mode,
+          data: { failCommands: ['find'], namespace: 'app.idempotency_marker', errorCode: UNAUTHORIZED },
+        });
+      opened.atEnd(() => denyReads('off'));
+      const faults = {
+        'is silent': { begin: async () => proxy.freeze(), end: async () => proxy.thaw() },
+        'denies access': { begin: () => denyReads('alwaysOn'), end: () => denyReads('off') },
+      };
+      return { faults, locks, calls, database, source, journal: store.journal!, pay, write, chargeAndBook };
     }
 
     beforeAll(
@@ -133,10 +146,10 @@ describeWithServers(
       expect(warnings().includes('TRANSACTION_DATABASE_AMBIGUOUS')).toBe(warns);
     });
 
-    it('finishes a call on SQL during an outage of MongoDB', async () => {
-      const { proxy, pay } = await start();
+    it.each(FAULTS)('finishes a call on SQL while MongoDB %s', async (fault) => {
+      const { faults, pay } = await start();
       const book = jest.fn(() => 'booked');
-      proxy.freeze();
+      await faults[fault].begin();
       await expect(pay(({ transaction }) => transaction('book', book).then(crash))).rejects.toThrow();
       expect([await pay(({ transaction }) => transaction('book', book)), book.mock.calls.length]).toEqual([
         'booked',
@@ -144,8 +157,8 @@ describeWithServers(
       ]);
     });
 
-    it('does not rerun a call that has used MongoDB until its markers can be read', async () => {
-      const { proxy, journal, pay, write, chargeAndBook } = await start();
+    it.each(FAULTS)('does not rerun a call that has used MongoDB while it %s', async (fault) => {
+      const { faults, journal, pay, write, chargeAndBook } = await start();
       const put = jest.spyOn(journal, 'put');
       // As after a crash, the journal has only what was stored before the commit.
       await expect(
@@ -153,10 +166,10 @@ describeWithServers(
       ).rejects.toThrow();
       put.mockRestore();
       const rerun = jest.fn(chargeAndBook);
-      proxy.freeze();
+      await faults[fault].begin();
       await expect(pay(rerun)).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
       expect(rerun).not.toHaveBeenCalled();
-      proxy.thaw();
+      await faults[fault].end();
       await pay(rerun);
       expect(write).toHaveBeenCalledTimes(1);
     });

@@ -2,7 +2,6 @@
 
 import { KEEP_MARKER_MS, type StoredResult } from '../../idempotency/index.js';
 import type { DriverSession, Fields } from './driver.js';
-import { MONGO_CODES, mongoCodeOf } from './errors.js';
 import { inMs } from './expressions.js';
 import type { MongoServer } from './server.js';
 
@@ -45,12 +44,7 @@ export class MarkerDocuments {
       projection: { expiresAt: 1 },
       readConcern: { level: 'linearizable' }, // a deposed primary would miss the latest markers
     };
-    // A user without access to the collection has written no marker.
-    const markers = await this.server
-      .find<Omit<Marker, 'result'>>(MARKERS, query, TIMEOUT_MS)
-      .catch((error: Error) =>
-        mongoCodeOf(error) === MONGO_CODES.unauthorized ? [] : Promise.reject(error),
-      );
+    const markers = await this.server.find<Omit<Marker, 'result'>>(MARKERS, query, TIMEOUT_MS);
     const ids = markers.map(({ _id }) => _id);
     if (markers.some(({ expiresAt }) => expiresAt)) await this.#setExpiry(ids, null);
     return ids;
