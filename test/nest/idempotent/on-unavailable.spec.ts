@@ -179,6 +179,21 @@ describe("a method with onUnavailable: 'run'", () => {
     expect(replica.runs).toBe(1);
   });
 
+  it.each(['refused', 'silent', 'lost reply'] as const)(
+    'does not bypass a record whose result this process is still sending (%s)',
+    async (fault) => {
+      const call = () =>
+        replica.finish(replica.comments.around(async () => ((replica.faultOf = () => fault), 'done')));
+      expect((await call()).result).toBe('done');
+      expect((await call()).result).toMatchObject({ code: 'STORE_UNAVAILABLE' });
+      await add('other'); // From now on, calls skip the store.
+      expect((await call()).result).toMatchObject({ code: 'STORE_UNAVAILABLE' });
+      replica.faultOf = () => 'none';
+      expect((await call()).result).toBe('done');
+      expect(replica).toMatchObject({ runs: 2, unprotected: 1 });
+    },
+  );
+
   it.each(['before', 'after'])(
     'runs once if a nested call meets an outage that began %s its claim',
     async (when) => {

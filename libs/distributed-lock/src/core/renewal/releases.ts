@@ -127,6 +127,12 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
     return queue.served;
   }
 
+  /** Whether a pending release of `key` matches. */
+  has(store: ReleaseTarget<Request, Response>, key: string, matches: (request: Request) => boolean): boolean {
+    const queue = this.#queues.get(store)?.get(key);
+    return queue?.releases.some(({ request }) => matches(request)) ?? false;
+  }
+
   /** Waits up to `timeoutMs` for the pending releases, and resolves with those that it abandons. Never rejects. */
   async close(timeoutMs: number): Promise<readonly Request[]> {
     const allServed = (): Promise<unknown> => Promise.allSettled([...this.#pending]);

@@ -66,8 +66,8 @@ export class FailOpen {
     }
   }
 
-  #mayBypass({ local, identity }: RunOnceCall): boolean {
-    local.hasSeenRecord ||= this.running.isClaimed(identity.id);
+  #mayBypass({ local, identity, leases }: RunOnceCall): boolean {
+    local.hasSeenRecord ||= this.running.isClaimed(identity.id) || leases.isSendingResult(identity.id);
     return !local.hasSeenRecord;
   }
 

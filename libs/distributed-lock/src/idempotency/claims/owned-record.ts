@@ -288,6 +288,11 @@ export class RecordLeases {
     this.#lateClaims.noteDone(identity.id, options.retentionMs);
   }
 
+  /** Whether this process is still sending the record's result or HTTP response. Its work has then run. */
+  isSendingResult(id: string): boolean {
+    return this.#pendingEndings.has(this.#store, id, hasResult);
+  }
+
   /**
    * Resolves once the store has confirmed the outcomes that this process is still sending for the record. A new claim
    * must wait for that: if it arrived first, the work could run again.
@@ -339,6 +344,10 @@ export class RecordLeases {
         ),
     );
   }
+}
+
+function hasResult({ ending }: RecordRelease): boolean {
+  return ending.kind === 'done' || ending.kind === 'answered';
 }
 
 interface RecordLease extends LockClaim {
