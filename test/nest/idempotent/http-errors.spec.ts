@@ -161,7 +161,7 @@ describe.each(['Express', 'Fastify'] as const)('an error under a business key, o
     },
   );
 
-  it.each(['/chosen', '/payments'])(
+  it.each(['/chosen', '/payments/filtered'])(
     'causes no warning with finalErrors or a client key: %s',
     async (path) => {
       await statusAfter(new NotFoundException(), path);
