@@ -86,6 +86,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
 
   async #claimAndRun(): Promise<unknown> {
     const { method, self } = this.call;
+    if (method.counts) method.counts.calls += 1;
     const app = idempotencyFor(method, self);
     const identified = this.#exchange ? method : withJobFingerprint(method, this.#args);
     const identity = new CallIdentity(identified, app, self, this.#args, this.#exchange);

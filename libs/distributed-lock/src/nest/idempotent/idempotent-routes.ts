@@ -8,7 +8,7 @@ import { LockConfigInvalidError, readOptions, type LockService, type OptionRules
 import { changesData } from '../framework/nest-internals.js';
 import { wrapRoutes, wrapScans } from '../framework/route-patches.js';
 import { idempotencyOf } from '../methods/app-services.js';
-import { chainOf, methodsOf, readMethodSource, type MethodPlace } from '../methods/method-source.js';
+import { methodsOf, type MethodPlace } from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import {
   isIdempotent,
@@ -83,13 +83,8 @@ export class IdempotentRoutes {
   }
 }
 
-/** An override that forwards `...args` to an `@Idempotent` method counts too. It would wait for its own record. */
-function hasIdempotent(place: MethodPlace): boolean {
-  const decorated = chainOf(place.owner).find((owner) =>
-    decoratedMethodsOf(owner, place.name).some(isIdempotent),
-  );
-  if (!decorated) return false;
-  return decorated === place.owner || readMethodSource(place)?.parameters.at(-1)?.rest === true;
+function hasIdempotent({ owner, name }: MethodPlace): boolean {
+  return decoratedMethodsOf(owner, name).some(isIdempotent);
 }
 
 /** It is a module of its own, so that Nest's preview mode can describe the routes without opening a store. */

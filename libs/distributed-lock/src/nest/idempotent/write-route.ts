@@ -4,11 +4,10 @@
 import { warn, WarnOnce, type LockService } from '../../core/index.js';
 import { sendsEvents, sendsOwnResponse } from '../framework/nest-internals.js';
 import type { AroundHandler } from '../framework/route-patches.js';
-import { busyCountOf, isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { bindLocks, type AppIdempotency } from '../methods/app-services.js';
 import { enter } from '../methods/invoke.js';
-import { planOf, type BodyRunner, type MethodCall } from '../methods/method-plan.js';
-import { readMethodSource, type Method, type MethodPlace } from '../methods/method-source.js';
+import { planOf, type MethodCall } from '../methods/method-plan.js';
+import { chainOf, readMethodSource, type Method, type MethodPlace } from '../methods/method-source.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { senderOf } from '../requests/callers.js';
 import { DEFAULT_KEY_HEADER } from '../requests/client-key.js';
@@ -16,10 +15,12 @@ import { hasUnreadableUpload } from '../requests/http-payload.js';
 import type { HttpRequest } from '../requests/http-request.js';
 import {
   idempotentMethod,
+  isIdempotent,
   type IdempotentMethod,
   type IdempotentOptions,
 } from '../requests/idempotent-method.js';
 import { UnparsedBody } from '../requests/unparsed-body.js';
+import { storingEachOutcome } from './dropped-claim.js';
 import { IdempotentMethodCall } from './idempotent-call.js';
 import { streamingDecoratorOf } from './idempotent-class.js';
 
@@ -45,11 +46,17 @@ const UNREADABLE_CONTENT: Obstacle = {
   reason: 'its upload or unparsed body cannot be compared',
   advice: 'write @Idempotent({ required: false, fingerprint }), with a function that identifies the content',
 };
+const OVERRIDE: Obstacle = {
+  reason: 'it overrides an @Idempotent method, and did not call it',
+  advice:
+    'pass all arguments to super. If it never calls super, write @Idempotent({ required: false }) on it',
+};
 
 export class WriteRoute {
-  /** Undefined if no response of this route can be stored. */
+  /** Undefined if no response of this route can be stored, or if that is left to the method that it overrides. */
   readonly method: IdempotentMethod | undefined;
   readonly #obstacle: Obstacle | undefined;
+  readonly #overridden: IdempotentMethod | undefined;
   readonly #label: string;
   readonly #header: string;
   readonly #warned = new WarnOnce();
@@ -59,7 +66,8 @@ export class WriteRoute {
     const label = (this.#label = labelOf(prototype, place.name));
     this.#header = (options.header ?? DEFAULT_KEY_HEADER).toLowerCase();
     this.#obstacle = obstacleOfHandler(prototype, place);
-    if (this.#obstacle) return;
+    this.#overridden = overriddenBy(place);
+    if (this.#obstacle || this.#overridden) return;
     const method = place.method as Method;
     const decorated = { ...place, decorator: '@Idempotent', label, method, wrapper: method } as const;
     // The request follows the arguments that Nest passes, however many the method declares.
@@ -68,6 +76,7 @@ export class WriteRoute {
 
   /** @param handler what Nest would call. Under instrumentation it is not the function on the prototype */
   around(controller: object, handler: Method, locks: LockService, app: AppIdempotency): AroundHandler {
+    if (this.#overridden) return this.#aroundOverride(controller, handler, this.#overridden);
     let runOnce: ((args: unknown[]) => unknown) | undefined;
     return (args, request, response) => {
       const method = this.#protects(request as HttpRequest, app) && this.method;
@@ -77,13 +86,41 @@ export class WriteRoute {
     };
   }
 
+  /** Warns if a request with a key succeeds without a call of the overridden method. */
+  #aroundOverride(controller: object, handler: Method, { counts }: IdempotentMethod): AroundHandler {
+    return (args, request) => {
+      const callsBefore = counts?.calls;
+      const result: unknown = Reflect.apply(handler, controller, args);
+      if (!counts || counts.calls !== callsBefore || !this.#hasKey(request as HttpRequest)) return result;
+      return Promise.resolve(result).then((value) => {
+        if (counts.calls === callsBefore) this.#warnOf(OVERRIDE);
+        return value;
+      });
+    };
+  }
+
   #protects(request: HttpRequest, app: AppIdempotency): boolean {
-    if (request.headers?.[this.#header] === undefined) return false;
+    if (!this.#hasKey(request)) return false;
     const obstacle = this.#obstacle ?? obstacleOfRequest(request, app, this.#label);
-    if (obstacle && this.#warned.isFirst(obstacle))
-      warn('CLIENT_KEY_IGNORED', { method: this.#label, ...obstacle });
+    if (obstacle) this.#warnOf(obstacle);
     return !obstacle;
   }
+
+  #hasKey(request: HttpRequest): boolean {
+    return request.headers?.[this.#header] !== undefined;
+  }
+
+  #warnOf(obstacle: Obstacle): void {
+    if (this.#warned.isFirst(obstacle)) warn('CLIENT_KEY_IGNORED', { method: this.#label, ...obstacle });
+  }
+}
+
+/** The `@Idempotent` method to which the handler may forward `...args`. If both claimed, it would wait for its own record. */
+function overriddenBy(place: MethodPlace): IdempotentMethod | undefined {
+  const inherited = chainOf(place.owner)
+    .flatMap((owner) => decoratedMethodsOf(owner, place.name))
+    .find(isIdempotent);
+  return inherited && readMethodSource(place)?.parameters.at(-1)?.rest ? inherited : undefined;
 }
 
 function obstacleOfHandler(prototype: object, place: MethodPlace): Obstacle | undefined {
@@ -107,34 +144,11 @@ function idempotentHandler(
   bindLocks(controller, locks, method.label);
   const below = decoratedMethodsOf(method.owner, method.name);
   const mayLoseRunner = below.length > 0 && below.at(-1)?.wrapper !== handler;
-  const skipping = below.filter(isLocked).filter(({ onBusy }) => onBusy !== 'throw');
   const run = (call: MethodCall): unknown => {
     const own = { ...call, method };
-    return new IdempotentMethodCall(mayLoseRunner ? storingEachResult(own, skipping) : own).run();
+    return new IdempotentMethodCall(mayLoseRunner ? storingEachOutcome(own, below) : own).run();
   };
   const topmost = { ...method, method: handler, run };
   const plan = planOf([...below, topmost]);
   return (args) => enter(plan, topmost, controller, args);
-}
-
-/**
- * Another library's decorator above `@Locked` may drop the hidden argument with the claim. The body then runs without
- * it, and would count as skipped. This stores its result all the same, unless it may be that of `onBusy`.
- */
-function storingEachResult(
-  call: MethodCall<IdempotentMethod>,
-  skipping: readonly LockedMethod[],
-): MethodCall<IdempotentMethod> {
-  const countSkips = (): number => skipping.reduce((sum, one) => sum + busyCountOf(one), 0);
-  const proceed = async (args?: readonly unknown[], runner?: BodyRunner): Promise<unknown> => {
-    const skipsBefore = countSkips();
-    let unused = runner;
-    const runBody: BodyRunner['runBody'] = (body) => {
-      unused = undefined;
-      return runner?.runBody(body);
-    };
-    const result = await call.proceed(args, runner && { ...runner, runBody });
-    return unused && countSkips() === skipsBefore ? unused.runBody(() => result) : result;
-  };
-  return { ...call, proceed };
 }

@@ -97,6 +97,8 @@ export interface LockedMethod extends DecoratedMethod {
   /** The positions of the parameters that have `@CurrentLease()`. */
   readonly leaseParameters: readonly number[];
   readonly leaseOf: LeaseSource | undefined;
+  /** How many calls have acquired the lock, or found it busy. An older copy of the package does not count. */
+  readonly counts?: { acquired: number; busy: number };
 }
 
 export type LockedCall = MethodCall<LockedMethod>;
@@ -136,6 +138,7 @@ export function lockedMethod(
     catchUpMs,
     leaseParameters: positionsOf(decorated.owner, decorated.name, '@CurrentLease'),
     leaseOf: lease,
+    counts: { acquired: 0, busy: 0 },
   };
 }
 
@@ -160,7 +163,7 @@ export function lockedPromise(call: LockedCall): Promise<unknown> {
  * @param resultOf called if the lock stayed busy: converts the return value of `onBusy` into the result of the call
  */
 export async function underLock<T>(
-  { method, self, args, isTick, pairedLock }: LockedCall,
+  { method, self, args, isTick, pairedLock, onBusy }: LockedCall,
   work: (lease: Lease) => Promise<T> | T,
   resultOf: (fallback: unknown) => T | Promise<T>,
   signal?: AbortSignal,
@@ -182,6 +185,7 @@ export async function underLock<T>(
   try {
     return await locks.withLock(keys, options, (lease) => {
       hasLock = true;
+      if (method.counts) method.counts.acquired += 1;
       for (const { hold } of lease.each) hold.takenBy ??= method;
       if (!isTick) return work(lease);
       return runJobBody(
@@ -195,18 +199,12 @@ export async function underLock<T>(
     // another lock that the method tried to acquire, so rethrow it.
     if (hasLock || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
     if (isTick && method.onBusy !== 'throw') skipCurrentTick();
-    busyCounts.set(method, busyCountOf(method) + 1);
+    if (method.counts) method.counts.busy += 1;
+    onBusy?.();
     return resultOf(busyResult(error, method.onBusy, keys, locks.events, args));
   } finally {
     untracked?.onEnd();
   }
-}
-
-const busyCounts = new WeakMap<LockedMethod, number>();
-
-/** How many calls of the method have found its lock busy, in this process. */
-export function busyCountOf(method: LockedMethod): number {
-  return busyCounts.get(method) ?? 0;
 }
 
 /**

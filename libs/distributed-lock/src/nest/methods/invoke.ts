@@ -101,7 +101,16 @@ function invoke(
     case 'claim':
     case 'lock': {
       const { method } = stage;
-      return method.run({ plan, method, self, args, isTick, pairedLock: runner?.pairedLock, proceed });
+      return method.run({
+        plan,
+        method,
+        self,
+        args,
+        isTick,
+        pairedLock: runner?.pairedLock,
+        onBusy: runner?.onBusy,
+        proceed,
+      });
     }
     case 'foreign':
       return Reflect.apply(stage.target, self, progress === DIRECT_CALL ? args : [...args, progress]);

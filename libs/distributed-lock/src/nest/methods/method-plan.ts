@@ -24,6 +24,7 @@ export interface MethodCall<M extends DecoratedMethod = DecoratedMethod> {
   /** Whether a schedule has made the call. Then it waits for its lock without a timeout. */
   readonly isTick: boolean;
   readonly pairedLock: PairedLock | undefined;
+  readonly onBusy?: BodyRunner['onBusy'];
   /** Runs the remaining stages. Only `@Idempotent` passes a runner. */
   proceed(args?: readonly unknown[], runner?: BodyRunner): unknown;
 }
@@ -32,6 +33,8 @@ export interface MethodCall<M extends DecoratedMethod = DecoratedMethod> {
 export interface BodyRunner {
   /** Called with every lock held. It runs the body, as an attempt if the call has a record. */
   runBody(body: (attempt?: Attempt) => unknown): unknown;
+  /** Called if a lock stays busy, so that the body does not run. */
+  readonly onBusy?: (() => void) | undefined;
   readonly pairedLock?: PairedLock | undefined;
 }
 

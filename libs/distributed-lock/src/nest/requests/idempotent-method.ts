@@ -135,6 +135,8 @@ export interface IdempotentMethod extends DecoratedMethod {
   /** False if the decorator is written on the method. */
   readonly isFromClass: boolean;
   readonly cookies: CookieWatch;
+  /** Shows whether an override has called the method. An older copy of the package does not count. */
+  readonly counts?: { calls: number };
   /**
    * The lowest position of the hidden request argument. It follows the method's own parameters and the hidden argument
    * for the header of a fencing token.
@@ -200,6 +202,7 @@ export function idempotentMethod(
     parameterNames: stableNamesOf(parameters ?? []),
     nestParameters,
     isFromClass: declaredIn !== undefined,
+    counts: { calls: 0 },
     cookies: new CookieWatch(label, nestParameters.reachesResponse),
     requestIndex: count + 1,
     parametersIn08:
