@@ -131,6 +131,25 @@ for (const version of [6, 7] as const)
   );
 
 function unsavedChanges(bank: Bank, version: 6 | 7): void {
+  it('visits no more entities for a transaction as the identity map grows', async () => {
+    const { db, em, create, locked, inContext } = await setUp(bank, version, 'request');
+    await inContext(async () => {
+      const map = em.getUnitOfWork().getIdentityMap();
+      let visits = 0;
+      map[Symbol.iterator] = function* () {
+        for (const entity of map.values()) yield ((visits += 1), entity);
+      };
+      const type = create(em.fork()).constructor as new () => Payment;
+      const visitsWith = async (size: number) => {
+        for (let id = 1; id <= size; id++) em.getReference(type, id);
+        visits = 0;
+        await locked(() => db.transaction(() => undefined));
+        return visits;
+      };
+      expect([await visitsWith(1500), await visitsWith(3000)]).toEqual([1000, 1000]);
+    });
+  });
+
   const run = (app: Parameters<Program>[0], program: Program) =>
     app.inContext(() =>
       app.locked(async () => program(app, await app.db.transaction((tx) => app.create(tx)))),

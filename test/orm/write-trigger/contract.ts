@@ -1,4 +1,5 @@
 import fc from 'fast-check';
+import { LockInsideTransactionError } from 'nestjs-distributed-lock';
 import { installWriteTriggerSql } from 'nestjs-distributed-lock/orm';
 import { withExpectedLockToken } from 'nestjs-distributed-lock/typeorm';
 
@@ -100,6 +101,24 @@ export function writeTrigger(bank: Bank): void {
         ({ transaction }) => transaction('book', pay),
       );
       expect([await balance(), await other.balance()]).toEqual([4, 1]);
+    });
+
+    it('counts a lock that follows a read only if the default isolation level takes new snapshots', async () => {
+      const { locks, db, client } = await bank.replica();
+      const { id, key } = await bank.account();
+      const work = async (tx: unknown) => {
+        // Sequelize cannot return the rows of an untyped query from MariaDB's driver.
+        const read = async () =>
+          bank.kind === 'mariadb' ? client.read(tx, id) : client.execute(tx, 'SELECT id FROM account');
+        await read();
+        await locks.withLock(key, read);
+        await client.execute(tx, `UPDATE account SET balance = 1 WHERE id = ${id}`);
+      };
+      // A unit of work sends each later statement under the lock, so the library rejects it first.
+      const outcome = await outcomeOf(db.transaction(work, { requireLock: false })).catch((error: unknown) =>
+        error instanceof LockInsideTransactionError ? 'rejected' : error,
+      );
+      expect(outcome).toBe(bank.kind === 'postgres' ? 'passed' : 'rejected');
     });
 
     it('accepts exactly the locked writes of generated transactions', async () => {

@@ -29,7 +29,7 @@ import { InnerCalls, retainedElsewhere } from './inner-calls.js';
 import type { Nesting } from './nesting.js';
 import { assertHeld, isNeeded, neededLeases, type Owners } from './owners.js';
 import { probeSession } from './session-probe.js';
-import type { SessionProtocol } from './session-protocols.js';
+import type { SessionKeys, SessionProtocol } from './session-protocols.js';
 import { SqlTransactionScope } from './transaction-scope.js';
 
 interface TransactionRequest extends Owners {
@@ -63,6 +63,8 @@ interface OpenTransaction<Tx> {
    * they are the only way to detect that the database session has ended.
    */
   needsProbe: boolean;
+  /** The owners whose fence rows were pinned before the work. */
+  readonly pinned: PinOwner[];
 }
 
 /**
@@ -188,7 +190,7 @@ export class AdapterTransactions<Tx> {
    * in each lock's fence row, and locks that row.
    */
   async #prepare(open: OpenTransaction<Tx>, request: TransactionRequest): Promise<void> {
-    const { scope, session } = open;
+    const { scope, session, pinned } = open;
     const { owners, isolation = this.adapter.defaultIsolation, isOuter } = request;
     const isPinned = owners.length > 0 || !isOuter;
     const idleLimitMs = this.#limitOf(owners, request.idleLimitMs);
@@ -201,12 +203,12 @@ export class AdapterTransactions<Tx> {
       isPinned,
     });
     scope.oneSnapshot = oneSnapshot ?? (isolation && !isolation.startsWith('READ'));
-    const pinned: PinOwner[] = [];
     for (const owner of owners)
       if ((await this.fence.pin(session, owner, () => isNeeded(owner, request))) === 'pinned')
         pinned.push(owner);
     // An enclosing call has released its lock to a new owner, whose rows the write trigger must protect from this work.
-    if (pinned.length < owners.length) await this.protocol.publishOnly(session, this.fence.digestsOf(pinned));
+    if (pinned.length < owners.length)
+      await this.protocol.publishOnly(session, { digests: this.fence.digestsOf(pinned) });
     // Check the locks again: locking the fence row of a lock that was released in the meantime proves nothing.
     await assertNotLost(request.inherited ?? []);
     assertHeld(request);
@@ -215,19 +217,14 @@ export class AdapterTransactions<Tx> {
   /**
    * Handles locks that were acquired inside the transaction: the transaction fails if one is lost, and its idle timeout
    * is lowered to what they need. Such a lock is released before the transaction ends only by an explicit `release()`,
-   * which does not fail the transaction. It also publishes their keys, and those of `tokens`.
+   * which does not fail the transaction. It also publishes `keys`.
    */
-  async #adopt(
-    open: OpenTransaction<Tx>,
-    leases: readonly Lease[],
-    tokens: readonly PinOwner[],
-  ): Promise<void> {
+  async #adopt(open: OpenTransaction<Tx>, leases: readonly Lease[], keys: SessionKeys): Promise<void> {
     const { scope, ownSession } = open;
     this.#watchLocks(scope, { owners: leases, outer: leases });
     const idleLimitMs = this.#limitOf(leases, scope.activity?.limitMs);
     this.#noteLimit(open, idleLimitMs);
-    const digests = this.fence.digestsOf([...leases, ...tokens]);
-    const settings = { leases: [...scope.owners], digests, idleLimitMs, isPinned: true };
+    const settings = { leases: [...scope.owners], ...keys, idleLimitMs, isPinned: true };
     scope.oneSnapshot = (await this.protocol.limit(ownSession, settings)) ?? scope.oneSnapshot;
   }
 
@@ -320,7 +317,7 @@ export class AdapterTransactions<Tx> {
     const session: SqlSession = {
       query: async (sql, parameters) => await scope.sendOwn(() => ownSession.query(sql, parameters), sql),
     };
-    return { tx, scope, session, ownSession, needsProbe };
+    return { tx, scope, session, ownSession, needsProbe, pinned: [] };
   }
 
   #innerCalls(open: OpenTransaction<Tx>, { owners }: Owners): InnerCalls {
@@ -329,7 +326,12 @@ export class AdapterTransactions<Tx> {
       fence,
       nesting,
       owners,
-      adopt: (leases, tokens) => this.#adopt(open, leases, tokens),
+      adopt: (leases, keys) => this.#adopt(open, leases, keys),
+      publishOnly: (keys) =>
+        this.protocol.publishOnly(open.ownSession, {
+          ...keys,
+          digests: fence.digestsOf(open.pinned) + keys.digests,
+        }),
       warned: this.#warned,
     });
     open.scope.beforeStatement = (sql, effect) => {

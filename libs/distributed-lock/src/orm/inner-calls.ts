@@ -21,7 +21,9 @@ import {
   unsafeWrite,
 } from '../transaction/index.js';
 import type { AdapterFence } from './adapter-fence.js';
+import { InnerKeys } from './inner-keys.js';
 import { includesOwner, type Nesting } from './nesting.js';
+import type { SessionKeys } from './session-protocols.js';
 import type { SqlTransactionScope } from './transaction-scope.js';
 
 interface Dependencies {
@@ -31,7 +33,9 @@ interface Dependencies {
   /** What the transaction has pinned at its start. */
   readonly owners: readonly PinOwner[];
   /** Makes the loss of these locks fail the transaction, and gives its session their idle limit, mark and keys. */
-  readonly adopt: (leases: readonly Lease[], tokens: readonly PinOwner[]) => Promise<void>;
+  readonly adopt: (leases: readonly Lease[], keys: SessionKeys) => Promise<void>;
+  /** Withdraws all keys but these, and those that were pinned at the start. */
+  readonly publishOnly: (keys: SessionKeys) => Promise<unknown>;
 }
 
 export class InnerCalls {
@@ -45,12 +49,14 @@ export class InnerCalls {
   #unpublished: PinOwner[] = [];
   /** The latest check. Checks are chained, so that our statements are sent one at a time. */
   #checking: Promise<unknown> = Promise.resolve();
+  readonly #keys: InnerKeys;
 
   constructor(
     private readonly scope: SqlTransactionScope,
     private readonly session: SqlSession,
     private readonly dependencies: Dependencies,
   ) {
+    this.#keys = new InnerKeys(scope, dependencies.fence);
     scope.end.savepointListeners.push(() => {
       this.#checked.clear();
       this.#unpublished = [...this.#tokens];
@@ -77,6 +83,7 @@ export class InnerCalls {
       this.#tokens.push(token);
       this.#unpublished.push(token);
     }
+    this.#withdrawReleased();
     const leases = [...new Set([...nesting.leasesInside(scope), ...scope.deferredLeases])];
     const calls = nesting.callsInside(scope);
     if (leases.length === 0 && calls.length === 0 && this.#unpublished.length === 0) return undefined;
@@ -97,7 +104,10 @@ export class InnerCalls {
     const fenced = added.filter((lease) => fence.concerns(lease));
     // This enters the connection's queue before the statement. Otherwise an owner that freezes now would keep its row
     // locks, in a session without a limit or a mark. And the write trigger would reject the statement.
-    const adopted = fenced.length + tokens.length > 0 ? this.dependencies.adopt(fenced, tokens) : undefined;
+    const adopted =
+      fenced.length + tokens.length > 0
+        ? this.dependencies.adopt(fenced, this.#keys.add(fenced, tokens))
+        : undefined;
     const checked = Promise.all([adopted, this.#checking])
       .then(() => this.#check(new Set([...added, ...stronger]), new Set(added)))
       .catch((error: unknown) => {
@@ -124,6 +134,16 @@ export class InnerCalls {
     }
   }
 
+  /** This enters the connection's queue before the statement, even if that runs outside the released lock. */
+  #withdrawReleased(): void {
+    const remaining = this.#keys.withdrawReleased(this.#tokens);
+    if (!remaining) return;
+    const sent = this.dependencies.publishOnly(remaining).catch((error: unknown) => {
+      if (!(error instanceof RolledBackAtCommitError)) this.scope.fail(error);
+    });
+    this.#checking = this.scope.track(Promise.all([sent, this.#checking]));
+  }
+
   async #check(changed: ReadonlySet<Lease>, added: ReadonlySet<Lease>): Promise<void> {
     await this.dependencies.fence.upFor([...added]);
     for (const lease of changed) await this.#secure(lease, added.has(lease));
@@ -141,7 +161,10 @@ export class InnerCalls {
       if (isRejected && effect === 'write') throw unsafeWrite(lease, OLD_SNAPSHOT);
       // No pin: under an older snapshot, the server would fail the transaction for it.
       if (effect !== 'read') this.#warn(lease, OLD_SNAPSHOT);
-    } else if (isFenced && needsPin) await fence.pin(session, lease, () => lease.state.kind !== 'released');
+    } else if (isFenced && needsPin) {
+      const outcome = await fence.pin(session, lease, () => lease.state.kind !== 'released');
+      if (outcome === 'pinned') this.#keys.notePinned(lease);
+    }
   }
 
   #warn({ template }: Lease, { problem, fix }: Hazard): void {

@@ -16,12 +16,18 @@ import {
 import { KEYS_SETTING, KEYS_VARIABLE } from '../sql/write-trigger/index.js';
 import type { AdapterQuery } from './adapter.js';
 
-export interface SessionSettings {
+/** The keys to publish for the write trigger. */
+export interface SessionKeys {
+  readonly digests: string;
+  /** Digests that the server publishes only if each statement of the transaction takes a new snapshot. */
+  readonly ifReadCommitted?: string;
+}
+
+/** Its keys are added to those that the transaction already has. */
+export interface SessionSettings extends SessionKeys {
   /** Undefined: the session is neither limited nor marked. */
   readonly idleLimitMs: number | undefined;
   readonly leases: readonly Lease[];
-  /** The digests of the keys to publish for the write trigger, beside those that the transaction already has. */
-  readonly digests: string;
   /** False for a transaction that begins without a lock or a record. */
   readonly isPinned: boolean;
 }
@@ -35,7 +41,7 @@ export interface SessionProtocol {
   /** Like `begin`, for the locks that the transaction has used since it began. */
   limit(session: SqlSession, settings: SessionSettings): Promise<boolean | undefined>;
   /** Withdraws all published keys but these. */
-  publishOnly(session: SqlSession, digests: string): Promise<unknown>;
+  publishOnly(session: SqlSession, keys: SessionKeys): Promise<unknown>;
   /** @throws {RolledBackAtCommitError} this is no longer the transaction that pinned the fence */
   requireIntact(session: SqlSession): Promise<void>;
   /** Present if the transaction must end before the adapter ends it. */
@@ -43,8 +49,9 @@ export interface SessionProtocol {
 }
 
 const MARKER = 'nestjs_distributed_lock.fenced';
+const POSTGRES_KEYS = `concat($1::text, CASE WHEN current_setting('transaction_isolation') LIKE 'read%' THEN $2::text END)`;
 /** In a subquery, so that it runs once, and not for each row. */
-const PUBLISH = `(SELECT set_config('${KEYS_SETTING}', concat(current_setting('${KEYS_SETTING}', true), $1::text), true) IS NULL)`;
+const PUBLISH = `(SELECT set_config('${KEYS_SETTING}', concat(current_setting('${KEYS_SETTING}', true), ${POSTGRES_KEYS}), true) IS NULL)`;
 const IN_FAILED_TRANSACTION = '25P02';
 
 export const POSTGRES: SessionProtocol = {
@@ -70,12 +77,14 @@ export const POSTGRES: SessionProtocol = {
     return undefined;
   },
 
-  async limit(session, { idleLimitMs, leases, digests }): Promise<boolean> {
+  async limit(session, { idleLimitMs, leases, digests, ifReadCommitted = '' }): Promise<boolean> {
     const owners = idleLimitMs === undefined ? [] : leases.slice(0, MOST_MARKED_KEYS);
     let columns = `, current_setting('transaction_isolation') AS level, set_config('${MARKER}', 'on', true) AS marker, ${PUBLISH} AS keys`;
     if (owners.length > 0)
       columns += `, set_config('application_name', ${markedNameSql(owners)}, true) AS name`;
-    const [row] = (await session.query(...postgresIdleLimit(idleLimitMs, columns, [digests]))) as {
+    const [row] = (await session.query(
+      ...postgresIdleLimit(idleLimitMs, columns, [digests, ifReadCommitted]),
+    )) as {
       level: string;
     }[];
     const marks = advisoryMarks(owners);
@@ -83,8 +92,8 @@ export const POSTGRES: SessionProtocol = {
     return !row?.level.startsWith('read');
   },
 
-  publishOnly: (session, digests) =>
-    session.query(`SELECT set_config('${KEYS_SETTING}', $1, true)`, [digests]),
+  publishOnly: (session, { digests, ifReadCommitted = '' }) =>
+    session.query(`SELECT set_config('${KEYS_SETTING}', ${POSTGRES_KEYS}, true)`, [digests, ifReadCommitted]),
 
   async requireIntact(session): Promise<void> {
     const [row] = (await session.query(`SELECT current_setting('${MARKER}', true) AS marker`)) as {
@@ -124,12 +133,16 @@ export const MYSQL: SessionProtocol = {
     await session.query('SAVEPOINT lock_fenced');
   },
 
-  async limit(session, { idleLimitMs, digests }): Promise<undefined> {
+  async limit(session, { idleLimitMs, ...keys }): Promise<undefined> {
     const set = idleLimitMs === undefined ? 'SET' : `${mysqlIdleLimit(mysqlIdleSeconds(idleLimitMs))},`;
-    await session.query(`${set} ${KEYS_VARIABLE} = CONCAT(${KEYS_VARIABLE}, ?)`, [digests]);
+    const [sql, parameters] = mysqlKeys(keys);
+    await session.query(`${set} ${KEYS_VARIABLE} = CONCAT(${KEYS_VARIABLE}, ${sql})`, parameters);
   },
 
-  publishOnly: (session, digests) => session.query(`SET ${KEYS_VARIABLE} = ?`, [digests]),
+  publishOnly(session, keys): Promise<unknown> {
+    const [sql, parameters] = mysqlKeys(keys);
+    return session.query(`SET ${KEYS_VARIABLE} = ${sql}`, parameters);
+  },
 
   async requireIntact(session): Promise<void> {
     await session.query('RELEASE SAVEPOINT lock_fenced').catch((error: unknown) => {
@@ -155,6 +168,16 @@ export const MYSQL: SessionProtocol = {
     }
   },
 };
+
+/** Only MySQL runs the first comment. Only MariaDB, whose variable has changed its name, runs the second. */
+const MYSQL_ISOLATION =
+  'COALESCE(/*!50720 @@SESSION.transaction_isolation, */ /*M! (SELECT MIN(VARIABLE_VALUE) FROM ' +
+  "information_schema.SESSION_VARIABLES WHERE VARIABLE_NAME IN ('TRANSACTION_ISOLATION', 'TX_ISOLATION')), */ '')";
+
+function mysqlKeys({ digests, ifReadCommitted }: SessionKeys): [sql: string, parameters: string[]] {
+  if (!ifReadCommitted) return ['?', [digests]];
+  return [`IF(${MYSQL_ISOLATION} LIKE 'READ%', ?, ?)`, [digests + ifReadCommitted, digests]];
+}
 
 /** Prisma returns bytes as plain arrays, which do not convert to text. */
 function withBuffers(row: unknown): unknown {

@@ -247,9 +247,14 @@ export class Transaction {
    * True if the transaction's snapshot is older than this retained lock, so its reads may miss the writes of the
    * previous owner.
    */
-  async hasSnapshotBefore({ hold }: Lease, probe: SnapshotProbe): Promise<boolean> {
-    if ((this.snapshotAt ?? Infinity) > (this.freshSince.get(hold) ?? 0)) return false;
+  async hasSnapshotBefore(lease: Lease, probe: SnapshotProbe): Promise<boolean> {
+    if (!this.hasReadBefore(lease)) return false;
     return this.hasOneSnapshot(probe);
+  }
+
+  /** True if the transaction's first read came before this retained lock. */
+  hasReadBefore({ hold }: Lease): boolean {
+    return (this.snapshotAt ?? Infinity) <= (this.freshSince.get(hold) ?? 0);
   }
 
   /** Whether the isolation level gives all reads one snapshot. */

@@ -45,6 +45,9 @@ export interface LockOptions extends LockDefaults {
    *
    * It raises the default `ttlMs`, so that a crash cannot shorten the cooldown. A lower `ttlMs` on the same lock is
    * rejected. The `retryAfterMs` of a `LOCK_TIMEOUT` covers the rest of the cooldown. `@Cron` does not need this option.
+   *
+   * The idle limit of a fenced transaction is two thirds of `ttlMs`, so it rises too, and a frozen owner may keep its
+   * row locks for that long. With a long cooldown, set the fence's `idleLimitMs`.
    */
   readonly minHoldMs?: number;
   /** A name from `forRoot({ stores })`. Default `default`, which is `forRoot({ store })`. */

@@ -33,6 +33,8 @@ interface Collection {
 
 /** Bounds the memory for one caller, and the comparisons at each of its flushes. */
 const MAX_ENTITIES = 100;
+/** Bounds the work for one transaction. An identity map can be read only from its start. */
+const MAX_VISITED = 1000;
 
 const FROM_TRANSACTION = {
   origin: 'an earlier db.transaction()',
@@ -67,7 +69,7 @@ export class UnsavedChanges {
   watch(caller: TrackingManager): (fork: TrackingManager) => void {
     const unitOfWork = caller.getUnitOfWork(false);
     const earlier = isLeftUnflushed(caller)
-      ? newest([...unitOfWork.getIdentityMap(), ...unitOfWork.getPersistStack()])
+      ? newest([...firstOf(unitOfWork.getIdentityMap()), ...firstOf(unitOfWork.getPersistStack())])
       : [];
     return (fork) => {
       this.#checkDetached(caller);
@@ -106,6 +108,12 @@ function isLeftUnflushed(em: TrackingManager): boolean {
 /** A request has a manager of its own. Other callers are told apart by their outermost lock. */
 function callersOf(em: TrackingManager): readonly object[] {
   return [em.global ? undefined : em, contextLeases().at(-1)?.hold].filter((one) => one !== undefined);
+}
+
+function firstOf(entities: Iterable<object>): readonly object[] {
+  const first: object[] = [];
+  for (const entity of entities) if (first.push(entity) === MAX_VISITED) break;
+  return first;
 }
 
 function newest(entities: readonly object[]): readonly object[] {

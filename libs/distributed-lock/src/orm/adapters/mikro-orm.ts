@@ -83,7 +83,10 @@ async function withUnitOfWork(
   defer({
     flush: () => em.flush(),
     beforeCommit: () => dispatchEvent.call(events, 'beforeTransactionCommit', args),
-    hasEntities: () => [...root.getContext(false).getUnitOfWork(false).getIdentityMap()].length > 0,
+    hasEntities: () => {
+      const [first] = root.getContext(false).getUnitOfWork(false).getIdentityMap();
+      return first !== undefined;
+    },
   });
   afterCommit(() => dispatchEvent.call(events, 'afterTransactionCommit', args));
   let isWorking = true;
