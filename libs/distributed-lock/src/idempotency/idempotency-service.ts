@@ -36,7 +36,7 @@ import {
 import { claimRunAndSettle } from './attempts/claim-run-settle.js';
 import { FailOpen } from './attempts/fail-open.js';
 import { retryClaim } from './claims/claiming.js';
-import { encodeResult } from './attempts/results.js';
+import { encodeResult, type ResponseResender } from './attempts/results.js';
 import {
   keptForRepeats,
   keyedByTick,
@@ -229,7 +229,7 @@ export class IdempotencyService {
   }
 
   /** @internal */
-  get leases(): RecordLeases {
+  get resender(): ResponseResender {
     return this.#leases;
   }
 

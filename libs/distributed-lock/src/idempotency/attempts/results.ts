@@ -2,11 +2,11 @@
 // Nest layer uses `SentResponseStore` to store HTTP responses.
 
 import { systemClock, withinTime, type Clock } from '../../core/index.js';
-import type { RecordLeases, RunOnceCall } from '../claims/owned-record.js';
+import type { RunOnceCall } from '../claims/owned-record.js';
 import { resultOmitted } from '../outcomes/idempotency-errors.js';
 import { resolveDefaults, type Attempt, type IdempotencyDefaults } from '../options/idempotency-options.js';
 import type { ResultEncryption } from '../serialization/encryption.js';
-import type { IdempotencyStore, RecordOwner, StoredResult } from '../store/idempotency-store.js';
+import type { FinalAnswer, IdempotencyStore, RecordOwner, StoredResult } from '../store/idempotency-store.js';
 import { knownClassesOf } from '../result-classes/known-classes.js';
 import { fromTypedJson, toTypedJson, type ResultClasses } from '../serialization/typed-json.js';
 
@@ -135,6 +135,11 @@ async function decrypted(encryption: ResultEncryption, body: string, recordId: s
  */
 const TIMEOUT_MS = 2_000;
 
+/** Keeps sending a response to the store in the background. */
+export interface ResponseResender {
+  resendResponse(id: string, ownerId: string, ending: FinalAnswer, leaseMs: number): void;
+}
+
 /**
  * Replaces the result in a done record with the response that the client got.
  *
@@ -151,7 +156,7 @@ export class SentResponseStore {
       readonly encryption?: ResultEncryption;
       readonly clock?: Clock;
     },
-    private readonly leases: RecordLeases,
+    private readonly resender: ResponseResender,
   ) {
     this.#defaults = resolveDefaults(options.defaults);
   }
@@ -193,7 +198,7 @@ export class SentResponseStore {
       if (settlement !== 'settled')
         throw new Error('the record of this call is not complete yet, or is gone');
     } catch (error) {
-      if (keepsTrying) this.leases.resendResponse(id, ownerId, ending, this.#defaults.leaseMs);
+      if (keepsTrying) this.resender.resendResponse(id, ownerId, ending, this.#defaults.leaseMs);
       throw error;
     }
   }

@@ -367,7 +367,7 @@ export function provideIdempotency(
   service.subscribe((event) => reportRecordLoss(event, locks));
   idempotencies.set(locks, {
     service,
-    finalResults: new SentResponseStore(storage, service.leases),
+    finalResults: new SentResponseStore(storage, service.resender),
     enterTenant,
     ...callerSettings(caller),
   });
