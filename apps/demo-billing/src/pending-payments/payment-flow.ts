@@ -1,5 +1,5 @@
 // A payment whose result comes later. Its request is sent once. From then on, the provider is only asked for the result.
-// From nestjs-distributed-lock 0.8. Keep this line in your copy, to compare it with later releases.
+// From nestjs-distributed-lock 0.9. Keep this line in your copy, to compare it with later releases.
 import { randomUUID } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 
@@ -46,17 +46,7 @@ const HOSTED_VISIBLE_AFTER_MS = 5_000;
 const STATUSES: unknown[] = ['PENDING', 'SUCCEEDED', 'FAILED', 'NOT_RECEIVED'];
 const isFinal = (status: string | null): boolean => status === 'SUCCEEDED' || status === 'FAILED';
 
-/**
- * The base class of a payment flow. Extend it once per entity. Call its methods outside locks and transactions.
- *
- * A hook changes its own row by assignment. It fails if it also writes another value to that column through `manager`.
- *
- * To change a second subject, such as a seller's wallet, inject `LockService`, and let the hook call
- * `withLock(this.lockOf(sellerId), { transaction: manager }, work)`. That needs READ COMMITTED: see `isolation`.
- * - Skip that call if both subjects are the same, because the hook would wait for itself.
- * - If many payments share the second subject, all its writers must begin their transaction first, and lock inside it.
- *   A writer that locks first may find all connections taken by the hooks that wait for its lock.
- */
+/** The base class of a payment flow. Extend it once per entity. Call its methods outside locks and transactions. */
 export abstract class PaymentFlow<Row extends PendingPayment> {
   @Inject(DataSource) protected readonly db!: DataSource;
   @Inject(LockService) private readonly locks!: LockService;
