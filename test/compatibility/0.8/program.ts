@@ -17,8 +17,8 @@ export const script: DistributedLockOptions = {
 };
 
 export const onMongodb: DistributedLockOptions = {
-  store: mongodbStore({ url: 'mongodb://localhost/shop' }),
-  idempotency: { store: mongodbIdempotencyStore({ url: 'mongodb://localhost/shop' }) },
+  store: mongodbStore({ database: 'mongodb://localhost/shop' }),
+  idempotency: { store: mongodbIdempotencyStore({ database: 'mongodb://localhost/shop' }) },
 };
 
 export function unlessBusy(locks: LockService): Promise<number | undefined> {

@@ -32,7 +32,7 @@ describe('the command line', () => {
     await Promise.all([one.close(0), other.close(0)]);
   });
 
-  it.each([{ permits: 2 }, {}])('offers no release of a cooldown, with %j', async (mode) => {
+  async function inCooldown(mode: object) {
     const clock = new ManualClock();
     const store = memoryStore({ clock });
     const locks = new LockService({ stores: { default: store }, clock });
@@ -42,16 +42,23 @@ describe('the command line', () => {
     const release = (token: string): Promise<string> =>
       run('release', 'rate', '--token', token, '--reason', 'a test');
     await locks.withLock('rate', { ...mode, minHoldMs: 5_000 }, () => undefined);
+    return { locks, run, release };
+  }
 
+  it.each([{ permits: 2 }, {}])('offers no release of a cooldown, with %j', async (mode) => {
+    const { locks, run, release } = await inCooldown(mode);
     for (const text of [await run('show', 'rate'), await release('0')]) {
       expect(text).toContain('A cooldown cannot be force-released');
       expect(text).not.toMatch(/--token|null/);
     }
-    if (mode.permits) {
-      await locks.acquire('rate', mode);
-      const [, token] = /--token (\d+)/.exec(await run('show', 'rate'))!;
-      expect(await release(token!)).toContain('is free');
-    }
+    await locks.close(0);
+  });
+
+  it('offers to release a held permit beside one in a cooldown', async () => {
+    const { locks, run, release } = await inCooldown({ permits: 2 });
+    await locks.acquire('rate', { permits: 2 });
+    const [, token] = /--token (\d+)/.exec(await run('show', 'rate'))!;
+    expect(await release(token!)).toContain('is free');
     await locks.close(0);
   });
 });

@@ -11,7 +11,17 @@ export {
   unsafeWrite,
 } from './errors.js';
 export { driverCode } from './driver-code.js';
-export * from './fence/index.js';
+export {
+  type FenceRow,
+  isNewestToken,
+  ownerRejection,
+  type PinOwner,
+  requireFromThePast,
+  staleTokenError,
+  staleWriteEvent,
+  TenantKeys,
+  voidTransaction,
+} from './fence/index.js';
 export { collectUntracked, markTracked } from './handles/index.js';
 export type { Effect, SavepointCommand } from './statement.js';
 export { IdempotentCall, tieRecords } from './idempotent-call.js';
