@@ -52,5 +52,14 @@ export function isMongoose(connection: unknown): connection is MongooseConnectio
  * their version, or have no `client` at all. Later ones need not show it.
  */
 export function isTooOld({ client }: Partial<DriverDb>): boolean {
-  return !client || /^(?:[0-5]|6\.(?:\d|10))\./.test(client.options?.metadata?.driver?.version ?? '');
+  return !client || /^(?:[0-5]|6\.(?:\d|10))\./.test(versionOf(client));
+}
+
+/** From 6.13 on, an `AbortSignal` cancels a command. */
+export function takesSignal({ client }: DriverDb): boolean {
+  return !/^6\.1[12]\./.test(versionOf(client));
+}
+
+function versionOf({ options }: DriverClient): string {
+  return options?.metadata?.driver?.version ?? '';
 }

@@ -23,6 +23,7 @@ import {
   isMongoose,
   isTooOld,
   type MongoConnection,
+  takesSignal,
 } from './driver.js';
 import { MONGO_CODES, mongoCodeOf } from './errors.js';
 import { closeClient, openClient } from './own-client.js';
@@ -114,8 +115,9 @@ export class MongoServer {
       const limit = serverLimitMs !== null && {
         maxTimeMS: Math.min(Math.ceil(serverLimitMs ?? leftMs), leftMs),
       };
-      // The oldest drivers take no signal, and the newest ignore `timeoutMS`. Unless it is 0, it replaces `maxTimeMS`.
-      const timeoutMS = serverLimitMs === undefined ? leftMs : 0;
+      // `timeoutMS` is a last resort. Unless it is 0, it replaces `maxTimeMS`, and the driver refuses the command if its
+      // estimate of the round trip is longer. After a member's pause, that estimate can stay at seconds.
+      const timeoutMS = serverLimitMs === undefined && !takesSignal(db) ? leftMs : 0;
       const options = { signal: cancellation.signal, timeoutMS, session, readPreference: 'primary' };
       return (await (admin ? db.client.db('admin') : db).command({ ...command, ...limit }, options)) as Reply;
     };
