@@ -1,6 +1,11 @@
 import { Controller, HostParam, Inject, Post } from '@nestjs/common';
 import { Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
-import { createLockTablesSql, FencedBy, guardDataSource, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
+import {
+  createLockTablesSql,
+  FencedBy,
+  guardDataSource,
+  LockTokenColumn,
+} from 'nestjs-distributed-lock/typeorm';
 import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
 
 import { exportsOf } from '../../guarantees/payments/recipe-files.js';
