@@ -78,7 +78,8 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     @Inject(LockService) locks: LockService,
     @Inject(ExternalContextCreator) contexts: ExternalContextCreator,
     @Inject(STRICTNESS) private readonly strict: Strictness,
-    @Inject(ApplicationConfig) private readonly config: ApplicationConfig,
+    /** Undefined in an application context of Nest 10.0. */
+    @Inject(ApplicationConfig) private readonly config: ApplicationConfig | undefined,
     @Optional() @Inject(IdempotentRoutes) private readonly routes?: IdempotentRoutes,
   ) {
     wrapHandlers(contexts);
@@ -199,7 +200,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     return [
       ...sharedRecords(methods, idempotencyOf(this.locks)),
       ...(this.locks.hasTenants ? [] : sharedBetweenHosts(withRoutes)),
-      ...sharedBetweenVersions(withRoutes, this.modules, this.config.getVersioning()),
+      ...sharedBetweenVersions(withRoutes, this.modules, this.config?.getVersioning()),
       ...unstorableParameters(methods),
     ];
   }
