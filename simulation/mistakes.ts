@@ -429,8 +429,8 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'a tick that is done does not run again',
     file: 'core/scheduling/ticks.ts',
-    instead: "if (state !== 'open' || ",
-    write: 'if (',
+    instead: "if (state !== 'open') return false;",
+    write: "if (state !== 'open') return true;",
     among: DEPLOYMENT,
   },
   // Steps
