@@ -183,6 +183,22 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the trigger with a key', 
     },
   );
 
+  if (isPostgres)
+    it("stays if the table's owner may not replace its function", async () => {
+      const { bare } = await item('a int', [1]);
+      const role = `${new URL(bank.url).pathname.slice(1)}_owner`;
+      await bank.admin.query(`CREATE ROLE ${role}; ALTER TABLE item OWNER TO ${role}`);
+      bank.afterTest(() => bank.admin.query(`DROP OWNED BY ${role}; DROP ROLE ${role}`));
+      const replace = async (options: WriteTriggerOptions) => {
+        for (const sql of typeOrmTriggerSql('postgres', 'item', options))
+          await bank.admin.query(`SET LOCAL ROLE ${role}; ${sql}`);
+      };
+      for (const options of [{ key: 'item:<a>' }, {}]) {
+        await expect(replace(options)).rejects.toThrow(/permission denied|must be owner/);
+        expect(await bare()).toBe('rejected');
+      }
+    });
+
   it('names a key that does not match the locks, and no value of the row', async () => {
     await item('a int', [1], { key: 'itme:<a>' });
     const { locks, db, client } = await bank.replica({ keys: ['item:<a>'], poolSize: 1 });

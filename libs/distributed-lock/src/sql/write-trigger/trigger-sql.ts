@@ -73,7 +73,7 @@ function replaceTrigger(dialect: Dialect, table: TableName, options: WriteTrigge
   if (key === undefined) {
     if (columns || inserts || observe)
       throw invalid("needs a key for columns, inserts and observe, such as 'account:<id>'");
-    return [...dropTriggers(dialect, table), ...createGuardTrigger(dialect, table, primaryKey)];
+    return withDrops(dialect, table, createGuardTrigger(dialect, table, primaryKey));
   }
   if (typeof key !== 'string') throw invalid("needs its key as text, with column names: 'account:<id>'");
   if (columns !== undefined && !isListOfNames(columns))
@@ -89,9 +89,14 @@ function replaceTrigger(dialect: Dialect, table: TableName, options: WriteTrigge
   // The check is first, because each DROP may commit by itself. A mistyped column would leave the table unprotected.
   return [
     checkColumns(dialect, table, trigger),
-    ...dropTriggers(dialect, table),
-    ...createKeyedTrigger(dialect, table, trigger),
+    ...withDrops(dialect, table, createKeyedTrigger(dialect, table, trigger)),
   ];
+}
+
+/** On PostgreSQL, the first statement creates the function. A role may lack that privilege, so it precedes each DROP. */
+function withDrops(dialect: Dialect, table: TableName, creates: readonly string[]): string[] {
+  const firstTrigger = dialect === 'postgres' ? 1 : 0;
+  return [...creates.slice(0, firstTrigger), ...dropTriggers(dialect, table), ...creates.slice(firstTrigger)];
 }
 
 function isListOfNames(value: unknown): boolean {
