@@ -3,7 +3,9 @@ import { removeWriteTriggerSql } from 'nestjs-distributed-lock/orm';
 import { Bank } from '../orm/bank.js';
 import { driver } from '../orm/libraries.js';
 import { install } from '../orm/write-trigger/outcome.js';
-import { describeOnDatabases } from '../support/databases.js';
+import { describeOnDatabases, describeOnEachDatabase } from '../support/databases.js';
+import { Invoice } from '../support/invoices.js';
+import { Owners, seed } from '../support/owners.js';
 import { Replica } from './releases.js';
 import type { Commands } from './write-trigger-process.js';
 
@@ -33,5 +35,24 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'beside 0.8', (_start, dia
     await expect(deposit(old)).rejects.toThrow('UNFENCED_WRITE');
     for (const sql of removeWriteTriggerSql(dialect, 'account')) await bank.admin.query(sql);
     await deposit(old);
+  });
+});
+
+describeOnEachDatabase('a trigger that 0.8 has installed', (start, dialect) => {
+  let owners: Owners;
+  beforeAll(async () => void (owners = await Owners.on(await start())));
+  afterAll(() => owners.stop());
+
+  it("accepts this release's guard, and rejects a DataSource without it", async () => {
+    const [owner, plain] = [await owners.add(), await owners.add({ plain: true })];
+    await seed(owner, '1');
+    for (const sql of await old.do('triggerSql', dialect, 'invoice')) await plain.dataSource.query(sql);
+    const lease = await owners.hold(owner, 'invoice:1');
+    await lease.run(() => owner.repository(Invoice).update({ id: '1' }, { paid: 7 }));
+    await expect(plain.repository(Invoice).update({ id: '1' }, { paid: 8 })).rejects.toThrow(
+      'did not come through the guards',
+    );
+    expect(await plain.repository(Invoice).findOneByOrFail({ id: '1' })).toMatchObject({ paid: 7 });
+    await lease.release();
   });
 });
