@@ -1,4 +1,4 @@
-import { Controller, HttpException, Inject, Param, Post } from '@nestjs/common';
+import { Body, Controller, HttpException, Inject, Param, Post } from '@nestjs/common';
 import { Idempotent, Locked } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
@@ -113,5 +113,40 @@ describe('an override of an @Idempotent route that takes ...args', () => {
     const app = await apps.start([Heir]);
     expect([await runsOf(app, '/', {}), apps.warned('CLIENT_KEY_IGNORED')]).toEqual([2, []]);
     expect([await runsOf(app, '/'), apps.warned('CLIENT_KEY_IGNORED')]).toEqual([runs, warned]);
+  });
+
+  it.each([
+    { isDecorated: false, runs: 2, warned: ['Dropping.create', 'Redeclaring.create'] },
+    { isDecorated: true, runs: 1, warned: [] },
+  ])('is protected, or warns, if super gets no request: %j', async ({ isDecorated, runs, warned }) => {
+    const Own = (isDecorated ? Idempotent({ required: false }) : () => undefined) as MethodDecorator;
+    class Base {
+      constructor(@Inject(Calls) private readonly calls: Calls) {}
+
+      @Post()
+      @Idempotent({ required: false })
+      async create(@Body() body: unknown) {
+        return this.calls.run(body);
+      }
+    }
+    @Controller('dropping')
+    class Dropping extends Base {
+      @Post()
+      @Own
+      override async create(...args: [unknown]) {
+        return super.create(args[0]);
+      }
+    }
+    @Controller('redeclaring')
+    class Redeclaring extends Base {
+      @Post()
+      @Own
+      override async create(@Body() body: unknown, ...rest: []) {
+        return super.create(body, ...rest);
+      }
+    }
+    const app = await apps.start([Dropping, Redeclaring]);
+    expect([await runsOf(app, '/dropping'), await runsOf(app, '/redeclaring')]).toEqual([runs, runs]);
+    expect(apps.warned('CLIENT_KEY_IGNORED')).toEqual(warned);
   });
 });

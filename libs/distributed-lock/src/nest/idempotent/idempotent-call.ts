@@ -86,11 +86,11 @@ export class IdempotentMethodCall implements Procedure<unknown> {
 
   async #claimAndRun(): Promise<unknown> {
     const { method, self } = this.call;
-    if (method.counts) method.counts.calls += 1;
     const app = idempotencyFor(method, self);
     const identified = this.#exchange ? method : withJobFingerprint(method, this.#args);
     const identity = new CallIdentity(identified, app, self, this.#args, this.#exchange);
     const { isUnkeyed, failsFast } = identity;
+    if (method.counts && (this.#exchange || !isUnkeyed)) method.counts.calls += 1;
     if (isUnkeyed && !needsAttempt(this.call)) return this.call.proceed(this.#args, WITHOUT_RECORD);
     const locks = locksFor(method, self);
     if (!isUnkeyed && method.options.outerTransaction !== 'ignore')

@@ -47,9 +47,9 @@ const UNREADABLE_CONTENT: Obstacle = {
   advice: 'write @Idempotent({ required: false, fingerprint }), with a function that identifies the content',
 };
 const OVERRIDE: Obstacle = {
-  reason: 'it overrides an @Idempotent method, and did not call it',
+  reason: 'it overrides an @Idempotent method, and did not pass the request to it',
   advice:
-    'pass all arguments to super. If it never calls super, write @Idempotent({ required: false }) on it',
+    'declare only (...args) and pass them all to super, or write @Idempotent({ required: false }) on it',
 };
 
 export class WriteRoute {
@@ -86,7 +86,7 @@ export class WriteRoute {
     };
   }
 
-  /** Warns if a request with a key succeeds without a call of the overridden method. */
+  /** Warns if a request with a key succeeds without reaching the overridden method. */
   #aroundOverride(controller: object, handler: Method, { counts }: IdempotentMethod): AroundHandler {
     return (args, request) => {
       const callsBefore = counts?.calls;

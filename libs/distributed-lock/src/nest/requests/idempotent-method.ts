@@ -135,7 +135,7 @@ export interface IdempotentMethod extends DecoratedMethod {
   /** False if the decorator is written on the method. */
   readonly isFromClass: boolean;
   readonly cookies: CookieWatch;
-  /** Shows whether an override has called the method. An older copy of the package does not count. */
+  /** Counts the calls with a request or a key, to check an override. An older copy of the package does not count. */
   readonly counts?: { calls: number };
   /**
    * The lowest position of the hidden request argument. It follows the method's own parameters and the hidden argument
