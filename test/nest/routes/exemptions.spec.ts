@@ -1,6 +1,6 @@
-import { Controller, Inject, Post, type Type } from '@nestjs/common';
+import { Body, Controller, Inject, Post, type Type } from '@nestjs/common';
 import { DocumentBuilder, SwaggerModule } from '@nestjs/swagger';
-import { Idempotent, Locked, SkipIdempotency } from 'nestjs-distributed-lock';
+import { IdempotencyKey, Idempotent, Locked, SkipIdempotency } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
 import { Calls } from '../idempotent/http-adapters.js';
@@ -78,6 +78,100 @@ describe('@SkipIdempotency()', () => {
     ]);
     await LockTesting.holdElsewhere('stock');
     for (const path of ['/heir/0', '/base/1']) expect((await app.send(path, OF_ANN)).status).toBe(423);
+  });
+
+  it.each([
+    { place: 'method', idempotentRoutes: false },
+    { place: 'method', idempotentRoutes: true },
+    { place: 'class', idempotentRoutes: false },
+    { place: 'class', idempotentRoutes: true },
+  ])('exempts an override that calls super, and no other subclass: %j', async ({ place, ...options }) => {
+    const SkipOn = (here: string) =>
+      (here === place ? SkipIdempotency() : () => undefined) as ClassDecorator & MethodDecorator;
+    @Idempotent()
+    class Base {
+      constructor(@Inject(Calls) private readonly calls: Calls) {}
+
+      @Post()
+      async create(@Body() body: unknown) {
+        return this.calls.run(body);
+      }
+    }
+    @Controller('declaring')
+    @SkipOn('class')
+    class Declaring extends Base {
+      @Post()
+      @SkipOn('method')
+      override async create(@Body() body: unknown) {
+        return super.create(body);
+      }
+    }
+    @Controller('forwarding')
+    @SkipOn('class')
+    class Forwarding extends Base {
+      @Post()
+      @SkipOn('method')
+      override async create(...args: [unknown]) {
+        return super.create(...args);
+      }
+    }
+    @Controller('inheriting')
+    class Inheriting extends Declaring {}
+    @Controller('other')
+    class Other extends Base {}
+    const app = await apps.start([Declaring, Forwarding, Inheriting, Other], { options });
+    for (const path of ['/forwarding', '/declaring', '/inheriting']) {
+      expect([path, await runsOf(app, path), await runsOf(app, path, {})]).toEqual([path, 2, 2]);
+      expect((await app.send(path, { body: { id: 1 } })).text).toBe('{"id":1}');
+    }
+    expect(await runsOf(app, '/other')).toBe(1);
+  });
+
+  it('gives each request to an inherited route a new @IdempotencyKey()', async () => {
+    @Idempotent()
+    class Base {
+      @Post()
+      async create(@IdempotencyKey() key?: string) {
+        return key;
+      }
+    }
+    @Controller()
+    @SkipIdempotency()
+    class Heir extends Base {}
+    const [first, second] = await (await apps.start([Heir])).twice('/', OF_ANN);
+    expect([first.status, second.status]).toEqual([201, 201]);
+    expect(first.text).not.toBe(second.text);
+  });
+
+  it('keeps the @Idempotent on an overridden method, whose error names the fix', async () => {
+    class Base {
+      constructor(@Inject(Calls) private readonly calls: Calls) {}
+
+      @Post()
+      @Idempotent()
+      async create(@Body() body: unknown) {
+        return this.calls.run(body);
+      }
+    }
+    @Controller('declaring')
+    class Declaring extends Base {
+      @Post()
+      @SkipIdempotency()
+      override async create(@Body() body: unknown) {
+        return super.create(body).catch(String);
+      }
+    }
+    @Controller('forwarding')
+    class Forwarding extends Base {
+      @Post()
+      @SkipIdempotency()
+      override async create(...args: [unknown]) {
+        return super.create(...args);
+      }
+    }
+    const app = await apps.start([Declaring, Forwarding]);
+    expect((await app.send('/declaring', OF_ANN)).text).toContain('declare only (...args)');
+    expect(await runsOf(app, '/forwarding')).toBe(1);
   });
 
   it('rejects an argument, which could be meant to turn it off', () => {

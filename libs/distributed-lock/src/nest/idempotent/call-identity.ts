@@ -16,6 +16,7 @@ import {
   type ResultClasses,
 } from '../../idempotency/index.js';
 import { argumentsIdentifyUser, fingerprintIn01, LegacyAddresses, type CallFacts } from './legacy-records.js';
+import { isExemptCall } from './skip-idempotency.js';
 import { isContextOfNest, isGraphQlMethod, isHttpHandler } from '../framework/nest-internals.js';
 import { TokenHeader } from '../locked/accept-fencing-token.js';
 import { locksFor, standaloneLocks, type AppIdempotency } from '../methods/app-services.js';
@@ -80,6 +81,7 @@ export class CallIdentity {
   readonly #isHttpOrGraphQl: boolean;
   /** True if a test has called the method outside any request, so that no client can have sent an idempotency key. */
   readonly #isDirectTestCall: boolean;
+  readonly #isExempt: boolean;
   readonly #data: CallData;
 
   /** @throws {IdempotencyKeyInvalidError | LockConfigInvalidError} the call needs a client key, and has no valid one */
@@ -101,14 +103,16 @@ export class CallIdentity {
     this.#isDirectTestCall =
       !exchange && !context && (app.allowsDirectCalls === true || standaloneLocks() !== undefined);
     this.#data = { args, request: exchange?.request };
-    this.#clientKey = this.#readClientKey();
+    this.#isExempt = isExemptCall(method, self);
+    this.#clientKey = this.#isExempt ? undefined : this.#readClientKey();
   }
 
   /**
-   * True if the call has no key: the client key is optional and was not sent, or a test has called the handler
-   * directly.
+   * True if the call has no key: the client key is optional and was not sent, the route is exempt, or a test has
+   * called the handler directly.
    */
   get isUnkeyed(): boolean {
+    if (this.#isExempt) return true;
     if (this.method.keyOf || this.#clientKey !== undefined) return false;
     return this.method.options.required === false || (this.#isDirectTestCall && this.#expectsClientKey);
   }
@@ -136,7 +140,8 @@ export class CallIdentity {
     if (!isRequired || this.#isDirectTestCall) return undefined;
     throw new LockConfigInvalidError(
       `${label} takes its idempotency key from a header, and was called without a request. It did not run. Write a key, ` +
-        "@Idempotent('payment:<id>'), or move the work into a service that both can call. In tests, call LockTesting.setup().",
+        "@Idempotent('payment:<id>'), or move the work into a service that both can call. In an override, declare only " +
+        '(...args) and pass them all to super. In tests, call LockTesting.setup().',
     );
   }
 

@@ -4,10 +4,10 @@ import 'reflect-metadata';
 
 import { LockConfigInvalidError } from '../../core/index.js';
 import { withoutClaim } from '../methods/invoke.js';
-import { methodsOf, type Method, type MethodPlace } from '../methods/method-source.js';
+import { chainOf, methodsOf, type Method, type MethodPlace } from '../methods/method-source.js';
 import { copyProperties, decoratedMethodsOf, removeDecorator } from '../methods/wrap-method.js';
 import { splitExchange } from '../requests/http-request.js';
-import { isIdempotent } from '../requests/idempotent-method.js';
+import { isIdempotent, type IdempotentMethod } from '../requests/idempotent-method.js';
 
 /** Metadata of a prototype, or of one of its methods. Two copies of this package share it. */
 const SKIP = Symbol.for('nestjs-distributed-lock/skip-idempotency');
@@ -16,7 +16,7 @@ const SKIP = Symbol.for('nestjs-distributed-lock/skip-idempotency');
  * Exempts a route or a controller from `idempotentRoutes`, and from an `@Idempotent()` on its class or base class. Each
  * request then runs the handler, with or without a key. Subclasses inherit the exemption.
  *
- * An `@Idempotent` on the method itself still applies.
+ * An `@Idempotent` on the method itself still applies, also if an exempt override calls that method.
  *
  * @example
  * class Sessions {
@@ -50,13 +50,25 @@ export function skipsClassDecorator(prototype: object, name: string | symbol): b
   return Reflect.hasMetadata(SKIP, prototype, name) || Reflect.hasOwnMetadata(SKIP, prototype);
 }
 
+/** Whether the class of `self` is exempt from a decorator on its base class, which an override reaches through `super`. */
+export function isExemptCall({ isFromClass, owner, name }: IdempotentMethod, self: unknown): boolean {
+  return (
+    isFromClass &&
+    chainOf(self).some(
+      (link) => Object.prototype.isPrototypeOf.call(owner, link) && skipsClassDecorator(link, name),
+    )
+  );
+}
+
 /** An inherited method is overridden, so the base class and its other subclasses stay idempotent. */
 function undoClassDecorator(prototype: object, { owner, name, method }: MethodPlace): void {
   const idempotent = decoratedMethodsOf(owner, name).find(isIdempotent);
   if (!idempotent?.isFromClass) return;
   if (owner === prototype) return removeDecorator(idempotent);
   const value = function (this: unknown, ...args: unknown[]): unknown {
-    return Reflect.apply(method, this, withoutClaim(splitExchange(idempotent, args)[0]));
+    // A request runs as one without a key, so that its parameters are filled. A subclass that claims has removed the request.
+    const [, exchange] = splitExchange(idempotent, args);
+    return Reflect.apply(method, this, exchange ? args : withoutClaim(args));
   };
   copyProperties(method as Method, value);
   Object.defineProperty(prototype, name, { value, configurable: true, writable: true });
