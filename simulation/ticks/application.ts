@@ -46,6 +46,19 @@ export function createApplication(
   });
 }
 
+function RetryOnce(delayMs: number | null): MethodDecorator {
+  return (_owner, _name, descriptor: PropertyDescriptor) => {
+    if (delayMs === null) return;
+    const method = descriptor.value as (...args: unknown[]) => Promise<unknown>;
+    descriptor.value = function (this: unknown, ...args: unknown[]) {
+      return method.apply(this, args).catch(async () => {
+        await new Promise((resolve) => setTimeout(resolve, delayMs));
+        return method.apply(this, args);
+      });
+    };
+  };
+}
+
 function billingOf(story: TickStory, outside: Outside): Type {
   const { schedule, loop, calls } = story;
   const Scheduled =
@@ -62,6 +75,7 @@ function billingOf(story: TickStory, outside: Outside): Type {
     constructor(@Inject(LockService) private readonly locks: LockService) {}
 
     @Scheduled
+    @RetryOnce(story.retryMs)
     @Locked('billing', story.lock)
     @Reflect.metadata('design:paramtypes', [Date, Object])
     async run(plannedAt: Date, @CurrentLease() lease: Lease): Promise<void> {

@@ -33,6 +33,8 @@ export interface TickStory {
   /** Whether the repair comes after the `retentionMs` of the calls. */
   readonly isRepairLate: boolean;
   readonly repairFaults: readonly Fault[];
+  /** The delay after which a decorator above `@Locked` retries a failed run once. Null if there is no such decorator. */
+  readonly retryMs: number | null;
 }
 
 export function tickStoryOf(seed: number): TickStory {
@@ -58,6 +60,7 @@ export function tickStoryOf(seed: number): TickStory {
     faults: faults(1 + dice.below(3)),
     isRepairLate: dice.chance(0.5),
     repairFaults: faults(dice.below(2)),
+    retryMs: dice.pick([null, null, 1_000, PERIOD_MS - 2_000]),
   };
 }
 

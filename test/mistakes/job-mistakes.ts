@@ -135,6 +135,15 @@ export const JOB_MISTAKES = [
     test: 'drops its takeover',
   },
   {
+    name: 'a retry that onBusy drops hides the failure before it',
+    ...JOBS,
+    spec: 'test/nest/jobs/skipped-retries.spec.ts',
+    file: 'nest/jobs/tick-attempts.ts',
+    instead: 'if (!held.isSkipped()) ',
+    write: '',
+    test: 'drops a retry',
+  },
+  {
     name: 'a boot does not stand by for a slower replica',
     ...UNFINISHED,
     file: 'nest/jobs/job.ts',

@@ -68,6 +68,7 @@ describe('the stories of jobs', () => {
         callMs: 6_100,
         failsAt: null,
         skewMs: 0,
+        retryMs: null,
         lock: { ttlMs },
         faults: [{ kind: 'pause', at: { ms }, forMs: 8_000, hitsRunner: true }],
       });

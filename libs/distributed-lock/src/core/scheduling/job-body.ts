@@ -7,7 +7,7 @@ import { isLive } from '../renewal/lease-monitor.js';
 
 /** What the body of a job and the run of its tick tell each other. */
 export interface BodyProgress {
-  /** True if the job's lock was busy, and `onBusy` has dropped the run. */
+  /** True if the job's lock was busy, and `onBusy` has dropped the run. A later start of the body resets it. */
   isSkipped?: boolean;
   /** True if the latest call of the body has thrown. Its work is then neither complete nor still running. */
   hasThrown?: boolean;
@@ -54,6 +54,7 @@ export async function runJobBody<T>(
   hold.isObserved = false; // until now, only this library has used the lease
   runningBodies.add(lease);
   const stopListening = execution.onTerminate(() => runningBodies.delete(lease));
+  progress.isSkipped = false;
   progress.hasThrown = false;
   try {
     const value = await body();

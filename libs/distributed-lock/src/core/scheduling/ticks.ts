@@ -32,6 +32,8 @@ export interface HeldTick {
    * left for another replica to run.
    */
   isInterruptedBy(error: unknown): boolean;
+  /** True if `onBusy` has dropped an attempt, and the job's body has not started since. */
+  isSkipped(): boolean;
 }
 
 type Work = (held: HeldTick) => Promise<unknown>;
@@ -321,6 +323,7 @@ class TickRun {
       enter: (work) => execution.run(work),
       assertHeld: () => leases.forEach((lease) => lease.assertHeld()),
       isInterruptedBy: (error) => isShutDownBy(error) || leases.some(({ state }) => !isLive(state)),
+      isSkipped: () => body.isSkipped === true,
     };
     const startedAtMs = locks.clock.monotonicMs();
     const endedAs = (result: EndedRun['result'], error?: unknown): EndedRun => ({

@@ -200,7 +200,8 @@ class TickAttempts {
     try {
       check?.();
       attempt.resolve(await attempt.start(held, check));
-      this.#failure = undefined;
+      // A retry that `onBusy` has dropped resolves too, but the work of the failed attempt is still half done.
+      if (!held.isSkipped()) this.#failure = undefined;
     } catch (error) {
       if (!isRetry && didNotRun(error)) {
         // The first attempt did not start. Rethrowing releases the tick, and the attempt is queued to run if this
