@@ -146,7 +146,8 @@ function UnresolvedTick({ job, tick, onAction }: { job: Job; tick: Tick; onActio
       )}
       {last?.result === 'interrupted' && last !== run && (
         <p class="soft small">
-          The last repeat was interrupted on {processName(last.replica)}, and may have done some of the work.
+          Another run of this tick was interrupted on {processName(last.replica)}, and may have done some of
+          the work.
         </p>
       )}
       {wasRejected && (

@@ -151,7 +151,7 @@ describeWithServers(['redis', 'chromium'], 'In the dashboard', () => {
 
     await page.goto(await second.do('boot', { ...place, name: 'worker-3' }, LATE + 60_000));
     await first.do('stop');
-    await shows('#jobs', /Failed[^]*21 errors[^]*The last repeat was interrupted on worker-2/);
+    await shows('#jobs', /Failed[^]*21 errors[^]*Another run of this tick was interrupted on worker-2/);
     expect((await first.do('seen')).log).toContainEqual(expect.stringContaining('RUN_INTERRUPTED'));
     await shows('main', /All\s*0/); // the list of held locks lags behind their release
     await screenshot('3-interrupted');

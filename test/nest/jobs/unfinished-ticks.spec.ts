@@ -104,6 +104,17 @@ describe('a tick that has lost its lock', () => {
     expect(await historyOf(app)).toEqual({ runs: ['interrupted'], unresolved: ['missed'] });
   });
 
+  it('notes its interruption after the failure of its takeover, if its job ends later', async () => {
+    const work = async () => {
+      if (cluster.runs.length === 1) await loseLocks().then(() => sleep(MINUTE));
+      await fail();
+    };
+    const app = await cluster.boot(report(DAILY, { work }));
+    await cluster.boot(report(DAILY, { work }));
+    await advance(3 * MINUTE);
+    expect(await historyOf(app)).toEqual({ runs: ['interrupted', 'failed'], unresolved: ['failed'] });
+  });
+
   it('is listed if onBusy drops its takeover', async () => {
     await cluster.mark('report (report)', 'begun');
     await cluster.store.tryAcquire({ key: 'shop:report', ownerId: 'a'.repeat(32), ttlMs: MINUTE }, 1_000);
