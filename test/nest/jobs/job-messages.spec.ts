@@ -60,6 +60,23 @@ it('ScheduledJobs accepts each name in RUN_FAILED, and tells the dashboard of it
   await expect(jobs.history('day:1')).rejects.toThrow('No job is named');
 });
 
+it('ScheduledJobs accepts the name in RUN_FAILED on each day, if the key is cyclic', async () => {
+  class Jobs {
+    @Daily()
+    @Locked((plannedAt: Date) => `weekday:${plannedAt.getUTCDay()}`)
+    async run(_plannedAt: Date) {
+      if (cluster.logged('RUN_FAILED').length === 0) await fail();
+    }
+  }
+  await cluster.boot(Jobs);
+  await advance(MINUTE);
+  const name = /"(.*)" planned/.exec(cluster.logged('RUN_FAILED')[0]!)![1]!;
+  for (let day = 2; day <= 8; day += 1) {
+    const { jobs } = await cluster.restartAt(`03-0${day}T05:00`, Jobs);
+    expect((await jobs.history(name)).unresolvedTicks).toContainEqual({ plannedAt: TICK, state: 'failed' });
+  }
+});
+
 it('warns of the jobs that seem to expect their planned time in vain, and passes it once the advice is applied', async () => {
   const got: Record<string, unknown> = {};
   class Jobs {

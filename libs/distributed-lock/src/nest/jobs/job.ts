@@ -82,6 +82,8 @@ interface JobDefinition {
   /** The names by which the application can refer to the job, in order of preference. The last is the most specific. */
   names(): readonly string[];
   identify(planned: PlannedRun, args: Args): JobIdentity;
+  /** True once {@link identify} has found that the job's key is the same in every run. */
+  hasFixedKey(): boolean;
   /** The `CronJob` of this job in the `SchedulerRegistry`, if there is exactly one. */
   registeredCronJob?(): object | undefined;
   runDirectly(args: Args): Promise<void>;
@@ -185,7 +187,8 @@ export class Job {
   hasTickNamed(name: string, cronTime: CronTime | undefined): boolean {
     const nowMs = systemClock.wallMs();
     const current = this.tickNameAt(new Date(nowMs));
-    if (current === undefined || current === this.tickNameAt(new Date(0))) return current === name;
+    if (current === undefined || this.definition.hasFixedKey()) return current === name;
+    if (current === name) return true;
     for (const tick of this.#pastTicks(cronTime)()) {
       if (tick.name === name) return true;
       if (nowMs - tick.plannedAt.getTime() > (tick.historyMs ?? 0)) break;

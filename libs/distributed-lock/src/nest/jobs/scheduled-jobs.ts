@@ -235,6 +235,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
         ttlMs: lock.ttlMs,
         endsWithBody: true,
       }),
+      hasFixedKey: () => true,
       runDirectly: () => logged(() => run(new Date(locks.clock.wallMs()))),
       runPlanned: ({ plannedAt }, args, tickOf) =>
         logged(async () => {

@@ -68,7 +68,7 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
     return toCallback(target);
   }
   const locks = locksFor(method, instance);
-  const declared = { method, instance, schedule };
+  const declared: DeclaredJob = { method, instance, schedule };
   const all = declaredJobs.get(locks) ?? [];
   declaredJobs.set(locks, all);
   all.push(declared);
@@ -94,6 +94,7 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
     },
     queues: method.onBusy === 'throw' || (method.options.waitMs ?? Infinity) === Infinity,
     identify: (planned, args) => ({ ...identityOf(declared, all, planned, args), endsWithBody }),
+    hasFixedKey: () => declared.fixedKeys !== undefined,
     runDirectly: (args) =>
       scheduled(...withDate(method, { plannedAt: new Date(locks.clock.wallMs()) }, args)),
     async runPlanned(planned, args, tickOf) {
