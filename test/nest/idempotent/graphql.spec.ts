@@ -1,4 +1,5 @@
-import { Injectable, SetMetadata } from '@nestjs/common';
+import { Body, Injectable, Req, SetMetadata } from '@nestjs/common';
+import { ExternalContextCreator } from '@nestjs/core';
 import { Test, type TestingModule } from '@nestjs/testing';
 import { Idempotent } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
@@ -86,6 +87,45 @@ describe('a GraphQL resolver with a business key', () => {
     for (let turn = 0; turn < 2; turn += 1)
       await expect(payments.pay({ id: '1' })).resolves.toEqual({ id: '1', runs: 1 });
     await expect(payments.book({ id: '1' })).resolves.toBe('1');
+    await module.close();
+  });
+
+  it("does not replay one user's result to another, if its parameters are decorated last", async () => {
+    @Injectable()
+    class Payments {
+      @marked('Mutation')
+      @Idempotent((id: string) => `payment:${id}`)
+      async pay(...args: [id: string, context: { req: { user: object } }]): Promise<object> {
+        return Promise.resolve(args[1].req.user);
+      }
+    }
+    // These stand in for `@Args('id')` and `@Context()`.
+    Body('id')(Payments.prototype, 'pay', 0);
+    Req()(Payments.prototype, 'pay', 1);
+    const parameters = {
+      exchangeKeyForValue: (_kind: number, field: unknown, [, input, context]: [unknown, Input, object]) =>
+        field ? input.id : context,
+    };
+    const module = await boot(Payments);
+    const payments = module.get(Payments);
+    const resolve = module
+      .get(ExternalContextCreator)
+      .create(
+        payments,
+        payments.pay as never,
+        'pay',
+        '__routeArguments__',
+        parameters,
+        undefined,
+        undefined,
+        undefined,
+        'graphql',
+      );
+    const payAs = (id: string) =>
+      resolve(undefined, { id: '1' }, { req: { headers: {}, user: { id } } }, undefined);
+    await expect(payAs('ann')).resolves.toEqual({ id: 'ann' });
+    await expect(payAs('ann')).resolves.toEqual({ id: 'ann' });
+    await expect(payAs('bob')).rejects.toMatchObject({ extensions: { code: 'IDEMPOTENCY_KEY_REUSED' } });
     await module.close();
   });
 });

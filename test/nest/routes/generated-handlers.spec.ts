@@ -1,4 +1,4 @@
-import { Controller, createParamDecorator, Inject, Post, Query } from '@nestjs/common';
+import { Controller, createParamDecorator, Inject, Post, Query, Req } from '@nestjs/common';
 import { AcceptFencingToken, Idempotent } from 'nestjs-distributed-lock';
 
 import { Calls } from '../idempotent/http-adapters.js';
@@ -57,14 +57,27 @@ describe('a handler that declares only (...args)', () => {
     },
   );
 
-  it("does not replay one user's response to another under a business key", async () => {
-    const app = await apps.start([
-      generate('items', [
-        [Query('id'), CurrentUser()],
-        Idempotent((id: string) => `item:${id}`) as MethodDecorator,
-      ]),
-    ]);
-    expect((await app.send('/items?id=1', OF_ANN)).text).toBe('["1","ann"]');
-    expect((await app.send('/items?id=1', { headers: { 'x-user': 'bob' } })).status).toBe(422);
+  describe.each(['before', 'after'])('with a business key that is applied %s its parameters', (order) => {
+    function itemsAt(path: string, ...more: ParameterDecorator[]) {
+      const steps = [Idempotent((id: string) => `item:${id}`) as MethodDecorator, [Query('id'), ...more]];
+      return generate(path, order === 'before' ? steps : steps.reverse());
+    }
+
+    it.each([
+      ['a custom decorator', CurrentUser(), 'ann'],
+      ['@Req()', Req(), '[object Object]'],
+    ])("does not replay one user's response to another, with %s", async (_, parameter, value) => {
+      const app = await apps.start([itemsAt('items', parameter)]);
+      const response = { text: JSON.stringify(['1', value]) };
+      expect(await app.twice('/items?id=1', OF_ANN)).toMatchObject([response, response]);
+      expect((await app.send('/items?id=1', { headers: { 'x-user': 'bob' } })).status).toBe(422);
+      expect(app.calls.count).toBe(1);
+    });
+
+    it('replays a record whose fingerprint has no user', async () => {
+      const app = await apps.start([itemsAt('without-user'), itemsAt('items', CurrentUser())]);
+      await app.send('/without-user?id=1', OF_ANN);
+      expect((await app.send('/items?id=1', OF_ANN)).text).toBe('["1"]');
+    });
   });
 });

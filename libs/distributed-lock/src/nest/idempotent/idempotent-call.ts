@@ -33,7 +33,7 @@ import { WITHOUT_RECORD, type BodyRunner, type MethodCall } from '../methods/met
 import { readerOf } from '../requests/callers.js';
 import { inspectUploads, mayHaveUploads, type FileHashes } from '../requests/http-payload.js';
 import { splitExchange, type HttpExchange } from '../requests/http-request.js';
-import type { IdempotentMethod } from '../requests/idempotent-method.js';
+import { updateParameters, type IdempotentMethod } from '../requests/idempotent-method.js';
 import { UnparsedBody } from '../requests/unparsed-body.js';
 import { objectTypesOf } from '../transports/graphql.js';
 import type { IncomingCall } from '../transports/transport.js';
@@ -76,6 +76,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
   #untracked: UntrackedCall | undefined;
 
   constructor(private readonly call: MethodCall<IdempotentMethod>) {
+    updateParameters(call.method);
     [this.#args, this.#exchange] = splitExchange(call.method, call.args);
   }
 

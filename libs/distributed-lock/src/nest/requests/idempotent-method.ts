@@ -1,6 +1,8 @@
 // Defines the options of `@Idempotent`, and collects what each call needs to know about its method. The decorator calls
 // it when a class is loaded.
 
+import { isDeepStrictEqual } from 'node:util';
+
 import { LockConfigInvalidError, startsWithOneCall, warnDeprecated } from '../../core/index.js';
 import type { RunOnceOptions } from '../../idempotency/index.js';
 import {
@@ -142,7 +144,7 @@ export interface IdempotentMethod extends DecoratedMethod {
    * for the header of a fencing token.
    */
   readonly requestIndex: number;
-  /** Set if Nest fills more parameters than the method declares, as with `(...args)`. 0.8 saw only the declared ones. */
+  /** Set if 0.8 missed some of Nest's parameters: those in `(...args)`, or those decorated after `@Idempotent`. */
   readonly parametersIn08: Pick<IdempotentMethod, 'nestParameters' | 'requestIndex'> | undefined;
   /**
    * Whether the method's source assigns nothing and makes at most one call, up to and including its first `await`
@@ -192,7 +194,6 @@ export function idempotentMethod(
   const parameters = source?.parameters;
   const declaredCount = parameters?.length ?? decorated.method.length;
   const count = argumentCountOf(decorated, declaredCount);
-  const nestParameters = nestParametersOf(decorated, count);
   const declared = declaredSourceOf(place);
   return {
     ...decorated,
@@ -200,11 +201,9 @@ export function idempotentMethod(
     options: withScopeTranslated(options),
     filledParameters: (filledParametersOf(owner).get(name) ?? []).map(({ index }) => index),
     parameterNames: stableNamesOf(parameters ?? []),
-    nestParameters,
+    ...parameterFactsOf(decorated, count),
     isFromClass: declaredIn !== undefined,
     counts: { calls: 0 },
-    cookies: new CookieWatch(label, nestParameters.reachesResponse),
-    requestIndex: count + 1,
     parametersIn08:
       count > declaredCount
         ? { nestParameters: nestParametersOf(decorated, declaredCount), requestIndex: declaredCount + 1 }
@@ -212,6 +211,27 @@ export function idempotentMethod(
     startsWithOneCall: declared !== undefined && startsWithOneCall(declared),
   };
 }
+
+function parameterFactsOf(
+  method: DecoratedMethod,
+  count: number,
+): Pick<IdempotentMethod, 'nestParameters' | 'cookies' | 'requestIndex'> {
+  const nestParameters = nestParametersOf(method, count);
+  const cookies = new CookieWatch(method.label, nestParameters.reachesResponse);
+  return { nestParameters, cookies, requestIndex: count + 1 };
+}
+
+/** Reads Nest's parameters again at the first call, because a generator may decorate them after `@Idempotent`. */
+export const updateParameters = oncePerMethod((method) => {
+  // If the arguments can be the key, other parameters would change it, and stored records would be missed.
+  if (!method.keyOf && !isHttpHandler(method)) return false;
+  const { nestParameters, requestIndex, parametersIn08 = { nestParameters, requestIndex } } = method;
+  const now = parameterFactsOf(method, argumentCountOf(method, requestIndex - 1));
+  const hasChanged =
+    now.requestIndex !== requestIndex || !isDeepStrictEqual(now.nestParameters, nestParameters);
+  if (hasChanged) Object.assign(method, now, { parametersIn08 });
+  return hasChanged;
+});
 
 function withScopeTranslated({ scope, ...options }: IdempotentOptions): IdempotentOptions {
   if (scope === undefined) return options;
