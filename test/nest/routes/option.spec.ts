@@ -9,6 +9,7 @@ import { DistributedLockModule, Idempotent, Locked, memoryStore } from 'nestjs-d
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 import { concat, defer, Observable } from 'rxjs';
 
+import { freePort } from '../../support/servers/free-port.js';
 import { Calls, problemOf } from '../idempotent/http-adapters.js';
 import { send } from './api-behaviour.js';
 import { Applications, OF_ANN, runsOf } from './applications.js';
@@ -192,6 +193,12 @@ describe('idempotentRoutes', () => {
     [{ idempotentRoutes: true, store: () => memoryStore() }, 'needs a store'],
   ])('fails the boot with %j', async (options, message) => {
     await expect(apps.start([], { options: options as never })).rejects.toThrow(message);
+  });
+
+  it("fails the boot without a reachable store, also with onUnavailable: 'run'", async () => {
+    const store = `redis://127.0.0.1:${await freePort()}`;
+    const options = { store, bootWaitMs: 200, idempotentRoutes: { onUnavailable: 'run' } } as const;
+    await expect(apps.start([], { options })).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
   });
 
   it('names all misplaced options of a factory at once', async () => {

@@ -39,9 +39,12 @@ describe('several keys', () => {
     expect(token).toBeGreaterThan(0);
   });
 
-  it('are rejected when the list is empty', async () => {
+  it('are rejected when the list is empty, and the error names the fix', async () => {
     const { locks } = lockBench();
-    await expect(locks.withLock([], () => 'ran')).rejects.toMatchObject({ code: 'LOCK_KEY_INVALID' });
+    await expect(locks.withLock([], () => 'ran')).rejects.toMatchObject({
+      code: 'LOCK_KEY_INVALID',
+      message: expect.stringContaining('If the list may be empty, check'),
+    });
   });
 
   it('are all or nothing: when one stays busy, the work does not start, and the others are free again', async () => {
