@@ -124,6 +124,23 @@ const mainOf = (name: string, isTransactional: boolean) => `
   console.log(JSON.stringify({ stale, once, usedPools: pools.size > 0, openPools }));
 `;
 
+/** Prints how a plain delete ends before and after the clean-up of the Prisma recipe, and the rows that it has left. */
+const CLEAN_UP = `
+  import { cleanUp } from './dist/prisma/src/clean-up.js';
+  import { PrismaService } from './dist/prisma/src/database.js';
+
+  const prisma = new PrismaService();
+  const plainDelete = async (id) => {
+    await prisma.account.create({ data: { id, balance: 0 } });
+    return prisma.account.deleteMany().catch((error) => /UNFENCED_WRITE/.exec(error.message)?.[0]);
+  };
+  const before = await plainDelete(1);
+  await cleanUp(prisma);
+  const left = await prisma.account.count();
+  console.log(JSON.stringify({ before, left, after: await plainDelete(2) }));
+  await prisma.$disconnect();
+`;
+
 /** The two steps under "Transactional idempotency" in the guide. */
 function withIdempotency(code: string): string {
   return code
@@ -196,6 +213,27 @@ describeWithServers(['postgres', 'redis'], 'a new Nest project with the packed l
 
   it('has no TypeORM', () => expect(existsSync(join(project, 'node_modules/typeorm'))).toBe(false));
 
+  const printTrigger = () => {
+    const command = ['schema', 'postgres', '--trigger', 'account', '--key', 'account:<id>'];
+    return run(process.execPath, [`node_modules/.bin/${NAME}`, ...command], project);
+  };
+
+  it("lets Prisma's test clean-up pass the trigger, and no delete after it", async () => {
+    const database = await databases.postgres.start();
+    const admin = await database.connect();
+    try {
+      await admin.query('CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL)');
+      await admin.query(printTrigger());
+      const printed = run(process.execPath, ['--input-type=module', '--eval', CLEAN_UP], project, {
+        DATABASE_URL: database.place,
+      });
+      expect(JSON.parse(printed)).toEqual({ before: 'UNFENCED_WRITE', left: 0, after: 'UNFENCED_WRITE' });
+    } finally {
+      await admin.destroy();
+      await database.stop();
+    }
+  });
+
   const runs = VARIANTS.flatMap((variant) => [
     { ...variant, locks: 'redis' },
     ...(variant.isTransactional ? [] : [{ ...variant, locks: 'postgres' }]),
@@ -215,8 +253,7 @@ describeWithServers(['postgres', 'redis'], 'a new Nest project with the packed l
         await admin.query(
           'CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL); INSERT INTO account VALUES (1, 0)',
         );
-        const trigger = ['schema', 'postgres', '--trigger', 'account', '--key', 'account:<id>'];
-        await admin.query(run(process.execPath, [`node_modules/.bin/${NAME}`, ...trigger], project));
+        await admin.query(printTrigger());
         const printed = run(process.execPath, [`dist/${folder}/src/main.js`], project, {
           DATABASE_URL: database.place,
           LOCK_STORE: redis?.url ?? database.place,

@@ -71,7 +71,7 @@ function onPostgres(table: TableName, trigger: KeyedTrigger): string[] {
   RETURN NEW;`;
   const rejecting = `${raise('EXCEPTION', 'UNFENCED_WRITE')}
     USING ERRCODE = '${REJECTED_SQLSTATE}', HINT = 'The writer needs nestjs-distributed-lock 0.9 or later. '
-      'In the transaction of a migration or repair, ${GIVE_REASON}';`;
+      'For a migration or repair, BEGIN a transaction, and in it ${GIVE_REASON}';`;
   const isChecked = `coalesce(current_setting('${UNFENCED_SETTING}', true), '') = ''\n  AND ${IS_UNMARKED.postgres}`;
   const create = (verb: string, each: string, when: string): string =>
     `CREATE TRIGGER ${triggerName('postgres', table, verb)} BEFORE ${verb} ON ${table.quoted} FOR EACH ${each} ` +
