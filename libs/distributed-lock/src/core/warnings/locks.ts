@@ -73,7 +73,8 @@ export const LOCK_WARNINGS = {
     message: ({ method }: Values<'method'>) =>
       `${method}: it writes, and nothing rejects its stale writes after its lock is lost.`,
     fix: ({ template }: Values<'template'>) =>
-      `Put @FencedBy('${template}') on the entity, with its columns as placeholders.`,
+      `With TypeORM, put @FencedBy('${template}') on the entity, with its columns as placeholders. Otherwise list ` +
+      `'${template}' in the keys of your fenced database, and write in db.transaction().`,
   },
   NESTED_CALL_BLOCKED: {
     message: ({ call }: Values<'call'>) =>
