@@ -31,7 +31,8 @@ export type LeaderWork = (lease: Lease) => Promise<unknown>;
 export interface LeaderOptions extends Pick<LockOptions, 'ttlMs' | 'store' | 'tenant'> {
   /**
    * How long the work may take to stop after `lease.signal` aborts. After this time, another process may lead even if
-   * the work still runs here, so set it above the time that your work needs to stop. Default 10 000.
+   * the work still runs here, so set it above the time that your work needs to stop. After a lost lock, the
+   * successor does not wait for it. Default 10 000.
    */
   readonly graceMs?: number;
 }
