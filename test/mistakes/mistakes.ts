@@ -128,7 +128,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'an ORM transaction hides a swallowed error',
     file: 'orm/adapter-transactions.ts',
-    instead: 'await this.protocol.requireIntact(ownSession);',
+    instead: 'await this.#requireIntact(open);',
     write: 'void 0;',
     spec: 'test/orm/fenced-database.spec.ts',
     test: 'after a swallowed error',

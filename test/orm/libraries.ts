@@ -249,9 +249,13 @@ export const mikroOrm =
       name: 'Account',
       properties: { id: { type: 'number', primary: true }, balance: { type: 'number' } },
     });
+    // MikroORM passes no parameter of its URL to the driver.
+    const timeoutMs = new URL(clientUrl).searchParams.get('query_timeout');
+    const timeout = timeoutMs ? { query_timeout: Number(timeoutMs) } : {};
     const orm: Mikro.MikroORM = await Object.getPrototypeOf(MikroORM).init({
       driver: kind === 'postgres' ? PostgreSqlDriver : kind === 'mysql' ? MySqlDriver : MariaDbDriver,
       clientUrl,
+      driverOptions: version === 6 ? { connection: timeout } : timeout,
       entities: [Account],
       pool: { min: 0, max },
       ensureDatabase: false,

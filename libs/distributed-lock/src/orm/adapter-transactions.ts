@@ -18,9 +18,20 @@ import {
   warn,
 } from '../core/index.js';
 import { deferWrites, flushedAfter, type IsolationLevel } from '../idempotency/index.js';
-import { idleLimitFor, maxIdleMs, runPinned, USUAL_IDLE_LIMIT_MS } from '../sql/fence/index.js';
+import {
+  idleLimitFor,
+  maxIdleMs,
+  runPinned,
+  type ServerTransaction,
+  USUAL_IDLE_LIMIT_MS,
+} from '../sql/fence/index.js';
 import type { SqlSession } from '../sql/index.js';
-import { isSessionError, type PinOwner, type WatchedConnection } from '../transaction/index.js';
+import {
+  isSessionError,
+  type PinOwner,
+  RolledBackAtCommitError,
+  type WatchedConnection,
+} from '../transaction/index.js';
 import type { AdapterOptions, AdapterQuery, TransactionAdapter } from './adapter.js';
 import type { AdapterFence } from './adapter-fence.js';
 import { runAfterCommit } from './after-commit.js';
@@ -58,6 +69,7 @@ interface OpenTransaction<Tx> {
    * back.
    */
   readonly ownSession: SqlSession;
+  onServer?: ServerTransaction | undefined;
   /**
    * True if the probe statements for this transaction have yet to be started. When the adapter hides its connection,
    * they are the only way to detect that the database session has ended.
@@ -196,13 +208,14 @@ export class AdapterTransactions<Tx> {
     const idleLimitMs = this.#limitOf(owners, request.idleLimitMs);
     this.#noteLimit(open, idleLimitMs);
     if (isPinned) scope.noteRead();
-    const oneSnapshot = await this.protocol.begin(session, {
+    const facts = await this.protocol.begin(session, {
       leases: [...scope.owners],
       digests: this.fence.digestsOf(owners),
       idleLimitMs,
       isPinned,
     });
-    scope.oneSnapshot = oneSnapshot ?? (isolation && !isolation.startsWith('READ'));
+    open.onServer = facts?.onServer;
+    scope.oneSnapshot = facts?.oneSnapshot ?? (isolation && !isolation.startsWith('READ'));
     for (const owner of owners)
       if ((await this.fence.pin(session, owner, () => isNeeded(owner, request))) === 'pinned')
         pinned.push(owner);
@@ -225,7 +238,9 @@ export class AdapterTransactions<Tx> {
     const idleLimitMs = this.#limitOf(leases, scope.activity?.limitMs);
     this.#noteLimit(open, idleLimitMs);
     const settings = { leases: [...scope.owners], ...keys, idleLimitMs, isPinned: true };
-    scope.oneSnapshot = (await this.protocol.limit(ownSession, settings)) ?? scope.oneSnapshot;
+    const facts = await this.protocol.limit(ownSession, settings);
+    open.onServer = facts?.onServer;
+    scope.oneSnapshot = facts?.oneSnapshot ?? scope.oneSnapshot;
   }
 
   #limitOf(owners: readonly PinOwner[], otherMs = Infinity): number | undefined {
@@ -342,12 +357,13 @@ export class AdapterTransactions<Tx> {
   }
 
   /** Runs the final checks of the transaction. Resolves if the adapter may commit, and rejects if it must roll back. */
-  async #end({ scope, ownSession }: OpenTransaction<Tx>, inner: InnerCalls, request: Owners): Promise<void> {
+  async #end(open: OpenTransaction<Tx>, inner: InnerCalls, request: Owners): Promise<void> {
+    const { scope, ownSession } = open;
     try {
       await scope.drained();
       // Run this check even after a failure: it waits behind the statements that the ORM has queued, which the ORM's
       // ROLLBACK could otherwise overtake.
-      await this.protocol.requireIntact(ownSession);
+      await this.#requireIntact(open);
       if (!scope.failure) await inner.beforeCommit();
       if (scope.failure) throw scope.failure.error;
       assertHeld(request);
@@ -362,6 +378,20 @@ export class AdapterTransactions<Tx> {
       scope.fail(error);
       scope.requestEnd('rollback');
       await this.protocol.end?.(ownSession, 'ROLLBACK');
+      throw error;
+    }
+  }
+
+  /**
+   * If the check gets no response, the ORM's ROLLBACK may not be sent either: pg drops a queued statement at its
+   * `query_timeout`. Some ORMs then return the open transaction to their pool, where its next user would commit it.
+   */
+  async #requireIntact({ ownSession, onServer }: OpenTransaction<Tx>): Promise<void> {
+    try {
+      await this.protocol.requireIntact(ownSession);
+    } catch (error) {
+      if (onServer && !(error instanceof RolledBackAtCommitError) && !isSessionError(error))
+        await this.fence.staleSessions.abort(onServer).catch(() => undefined); // the check's error is the cause
       throw error;
     }
   }

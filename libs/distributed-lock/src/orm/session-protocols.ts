@@ -2,7 +2,13 @@
 // `AdapterTransactions` runs them.
 
 import type { Lease } from '../core/index.js';
-import { advisoryMarks, markedNameSql, MOST_MARKED_KEYS } from '../sql/fence/index.js';
+import {
+  advisoryMarks,
+  markedNameSql,
+  MOST_MARKED_KEYS,
+  SERVER_TRANSACTION,
+  type ServerTransaction,
+} from '../sql/fence/index.js';
 import { RolledBackAtCommitError } from '../transaction/index.js';
 import {
   classify,
@@ -32,14 +38,21 @@ export interface SessionSettings extends SessionKeys {
   readonly isPinned: boolean;
 }
 
+/** What the server has said about the transaction. */
+interface SessionFacts {
+  /** Whether all reads see one snapshot. */
+  readonly oneSnapshot: boolean;
+  readonly onServer: ServerTransaction;
+}
+
 /** A protocol does not see the application's statements, or their errors. */
 export interface SessionProtocol {
   readonly dialect: Dialect;
   session(query: AdapterQuery): SqlSession;
-  /** Resolves with whether all reads see one snapshot, if that is known. */
-  begin(session: SqlSession, settings: SessionSettings): Promise<boolean | undefined>;
+  /** Resolves with the facts only on PostgreSQL, and only for a pinned transaction. */
+  begin(session: SqlSession, settings: SessionSettings): Promise<SessionFacts | undefined>;
   /** Like `begin`, for the locks that the transaction has used since it began. */
-  limit(session: SqlSession, settings: SessionSettings): Promise<boolean | undefined>;
+  limit(session: SqlSession, settings: SessionSettings): Promise<SessionFacts | undefined>;
   /** Withdraws all published keys but these. */
   publishOnly(session: SqlSession, keys: SessionKeys): Promise<unknown>;
   /** @throws {RolledBackAtCommitError} this is no longer the transaction that pinned the fence */
@@ -67,7 +80,7 @@ export const POSTGRES: SessionProtocol = {
     },
   }),
 
-  async begin(session, settings): Promise<boolean | undefined> {
+  async begin(session, settings): Promise<SessionFacts | undefined> {
     if (settings.isPinned) return this.limit(session, settings);
     // A SELECT would take the snapshot before the first lock.
     const { idleLimitMs } = settings;
@@ -77,19 +90,20 @@ export const POSTGRES: SessionProtocol = {
     return undefined;
   },
 
-  async limit(session, { idleLimitMs, leases, digests, ifReadCommitted = '' }): Promise<boolean> {
+  async limit(
+    session,
+    { idleLimitMs, leases, digests, ifReadCommitted = '' },
+  ): Promise<SessionFacts | undefined> {
     const owners = idleLimitMs === undefined ? [] : leases.slice(0, MOST_MARKED_KEYS);
-    let columns = `, current_setting('transaction_isolation') AS level, set_config('${MARKER}', 'on', true) AS marker, ${PUBLISH} AS keys`;
+    let columns = `, current_setting('transaction_isolation') AS level, set_config('${MARKER}', 'on', true) AS marker, ${PUBLISH} AS keys, ${SERVER_TRANSACTION}`;
     if (owners.length > 0)
       columns += `, set_config('application_name', ${markedNameSql(owners)}, true) AS name`;
     const [row] = (await session.query(
       ...postgresIdleLimit(idleLimitMs, columns, [digests, ifReadCommitted]),
-    )) as {
-      level: string;
-    }[];
+    )) as (ServerTransaction & { level: string })[];
     const marks = advisoryMarks(owners);
     if (marks) await session.query(marks);
-    return !row?.level.startsWith('read');
+    return row && { oneSnapshot: !row.level.startsWith('read'), onServer: row };
   },
 
   publishOnly: (session, { digests, ifReadCommitted = '' }) =>

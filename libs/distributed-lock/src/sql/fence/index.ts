@@ -13,5 +13,5 @@ export {
   hasNameMark,
   replacedName,
 } from './session-marks.js';
-export { StaleSessions } from './stale-sessions.js';
+export { SERVER_TRANSACTION, type ServerTransaction, StaleSessions } from './stale-sessions.js';
 export type { DirectConnection, StatementCancellation } from './statement-cancellation.js';

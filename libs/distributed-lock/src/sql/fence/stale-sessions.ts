@@ -29,9 +29,16 @@ interface IdleLimits {
   readonly limitMs: number | false | undefined;
 }
 
-interface Session extends MarkedSession {
+/** Identifies one transaction on a PostgreSQL server, also behind a pooler. */
+export interface ServerTransaction {
   readonly pid: number;
   readonly began: string;
+}
+
+/** The columns of a {@link ServerTransaction}, for a statement in that transaction. */
+export const SERVER_TRANSACTION = 'pg_backend_pid() AS pid, extract(epoch FROM now())::text AS began';
+
+interface Session extends MarkedSession, ServerTransaction {
   /** Set if it blocks the raise of the fence: the token that it has written or pinned under. */
   readonly fenceToken?: string | null;
 }
@@ -61,7 +68,7 @@ const FENCE_TOKEN = `,
       WHERE held.pid = activity.pid AND relation = $4::oid)) AS "fenceToken"`;
 
 /** The connection may have begun another transaction since it was seen. */
-const termination = ({ pid, began }: Session): string =>
+const termination = ({ pid, began }: ServerTransaction): string =>
   asLoginUser(`SELECT pg_terminate_backend(pid) AS ended FROM pg_stat_activity
     WHERE pid = ${pid} AND extract(epoch FROM xact_start)::text = ${textLiteral('postgres', began)}`);
 
@@ -146,6 +153,11 @@ export class StaleSessions {
     // If termination fails, the rollback still follows that statement.
     const timer = setTimeout(() => void this.evict(owner).catch(() => undefined), STALE_GRACE_MS);
     return () => clearTimeout(timer);
+  }
+
+  /** Rolls a transaction of this process back without its own connection, by terminating its session. */
+  async abort(transaction: ServerTransaction): Promise<void> {
+    await runOutside(() => this.#own.run(QUERY_TIMEOUT_MS, (own) => own.query(termination(transaction))));
   }
 
   close(): Promise<void> {

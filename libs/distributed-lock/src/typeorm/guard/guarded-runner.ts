@@ -22,7 +22,16 @@
 import type { QueryRunner } from 'typeorm';
 
 import { FencedOutError, isLive } from '../../core/index.js';
-import { type DriverQuery, isMissingTable, textOf, withResetAdvice, withText } from '../../sql/index.js';
+import {
+  cut,
+  type DriverQuery,
+  driverCode,
+  isMissingTable,
+  type ServerConnection,
+  textOf,
+  withResetAdvice,
+  withText,
+} from '../../sql/index.js';
 import type { StaleSessions } from '../../sql/fence/index.js';
 import { MethodLayer, type SqliteConnection } from '../database/index.js';
 import type { ConnectionState } from './connection/connection-state.js';
@@ -159,9 +168,10 @@ export class RunnerGuard {
       return result;
     } catch (error) {
       connection.transaction?.end.afterFailure(classified);
-      // A failed ROLLBACK still ends the transaction: it fails when the connection is broken, and the server has then
-      // rolled back by itself.
+      // A failed ROLLBACK still ends the transaction: its connection is broken or gets closed, and the server then rolls
+      // back by itself.
       const hasRolledBack = control === 'rollback' && !this.options.sqlite && !classified.mayRollBackPartly;
+      if (hasRolledBack && open) await this.#closeAfterUnsentRollback(runner, error);
       if ((control === 'begin' && !open) || hasRolledBack) transactions.ended(runner);
       transactions.failed(statement, error);
       const explained = this.#explained(statement, error);
@@ -175,6 +185,16 @@ export class RunnerGuard {
       if (open?.end.settling) await open.end.settling;
       if (rollback) rollback.hasReturned = true;
     }
+  }
+
+  /**
+   * Without an error code, the ROLLBACK may not have been sent: pg drops a queued statement at its `query_timeout`. The
+   * next user of that connection would commit the transaction.
+   */
+  async #closeAfterUnsentRollback(runner: QueryRunner, error: unknown): Promise<void> {
+    if (driverCode(error) !== '' || runner.isReleased) return;
+    const connection = (await runner.connect().catch(() => undefined)) as ServerConnection | undefined;
+    if (connection && !runner.isReleased) cut(connection);
   }
 
   /**
