@@ -9,11 +9,11 @@ import type { Plugin } from 'esbuild';
 
 /**
  * The source files that the page's bundle does not need: simulated users and scenarios other than the account example,
- * and the library's code for `lockAll()`, outer transactions, idempotency, wait queues, warnings, the dashboard and
- * metrics.
+ * and the library's code for `lockAll()`, outer transactions, idempotency, permits, cooldowns, wait queues, warnings,
+ * the dashboard and metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue))\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue|slot-search|permit-slots|cooldown|lock-order|printable))\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
@@ -26,6 +26,17 @@ export const withoutUnused: Plugin = {
     bundler.onLoad({ filter: /validation\/read-options\.ts$/ }, async ({ path }) => ({
       contents: `${(await readFile(path, 'utf8')).replace(/export function (readOptions|convertOptions)\b/g, 'function unused$1')}
         export const readOptions = (_, given) => given, convertOptions = (given) => given;`,
+      loader: 'ts',
+    }));
+    // The page shows no error's name, and restoring the names would keep every error class in the bundle.
+    bundler.onLoad({ filter: /core\/errors\/errors\.ts$/ }, async ({ path }) => ({
+      contents: (await readFile(path, 'utf8')).replace(/^keepNames\(\{[^}]*\}\);/m, ''),
+      loader: 'ts',
+    }));
+    // No error of the page comes from another service.
+    bundler.onLoad({ filter: /errors\/remote-errors\.ts$/ }, async ({ path }) => ({
+      contents: `${(await readFile(path, 'utf8')).replace('export function errorFieldsOf', 'function unused')}
+        export const errorFieldsOf = (error) => error ?? {};`,
       loader: 'ts',
     }));
     bundler.onLoad({ filter: UNUSED }, async ({ path }) => {
@@ -47,7 +58,8 @@ export const withoutUnused: Plugin = {
  * Matches the functions, classes and constants whose arguments or values are only messages for people. The page never
  * shows those messages, so the bundle omits them.
  */
-const PROSE = /Error$|^warnDeprecated$|^note$|^expect$|^KEEP_CONTEXT_ADVICE$|^PASS_(?:INNER_)?LEASE$/;
+const PROSE =
+  /Error$|^warnDeprecated$|^note$|^expect$|^(?:KEEP_CONTEXT|RAISE_WAIT)_ADVICE$|^PASS_(?:INNER_)?LEASE$|^SAME_LOCK$|^SECOND_PERMIT$/;
 
 /**
  * The methods and fields that the page never uses, by class. They are listed here because a bundler does not remove unused
@@ -67,17 +79,18 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
     'guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks ' +
     'probe outerTransaction resetForTest observedBy beforeClaim requireOutside isInTransaction',
   Hold: 'resume',
-  KeySpace: 'withinVerbatim qualify owns',
-  Lease: 'extend storeId join resume tokenOf isInside release run',
+  KeySpace: 'withinVerbatim qualify owns hasTenants tenantOf',
+  Lease: 'extend storeId join resume tokenOf isInside release run toJSON',
   LeaseMonitor: 'extend stopRenewing',
   Lifecycle:
     'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime noteEffects notePending',
   LocalKey: 'lookUpHolder responseWithoutSending nextResponse',
+  LockError: 'extensions',
   LockServer: 'failOver keepFor hasSuccessor repeatTo watch',
   LockService:
     'open acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
     'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join ' +
-    'allStores storeNamed kindOf hasTenants contextFor checkTransaction',
+    'allStores storeNamed kindOf hasTenants contextFor checkTransaction qualify leases busy',
   MemoryStore: 'look board',
   NodeTimer: 'arm',
   NumberRule: 'named expected',
@@ -87,7 +100,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   SharedTimer: 'add remove arm fire',
   StoreLocks:
     'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn raiseDelayMs keyForPermit ' +
-    'takeTurn awaitResponse lastAttempt',
+    'takeTurn awaitResponse lastAttempt holds busy',
   Terminations: 'terminateIfForced',
   TransactionTrackers: 'runIdempotent outerTransaction contextFor isInTransaction resumeRules',
   TurnQueue: 'take',
