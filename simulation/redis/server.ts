@@ -11,7 +11,7 @@ interface Entry {
 
 /**
  * A Redis server in this process, on a clock of your choice. It runs the scripts of `redisStore()`, and knows the commands that they use
- * for locks. `server.spec.ts` compares it with a real server.
+ * for locks. `server.matrix.spec.ts` compares it with a real server.
  */
 export class RedisServer {
   readonly #entries = new Map<string, Entry>();

@@ -25,7 +25,7 @@ describe.each(documents)('%s', (path) => {
 
   it('names no test that is not there', () => {
     const named = [
-      ...text.matchAll(/`((?:test|bench|libs|apps|docs|scripts)\/[^`*<\s]+|[\w-]+\.spec\.ts)`/g),
+      ...text.matchAll(/`((?:test|bench|libs|apps|docs|scripts)\/[^`*<\s]+|\w[\w.-]*\.spec\.ts)`/g),
     ];
     const missing = named
       .map(([, name]) => name as string)

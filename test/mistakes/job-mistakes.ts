@@ -1,6 +1,6 @@
 const JOBS = { spec: 'test/nest/job-history.spec.ts', on: 'sqlite' };
 const HISTORY = { ...JOBS, file: 'core/scheduling/tick-history.ts' };
-const UNFINISHED = { ...JOBS, spec: 'test/nest/jobs/unfinished-ticks.spec.ts' };
+const UNFINISHED = { ...JOBS, spec: 'test/nest/jobs/unfinished-ticks.matrix.spec.ts' };
 
 /** Each lets a tick get lost, or removes one part of the proof that it was missed, or may be repeated. */
 export const JOB_MISTAKES = [

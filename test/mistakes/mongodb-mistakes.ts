@@ -1,6 +1,6 @@
-const steps = (test: string) => ({ spec: 'test/stores/mongodb/steps.spec.ts', on: 'mongodb', test });
+const steps = (test: string) => ({ spec: 'test/stores/mongodb/steps.matrix.spec.ts', on: 'mongodb', test });
 const besideSql = (test: string) => ({
-  spec: 'test/stores/mongodb/beside-sql.spec.ts',
+  spec: 'test/stores/mongodb/beside-sql.matrix.spec.ts',
   on: 'mongodb,postgres',
   test,
 });

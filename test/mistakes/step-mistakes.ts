@@ -11,7 +11,7 @@ export const STEP_MISTAKES = [
     instead: 'if (followsUnknown) return false;',
     write: '',
     test: 'keeps its key through timeouts',
-    ...on('steps'),
+    ...on('steps.both'),
   },
   {
     name: 'a step keeps its key after a refusal',
@@ -19,7 +19,7 @@ export const STEP_MISTAKES = [
     instead: 'refusals: begun.refusals + 1',
     write: 'refusals: begun.refusals',
     test: 'gets a new key and takes new input',
-    ...on('steps'),
+    ...on('steps.both'),
   },
   {
     name: 'a step does not compare its input',
@@ -27,7 +27,7 @@ export const STEP_MISTAKES = [
     instead: '(saved.input ?? this.input) !== this.input',
     write: 'false',
     test: 'if its input has changed',
-    ...on('steps'),
+    ...on('steps.both'),
   },
   {
     name: 'a step trusts a look-up while its request may be in flight',
@@ -35,7 +35,7 @@ export const STEP_MISTAKES = [
     instead: '>= inFlightMs',
     write: '>= 0',
     test: 'finds nothing, too early',
-    ...on('steps'),
+    ...on('steps.both'),
   },
   {
     name: 'a step runs for other arguments while its call is unfinished',
@@ -43,7 +43,7 @@ export const STEP_MISTAKES = [
     instead: 'matchesRequest(call, saved.fingerprint)',
     write: 'true',
     test: 'does not run for other arguments',
-    ...on('steps'),
+    ...on('steps.both'),
   },
   {
     name: 'a step does not check its owner after the journal write',
@@ -123,7 +123,7 @@ export const STEP_MISTAKES = [
     instead: '!progress.isUnfinished && this.#transactions.hasCommitted)',
     write: 'await this.#transactions.expireMarkers())',
     test: 'commits once, and keeps its marker',
-    ...on('attempt-transactions'),
+    ...on('attempt-transactions.both'),
   },
   {
     name: 'a rerun does not look for the markers after an unknown step',
@@ -131,7 +131,7 @@ export const STEP_MISTAKES = [
     instead: 'if (finding) await finding;',
     write: '',
     test: 'makes a rerun resumed',
-    ...on('attempt-transactions'),
+    ...on('attempt-transactions.both'),
   },
   {
     name: 'a rerun runs a transaction whose error was caught',

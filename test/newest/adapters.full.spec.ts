@@ -20,5 +20,5 @@ describeWithNewest(['kysely', 'kysely-postgres-js', 'postgres', 'mysql2', 'maria
     adapterContract(name, library, [kind]);
     if (kind === 'postgres') adapterContract(name, library, [kind], [innerCalls, endedSessions]);
   }
-  include('orm/kysely-statements');
+  include('orm/kysely-statements.matrix');
 });

@@ -1,5 +1,5 @@
 import { describeWithNewest, include } from './releases.js';
 
 describeWithNewest(['better-sqlite3'], () =>
-  include('stores/sqlite/conformance', 'stores/sqlite/conformance-idempotency'),
+  include('stores/sqlite/conformance.both', 'stores/sqlite/conformance-idempotency'),
 );

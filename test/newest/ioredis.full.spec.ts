@@ -1,5 +1,5 @@
 import { describeWithNewest, include } from './releases.js';
 
 describeWithNewest(['ioredis'], () =>
-  include('stores/redis/conformance', 'stores/redis/conformance-idempotency', 'stores/redis/server'),
+  include('stores/redis/conformance.both', 'stores/redis/conformance-idempotency', 'stores/redis/server'),
 );

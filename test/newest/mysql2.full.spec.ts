@@ -3,7 +3,7 @@ import { describeWithNewest, include } from './releases.js';
 
 describeWithNewest(['mysql2'], () => {
   const { describeOnDatabases } = jest.requireActual<typeof Databases>('../support/databases');
-  include('stores/sql/drivers');
+  include('stores/sql/drivers.both');
 
   describeOnDatabases(['mariadb', 'mysql'], 'a pool with noBackslashEscapes', (start) => {
     it('keeps backslashes on our connections, which have their own sql_mode', async () => {

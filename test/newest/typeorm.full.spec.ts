@@ -1,5 +1,5 @@
 import { describeWithNewest, include } from './releases.js';
 
 describeWithNewest(['typeorm', 'mysql2'], () =>
-  include('guarantees/fences/fence', 'guarantees/guarded-writes/guarded-writes'),
+  include('guarantees/fences/fence.both', 'guarantees/guarded-writes/guarded-writes.both'),
 );

@@ -1,4 +1,4 @@
-/* What an editor shows in a project that has the packed library installed. `smoke.spec.ts` uses it. */
+/* What an editor shows in a project that has the packed library installed. `smoke.matrix.spec.ts` uses it. */
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import ts from 'typescript';

@@ -1,4 +1,4 @@
-/* The packed library in projects with older tools and other clients. `smoke.spec.ts` runs these tests. */
+/* The packed library in projects with older tools and other clients. `smoke.matrix.spec.ts` runs these tests. */
 import { mkdirSync, mkdtempSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 

@@ -37,7 +37,7 @@ import { Invoice, InvoiceLine, Label } from '../support/invoices.js';
 
 /*
  * During a deploy, the old and the new version of this library run side by side. They keep each other out only while both write the same
- * names. So these texts are never changed. If one of these tests fails, change the code back. Advisory locks: keys-advisory.spec.ts.
+ * names. So these texts are never changed. If one of these tests fails, change the code back. Advisory locks: keys-advisory.matrix.spec.ts.
  */
 
 const InvoiceKey = lockKey('invoice:<id>');

@@ -2,11 +2,10 @@
 // promise from then on: after 16 files in one process, 200,000 promises took 1 s instead of 0.04 s.
 const { AsyncLocalStorage } = require('node:async_hooks');
 const { TestEnvironment } = require('jest-environment-node');
-const { isMatrixOnly } = require('../../scripts/suites.cjs');
 const { bindBuiltIns, compileModulesOnce } = require('./fast-sandbox.cjs');
 const { lastingResources, resourcesLeftOpen } = require('./open-resources.cjs');
 const { seedChildren } = require('./processes/child-seeds.cjs');
-const { skipOtherSuite } = require('./suite-selection.cjs');
+const { selectTests } = require('./suite-selection.cjs');
 
 /** What a spec has closed may need time to end. For example, Chromium exits after `browser.close()` has resolved. */
 const CLOSE_LIMIT_MS = 30_000;
@@ -64,21 +63,14 @@ module.exports = class extends TestEnvironment {
     const { rootDescribeBlock, unhandledErrors } = state;
     if (name === 'setup')
       this.global.runBlockIn = (share) => this.#declare(state.currentDescribeBlock, share);
-    if (name === 'run_start') this.#selectSuite(rootDescribeBlock);
+    if (name === 'run_start')
+      selectTests(process.env.TEST_SUITE, this.#file, rootDescribeBlock, this.#shares);
     if (name === 'run_describe_finish' && describeBlock.parent === rootDescribeBlock) disableStorages();
     return name === 'run_finish' ? this.#failIfLeftOpen(unhandledErrors) : undefined;
   }
 
   #declare(block, share) {
-    if (this.#file.startsWith('/libs/'))
-      throw new Error('The matrix runs no spec in libs. Move this one to test.');
     if (this.#shares.get(block) !== 'matrix') this.#shares.set(block, share);
-  }
-
-  #selectSuite(root) {
-    const suite = process.env.TEST_SUITE;
-    if (suite !== 'short' && suite !== 'matrix') return;
-    skipOtherSuite(suite, root, this.#shares, isMatrixOnly(this.#file.slice(1)) ? 'matrix' : 'short');
   }
 
   /** @param {unknown[]} errors Jest fails the file with these */

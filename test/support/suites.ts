@@ -1,4 +1,4 @@
-// How a spec tells the test environment which suite runs a block. Plain `jest` runs all of it, at full size.
+// How a file `*.both.spec.ts` says which suite runs a block. Plain `jest` runs all of it, at full size.
 
 /** Set by the test environment. It applies to the block that is being defined, or else to the file. */
 declare const runBlockIn: (share: 'matrix' | 'both') => void;

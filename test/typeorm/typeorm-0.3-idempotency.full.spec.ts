@@ -3,6 +3,6 @@ import { describeWithTypeOrm03 } from './typeorm-0.3.js';
 jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 
 describeWithTypeOrm03(
-  '../guarantees/idempotency/transactional-commit',
-  '../guarantees/idempotency/transactional-whole',
+  '../guarantees/idempotency/transactional-commit.both',
+  '../guarantees/idempotency/transactional-whole.both',
 );

@@ -3,8 +3,8 @@ import { describeWithTypeOrm03 } from './typeorm-0.3.js';
 jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 
 describeWithTypeOrm03(
-  '../guarantees/transactions/transactions',
-  '../guarantees/transactions/transactions-fenced',
+  '../guarantees/transactions/transactions.both',
+  '../guarantees/transactions/transactions-fenced.both',
   '../guarantees/transactions/transactions-isolation',
-  '../guarantees/transactions/transaction-libraries',
+  '../guarantees/transactions/transaction-libraries.matrix',
 );

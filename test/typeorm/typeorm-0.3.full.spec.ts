@@ -2,4 +2,8 @@ import { describeWithTypeOrm03 } from './typeorm-0.3.js';
 
 jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 
-describeWithTypeOrm03('../guarantees/fences/fence', '../guarantees/guarded-writes/guarded-writes', 'module');
+describeWithTypeOrm03(
+  '../guarantees/fences/fence.both',
+  '../guarantees/guarded-writes/guarded-writes.both',
+  'module.both',
+);

@@ -1,4 +1,4 @@
-// The entities of single-saves.spec.ts. `Bill` can be saved without a transaction, and each subclass of `Base` beside it adds one feature.
+// The entities of single-saves.both.spec.ts. `Bill` can be saved without a transaction, and each subclass of `Base` beside it adds one feature.
 import {
   AfterUpdate,
   Column,

@@ -29,7 +29,7 @@ const UNGUARDED: Stop = { ...SENDING, guarded: false };
 
 describeOnEachDialect('A process that was stopped beyond its leases and resumes', (start, dialect) => {
   // On SQLite a process that is stopped between BEGIN and COMMIT keeps all others out of the file, and on MariaDB and
-  // MySQL these many open transactions wait for each other's gap locks. guarded-writes-races.spec.ts has stale
+  // MySQL these many open transactions wait for each other's gap locks. guarded-writes-races.both.spec.ts has stale
   // statements on all of them.
   const stops = dialect === 'postgres' ? [HOLDING, SENDING, UNGUARDED] : [HOLDING];
   const witnessed = new Map<Stop, Witnessed>();

@@ -1,4 +1,4 @@
-// Generates and runs programs that add amounts to two rows by reading and then writing them, for concurrent-programs.spec.ts. They include
+// Generates and runs programs that add amounts to two rows by reading and then writing them, for concurrent-programs.matrix.spec.ts. They include
 // the calls that a wrong guess lets in: listeners, siblings, and calls that forget the manager.
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { setImmediate, setTimeout } from 'node:timers/promises';

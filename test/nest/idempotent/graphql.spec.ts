@@ -4,7 +4,7 @@ import { Test, type TestingModule } from '@nestjs/testing';
 import { Idempotent } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-/* The metadata that `@nestjs/graphql` sets. ../transports/contract.spec.ts runs a real server. */
+/* The metadata that `@nestjs/graphql` sets. ../transports/contract.matrix.spec.ts runs a real server. */
 const DECORATORS = {
   Mutation: SetMetadata('graphql:resolver_type', 'Mutation'),
   Query: SetMetadata('graphql:resolver_type', 'Query'),

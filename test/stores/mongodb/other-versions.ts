@@ -16,7 +16,7 @@ export function describeWithVersions(dependencies: { mongodb: string; mongoose: 
     return `${name} ${JSON.parse(readFileSync(join(installed, 'package.json'), 'utf8')).version}`;
   });
   describe(`With ${versions.join(' and ')},`, () => {
-    for (const spec of ['steps', 'timeouts.full', 'fence.full', 'recipe.full'])
+    for (const spec of ['steps.matrix', 'timeouts.full', 'fence.full', 'recipe.full'])
       jest.requireActual<object>(`./${spec}.spec`);
   });
 }

@@ -1,4 +1,4 @@
-/* Hurried programs with steps beside other tools. hurried-payments.spec.ts has those with the library alone. */
+/* Hurried programs with steps beside other tools. hurried-payments.matrix.spec.ts has those with the library alone. */
 import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq';
 import { Body, Controller, Injectable, Param, Post } from '@nestjs/common';
 import { Test } from '@nestjs/testing';

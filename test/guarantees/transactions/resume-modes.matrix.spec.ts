@@ -213,7 +213,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A lock that a transaction retains'
         await locked(() => add(manager));
       });
       expect(await paid()).toBe(4);
-      expect(guessWarnings()).toEqual([expect.stringContaining('resume-modes.spec.ts')]);
+      expect(guessWarnings()).toEqual([expect.stringContaining('resume-modes.matrix.spec.ts')]);
     });
 
     it.each(['acquire', 'tryAcquire'] as const)(

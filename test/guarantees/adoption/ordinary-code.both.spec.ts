@@ -94,7 +94,9 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
     ])('is rejected for %s, with the place of the read', async (_name, write) => {
       const early = await loadEarly();
       await payElsewhere();
-      await expect(locked(() => write(early))).rejects.toThrow(/read at loadEarly .*ordinary-code\.spec\.ts/);
+      await expect(locked(() => write(early))).rejects.toThrow(
+        /read at loadEarly .*ordinary-code\.both\.spec\.ts/,
+      );
       expect(await load()).toMatchObject({ paid: 7, status: 'READY' });
     });
 

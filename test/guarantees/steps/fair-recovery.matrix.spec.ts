@@ -1,7 +1,6 @@
 import { Injectable, Module } from '@nestjs/common';
 import { type Attempt, CurrentAttempt, Idempotent, type IdempotentOptions } from 'nestjs-distributed-lock';
 
-import { leaveToMatrix } from '../../support/suites.js';
 import { billingWith, codes, deployment, LEASE_MS, logged, SWEEP_MS, unchanged } from './deployment.js';
 import { told, WITH_KEYS } from './provider.js';
 
@@ -32,8 +31,6 @@ function shopWith(options: IdempotentOptions = {}) {
 }
 
 describe('a backlog of 20,000 calls of one method', () => {
-  leaveToMatrix();
-
   it('delays the recovery of another by no more than one sweep', async () => {
     const { start, clock } = deployment();
     const { Shop, requests } = shopWith();

@@ -1,4 +1,4 @@
-// Individual cases of writes that follow a read before the lock. differential/early-reads.spec.ts generates the
+// Individual cases of writes that follow a read before the lock. differential/early-reads.both.spec.ts generates the
 // common cases.
 import { LockService, type StrictVersion } from 'nestjs-distributed-lock';
 import {

@@ -2,7 +2,6 @@ import { Cron } from '@nestjs/schedule';
 import { CronJob } from 'cron';
 import { Locked } from 'nestjs-distributed-lock';
 
-import { leaveToMatrix } from '../../support/suites.js';
 import {
   advance,
   cluster,
@@ -15,7 +14,6 @@ import {
   useJobCluster,
 } from './job-cluster.js';
 
-leaveToMatrix();
 useJobCluster();
 
 const Daily = () => Cron(DAILY, { timeZone: 'UTC' });

@@ -9,9 +9,6 @@ import { databases } from '../support/databases.js';
 import { Opened } from '../support/opened.js';
 import { describeWithServers, startRedis } from '../support/servers/index.js';
 import { lockServers, sessionLocks, type LockServer } from '../support/stores.js';
-import { leaveToMatrix } from '../support/suites.js';
-
-leaveToMatrix();
 
 const opened = new Opened();
 const ROWS: Record<LockServer['kind'], string> = {

@@ -1,10 +1,6 @@
 import { spawnSync } from 'node:child_process';
 import { join } from 'node:path';
 
-import { leaveToMatrix } from '../../support/suites.js';
-
-leaveToMatrix();
-
 const CODES = ['ROUTE_NOT_IDEMPOTENT', 'STORE_IN_MEMORY'];
 
 it.each([

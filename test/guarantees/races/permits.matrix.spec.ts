@@ -10,9 +10,6 @@ import { Opened } from '../../support/opened.js';
 import { seededRandom } from '../../support/seed.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
 import { lockStoreAt } from '../../support/store-places.js';
-import { leaveToMatrix } from '../../support/suites.js';
-
-leaveToMatrix();
 
 const TTL_MS = 600_000;
 const PATIENCE_MS = 60_000;

@@ -5,9 +5,7 @@ import { Locked } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
 import { Opened } from '../../support/opened.js';
-import { leaveToMatrix } from '../../support/suites.js';
 
-leaveToMatrix();
 const opened = new Opened();
 afterEach(() => jest.restoreAllMocks());
 

@@ -114,7 +114,9 @@ describeOnEachDialect('A write without a token', (start) => {
     const texts = warn.mock.calls.map(([text]) => String(text));
     warn.mockRestore();
     expect(texts).toHaveLength(3); // enforcement would let the insert pass, too
-    expect(texts[0]).toMatch(/Invoice by update\(\).*unfenced-writes\.spec\.ts.*@Locked\('invoice:<0>'\)/s);
+    expect(texts[0]).toMatch(
+      /Invoice by update\(\).*unfenced-writes\.both\.spec\.ts.*@Locked\('invoice:<0>'\)/s,
+    );
     expect(lenient.events.filter(({ type }) => type === 'unfenced-write')).toHaveLength(6);
     const stale = await owners.hold(lenient, `invoice:${id}`);
     const current = await owners.takeOver(stale, owner);

@@ -1,4 +1,4 @@
-// A spec with each kind of block. suites.spec.ts runs it in both suites. Each test fails if the wrong suite runs it.
+// A spec with each kind of block. suites.matrix.spec.ts runs it in both suites. Each test fails if the wrong suite runs it.
 import { describeWithServers } from '../support/servers/describe-with-servers.js';
 import { leaveToMatrix, sized } from '../support/suites.js';
 

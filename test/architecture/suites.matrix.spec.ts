@@ -2,7 +2,7 @@ import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
-import { isMatrixOnly, LEFT_OUT, MATRIX_ONLY } from '../../scripts/suites.cjs';
+import { LEFT_OUT } from '../../scripts/suites.cjs';
 import { run } from '../packaging/packed-library.js';
 import { pathsBelow, REPOSITORY } from './repository-files.js';
 
@@ -23,15 +23,17 @@ describe('the suites', () => {
       SUITES.filter((_, i) => listed[i]!.includes(join(REPOSITORY, spec))).join();
     const expectedOf = (spec: string) => {
       if (spec.endsWith('.full.spec.ts')) return 'full';
-      if (isMatrixOnly(spec)) return 'matrix';
-      return spec.startsWith('libs/') ? 'short' : 'short,matrix';
+      if (spec.endsWith('.matrix.spec.ts')) return 'matrix';
+      return spec.endsWith('.both.spec.ts') ? 'short,matrix' : 'short';
     };
     expect(specs.length).toBeGreaterThan(500);
     expect(specs.filter((spec) => suitesOf(spec) !== expectedOf(spec))).toEqual([]);
   });
 
-  it('leave only existing specs to the matrix', () => {
-    expect(MATRIX_ONLY.filter((start) => !specs.some((spec) => spec.startsWith(start)))).toEqual([]);
+  it('fail a file whose name hides tests from the matrix', () => {
+    expect(() => runJest('short', '--testMatch=**/suites.misnamed.example.ts')).toThrow(
+      'End it with .both.spec.ts',
+    );
   });
 
   it.each([
@@ -41,7 +43,7 @@ describe('the suites', () => {
     const folder = mkdtempSync(join(tmpdir(), 'lock-suites-'));
     try {
       const report = join(folder, 'report.json');
-      runJest(suite, '--testMatch=**/suites-example.ts', '--json', `--outputFile=${report}`);
+      runJest(suite, '--testMatch=**/suites.both.example.ts', '--json', `--outputFile=${report}`);
       const tests: { title: string }[] = JSON.parse(readFileSync(report, 'utf8')).testResults[0]
         .assertionResults;
       expect(tests.map(({ title }) => title).filter((title) => !title.endsWith(LEFT_OUT))).toEqual(titles);

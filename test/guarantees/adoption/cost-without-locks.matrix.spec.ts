@@ -119,7 +119,7 @@ describeOnDatabases(['postgres'], 'outside a lock', (start) => {
       return guarded.locks.withLock('invoice:1', () => guarded.repository(Invoice).save(invoice));
     }
     await expect(saveStaleRow()).rejects.toThrow('a later report will name');
-    await expect(saveStaleRow()).rejects.toThrow('cost-without-locks.spec.ts');
+    await expect(saveStaleRow()).rejects.toThrow('cost-without-locks.matrix.spec.ts');
 
     expect(await capturesOf(10, unfencedReadAndSave)).toBe(0);
     expect(await capturesOf(CAPTURES_PER_PLACE, fencedRead)).toBe(CAPTURES_PER_PLACE);

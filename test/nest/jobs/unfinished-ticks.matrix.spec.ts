@@ -2,7 +2,6 @@ import { Inject } from '@nestjs/common';
 import { Cron, Interval } from '@nestjs/schedule';
 import { Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
 
-import { leaveToMatrix } from '../../support/suites.js';
 import {
   advance,
   cluster,
@@ -30,7 +29,6 @@ let failing: string[];
 let hasCalls: boolean;
 let stopAtEnd: () => Promise<unknown>;
 
-leaveToMatrix();
 useJobCluster();
 beforeEach(() => {
   [bills, caught, failing, hasCalls] = [[], [], [], true];

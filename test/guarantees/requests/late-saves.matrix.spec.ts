@@ -203,7 +203,7 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
       expect(await paid(application, [id])).toEqual([2]);
       expect(warnings).toEqual([
         expect.stringMatching(
-          /Invoice by save\(\) wrote a row that was read before its lock.*late-saves\.spec\.ts:\d+/,
+          /Invoice by save\(\) wrote a row that was read before its lock.*late-saves\.matrix\.spec\.ts:\d+/,
         ),
       ]);
     });
