@@ -14,6 +14,7 @@ const COMMITS = {
   '0.6': '570b068d',
   '0.7': 'b1f9b0bf',
   '0.8': '6475e2a3',
+  '0.9': '761bbbe9',
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];
