@@ -1,3 +1,4 @@
+export { CallSite, UNKNOWN_CALLER } from './call-site.js';
 export {
   type Hazard,
   isServerRejection,
@@ -27,3 +28,4 @@ export type { Effect, SavepointCommand } from './statement.js';
 export { IdempotentCall, tieRecords } from './idempotent-call.js';
 export { SessionWatch, type WatchedConnection } from './session-watch.js';
 export { type SnapshotProbe, Transaction } from './transaction.js';
+export { heldHere, isUnfenced, requireReason, unfenced } from './unfenced.js';

@@ -6,7 +6,7 @@ import type { ServerResponse } from 'node:http';
 
 import { currentJob, currentRequest, type Lease } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
-import { CallSite } from '../hooks/call-site.js';
+import { CallSite } from '../../../transaction/index.js';
 import { ContextSlot } from '../hooks/context-slot.js';
 
 const MOST_ROWS = 1_000;

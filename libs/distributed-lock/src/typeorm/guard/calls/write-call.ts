@@ -4,7 +4,7 @@
 import type { QueryRunner } from 'typeorm';
 
 import type { Lease } from '../../../core/index.js';
-import { CallSite } from '../hooks/call-site.js';
+import { CallSite } from '../../../transaction/index.js';
 import { ContextSlot } from '../hooks/context-slot.js';
 import type { WriteToken } from '../expression/guard-expression.js';
 import type { StatementBuilder } from '../hooks/typeorm-hooks.js';

@@ -9,10 +9,14 @@ import {
   UnfencedWriteError,
   RESET_ADVICE,
 } from '../../../core/index.js';
-import { type FenceRow, staleWriteEvent, type TenantKeys } from '../../../transaction/index.js';
+import {
+  type CallSite,
+  type FenceRow,
+  staleWriteEvent,
+  type TenantKeys,
+} from '../../../transaction/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentWriteCall } from '../calls/write-call.js';
-import type { CallSite } from '../hooks/call-site.js';
 import { type WriteToken, writeTokenOf } from '../expression/guard-expression.js';
 import { type GuardPolicy, NO_STORE, type Violation } from './guard-policy.js';
 import { lockedFor, missingLockAdvice, UPSERT_ADVICE } from './lock-advice.js';

@@ -32,7 +32,7 @@ import { dialectOf } from '../../database/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { ResumeGuesses } from '../../resume-guesses/index.js';
 import { noteNewWork } from '../calls/request-reads.js';
-import { CallSite } from '../hooks/call-site.js';
+import { CallSite } from '../../../transaction/index.js';
 import { ContextSlot } from '../hooks/context-slot.js';
 import type { Transaction, Transactions } from '../transactions/transactions.js';
 

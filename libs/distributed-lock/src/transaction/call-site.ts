@@ -1,20 +1,22 @@
-// Finds the line of the application that made a read or a write, for the guard's warnings and errors. `WriteCall` and
-// `trackQuery()` capture it.
+// Finds the line of the application that made a read or a write, for the warnings and errors of the TypeORM guard and
+// of the Mongoose plugin.
 
-import { contextLeases } from '../../../core/index.js';
+import { contextLeases } from '../core/index.js';
 
 const CAPTURED_FRAMES = 32;
 /** The nearest frame is often a repository wrapper that all callers share, so its callers are shown too. */
 const SHOWN_FRAMES = 3;
 const FRAMEWORK =
-  /^node:|^$|[\\/]node_modules[\\/](?:typeorm[^\\/]*|nestjs-distributed-lock|@nestjs|@?nestjs-cls|@sentry|@opentelemetry|rxjs|tslib)[\\/]/;
+  /^node:|^$|[\\/]node_modules[\\/](?:typeorm[^\\/]*|mongoose[^\\/]*|kareem|mquery|nestjs-distributed-lock|@nestjs|@?nestjs-cls|@sentry|@opentelemetry|rxjs|tslib)[\\/]/;
 const DEPENDENCY = /[\\/]node_modules[\\/]/;
+
+export const UNKNOWN_CALLER = 'unknown caller';
 
 /** The stack traces that a place may capture after the start, and after each report. */
 export const CAPTURES_PER_PLACE = 1_000;
 const MOST_CAPTURES_PER_PLACE = 128 * CAPTURES_PER_PLACE;
 
-/** Where a call enters TypeORM. It is not yet known whether its site will be reported. */
+/** Where a call enters the ORM. It is not yet known whether its site will be reported. */
 export interface Place {
   /** `read`, or a method that writes, such as `save()`. */
   readonly operation: string;
@@ -57,7 +59,7 @@ class CaptureBudget {
 }
 
 /**
- * The code that called TypeORM. Create it synchronously where the call enters: after an `await`, a caller that only returns the promise
+ * The code that called the ORM. Create it synchronously where the call enters: after an `await`, a caller that only returns the promise
  * is no longer on the stack. The stack is formatted only if it is reported.
  */
 export class CallSite {
@@ -99,7 +101,7 @@ function format(error: Error, printed: readonly string[] | undefined): string {
       .join(' < ');
   };
   try {
-    return error.stack || 'unknown caller';
+    return error.stack || UNKNOWN_CALLER;
   } finally {
     Error.prepareStackTrace = prepareStackTrace;
   }
@@ -117,7 +119,7 @@ function describe(frame: NodeJS.CallSite, line = ''): string {
 /** The direct caller, even if it is in a dependency, and then the application's own frames. */
 function callersIn(frames: readonly NodeJS.CallSite[]): NodeJS.CallSite[] {
   const fileOf = (frame: NodeJS.CallSite | undefined): string => frame?.getFileName() ?? '';
-  const ownFolder = fileOf(frames[0]).replace(/(?:typeorm[\\/]guard[\\/]hooks[\\/])?[^\\/]*$/, '');
+  const ownFolder = fileOf(frames[0]).replace(/(?:transaction[\\/])?[^\\/]*$/, '');
   const callers = frames.filter(
     (frame) => !FRAMEWORK.test(fileOf(frame)) && !fileOf(frame).startsWith(ownFolder),
   );
