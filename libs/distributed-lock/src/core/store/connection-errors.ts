@@ -19,6 +19,8 @@ interface DriverError {
 const MAX_CAUSES = 8;
 
 const UNAVAILABLE = 'is unavailable';
+const CERTIFICATE_ADVICE =
+  'Check the host name, the CA (tls.ca) and the client certificate (tls.cert, tls.key). These options take PEM text, not paths';
 
 /** Patterns match the code and message of the root cause. The first match wins. */
 const DIAGNOSES: readonly (readonly [pattern: RegExp, problem: string, advice: string])[] = [
@@ -28,11 +30,7 @@ const DIAGNOSES: readonly (readonly [pattern: RegExp, problem: string, advice: s
     UNAVAILABLE,
     'It has reached its connection limit. Close unused connections, or raise the limit',
   ],
-  [
-    /certificate|_CERT\b/i,
-    'failed the TLS certificate check',
-    'Check the host name, the CA (tls.ca) and the client certificate (tls.cert, tls.key). These options take PEM text, not paths',
-  ],
+  [/certificate|_CERT\b/i, 'failed the TLS certificate check', CERTIFICATE_ADVICE],
   [
     /^ERR_OSSL_/,
     'cannot be used with these TLS options',
@@ -103,7 +101,7 @@ export function connectionFailure(
     problem = UNAVAILABLE,
     advice = 'Check that it is running and below its connection limit, and whether it requires TLS or a client certificate',
   ] = diagnosisOf(cause) ?? [];
-  const fix = tlsAdvice && advice.includes('tls.ca') ? tlsAdvice : advice;
+  const fix = tlsAdvice && advice === CERTIFICATE_ADVICE ? tlsAdvice : advice;
   return new StoreUnavailableError(`${server} ${problem}: ${rootCauseMessage(cause, secrets)}. ${fix}.`, {
     cause: sanitizedError(cause, secrets),
   });

@@ -1,4 +1,5 @@
 import { errorLine } from './error-line.js';
+import { unfinished, withAdviceFor } from './idempotency-errors.js';
 
 const errors = (length: number, textOf: (index: number) => string) =>
   Array.from({ length }, (_, index) => new Error(textOf(index)));
@@ -54,4 +55,12 @@ describe('the line of an AggregateError', () => {
     expect(line).toMatch(/1000 errors: (200 × [^,]*, ){4}and 200 more$/);
     expect(line.length).toBeLessThanOrEqual(500);
   });
+});
+
+it.each(['order:1', 'a is unfinished: b'])('gives only the reason why the call "%s" is unfinished', (key) => {
+  const call = { identity: { key }, options: { leaseMs: 1 }, store: { kind: 'memory' }, emit() {} };
+  const error = unfinished(call, 'its step has failed');
+  const advised = withAdviceFor(call, { reason: 'unknown-step', step: 'charge' }, error);
+  expect(String(advised)).toContain('Ask the provider');
+  expect([error, advised].map(errorLine)).toEqual(['its step has failed', 'its step has failed']);
 });

@@ -2,6 +2,7 @@
 // application's error there, and not the advice that this library gives to the caller.
 
 import { hasCode, isLockError } from '../../core/index.js';
+import { whyUnfinished } from './idempotency-errors.js';
 
 const MAX_LENGTH = 500;
 const MAX_CAUSES = 3;
@@ -27,11 +28,7 @@ export function errorLine(error: unknown): string {
 function lineOf(error: unknown, describe: (shown: unknown) => string): string {
   try {
     const shown = applicationError(error) ?? error;
-    const text = describe(shown);
-    const why =
-      hasCode(shown, 'IDEMPOTENCY_UNFINISHED') &&
-      / is unfinished: (.*?)\. Do not do its work/.exec(text)?.[1];
-    return cut(why || text, MAX_LENGTH);
+    return cut(whyUnfinished(shown) ?? describe(shown), MAX_LENGTH);
   } catch {
     return 'a value that has no text';
   }

@@ -4,6 +4,7 @@
 import {
   keepNames,
   LockError,
+  printable,
   retryBusyAfterMs,
   shuttingDown,
   StoreUnavailableError,
@@ -220,11 +221,25 @@ const RETRY = 'A retry of the first call continues it.';
 const SETTLE_STEP = 'Ask the provider, and settle the step, so that the method goes on.';
 const SEE_LOG = 'The log has the command under CALL_UNFINISHED.';
 
-export function unfinished(call: FailedCall, why: string, cause?: unknown): IdempotencyUnfinishedError {
-  return new IdempotencyUnfinishedError(
-    `"${call.identity.key}" is unfinished: ${why}. Do not do its work by other means. ${RETRY}`,
+/** A registered symbol, so that another copy of this package can read the property. */
+const WHY_UNFINISHED = Symbol.for('nestjs-distributed-lock/why-unfinished');
+
+/** The reason that {@link unfinished} was given, without the advice for the caller. Undefined for other errors. */
+export function whyUnfinished(error: unknown): string | undefined {
+  return (error as { readonly [WHY_UNFINISHED]?: string } | null | undefined)?.[WHY_UNFINISHED];
+}
+
+export function unfinished(
+  call: FailedCall,
+  why: string,
+  cause?: unknown,
+  advice: string = RETRY,
+): IdempotencyUnfinishedError {
+  const error = new IdempotencyUnfinishedError(
+    `"${call.identity.key}" is unfinished: ${why}. Do not do its work by other means. ${advice}`,
     { ...subjectOf(call), cause },
   );
+  return Object.defineProperty(error, WHY_UNFINISHED, { value: printable(why) });
 }
 
 /** Why a call waits, and at which step. The other reasons only say that no recovery sends the retry. */
@@ -290,9 +305,8 @@ export function attemptFailed(
  */
 export function withAdviceFor(call: FailedCall, { reason }: Wait, error: unknown): unknown {
   const isOwn = error instanceof IdempotencyUnfinishedError && error.key === call.identity.key;
-  if (!isOwn) return error;
-  const message = error.message.replace(RETRY, WAITS[reason][1]);
-  return new IdempotencyUnfinishedError(message, { ...subjectOf(call), cause: error.cause });
+  const why = whyUnfinished(error);
+  return isOwn && why !== undefined ? unfinished(call, why, error.cause, WAITS[reason][1]) : error;
 }
 
 export function waitsForOperator(
