@@ -1,17 +1,16 @@
 import { spawn, type ChildProcess } from 'node:child_process';
-import { existsSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
+import { mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join, resolve } from 'node:path';
 
 import { buildDemo, HARNESS } from '../../scripts/prepare.mjs';
 
 const REPOSITORY = resolve(__dirname, '../..');
-const CHINOOK = resolve(REPOSITORY, '../shared/data/chinook-invoices.csv');
 
 export const SAMPLE = join(REPOSITORY, 'apps/demo-billing/data/invoices.csv');
 
-/** 412 real-shaped invoices where the machine has them, else the sample of the demo. */
-export const LARGEST_FILE = existsSync(CHINOOK) ? CHINOOK : SAMPLE;
+/** The input of the longest run. `DEMO_INVOICES` can name a larger CSV file with the columns of the sample. */
+export const LARGEST_FILE = resolve(process.env['DEMO_INVOICES'] || SAMPLE);
 
 /** The line that `--json` ends standard output with. */
 export interface AccountLine {
