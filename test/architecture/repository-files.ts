@@ -1,5 +1,5 @@
 import { existsSync, readdirSync } from 'node:fs';
-import { dirname, join, relative } from 'node:path';
+import { dirname, join } from 'node:path';
 
 export const REPOSITORY = dirname(dirname(import.meta.dirname));
 
@@ -7,10 +7,13 @@ const NOT_OURS = new Set(['node_modules', 'dist', 'coverage', '.git', '.cache', 
 
 /** The files below a folder of the repository, by their paths from its top. */
 export function pathsBelow(folder: string): string[] {
-  const top = join(REPOSITORY, folder);
-  return filesBelow(top)
-    .map((file) => relative(REPOSITORY, file))
-    .filter((path) => !path.split('/').some((name) => NOT_OURS.has(name)));
+  return readdirSync(join(REPOSITORY, folder), { withFileTypes: true })
+    .filter(({ name }) => !NOT_OURS.has(name))
+    .flatMap((entry) => {
+      const path = join(folder, entry.name);
+      if (entry.isDirectory()) return pathsBelow(path);
+      return entry.isFile() ? [path] : [];
+    });
 }
 
 /** What people read; the README comes first. */
@@ -21,9 +24,3 @@ export const documents: readonly string[] = [
   ...readdirSync(join(REPOSITORY, 'apps')).map((app) => `apps/${app}/README.md`),
   ...pathsBelow('docs').filter((path) => path.endsWith('.md')),
 ].filter((path) => existsSync(join(REPOSITORY, path)));
-
-function filesBelow(folder: string): string[] {
-  return readdirSync(folder, { recursive: true, withFileTypes: true })
-    .filter((entry) => entry.isFile())
-    .map((entry) => join(entry.parentPath, entry.name));
-}

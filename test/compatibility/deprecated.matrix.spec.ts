@@ -16,11 +16,12 @@ import {
 } from 'nestjs-distributed-lock/typeorm';
 
 import { databases } from '../support/databases.js';
+import { warningsIn } from '../../libs/distributed-lock/test/spied-warnings.js';
 
 describe('a program written against 0.1', () => {
   const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
   const warningsAbout = (name: string) =>
-    warn.mock.calls.map(([text]) => String(text)).filter((text) => text.startsWith(`${name} is deprecated`));
+    warningsIn(warn, 'DEPRECATED').filter((text) => text.startsWith(`${name} is deprecated`));
   const context = new LockContext();
   let locks: LockService;
   let idempotency: IdempotencyService;

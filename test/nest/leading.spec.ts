@@ -1,9 +1,10 @@
 import { Injectable, Logger, Scope } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import { CurrentLease, Leading, LeaderElection, LockService, type Lease } from 'nestjs-distributed-lock';
-import { LockTesting } from 'nestjs-distributed-lock/testing';
+import { LockTesting, ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { eventually } from '../support/eventually.js';
+import { warningsIn } from '../../libs/distributed-lock/test/spied-warnings.js';
 
 @Injectable()
 class Prices {
@@ -18,7 +19,8 @@ class Prices {
 
 describe('a method with @Leading', () => {
   const logged = jest.spyOn(Logger.prototype, 'warn').mockImplementation(() => undefined);
-  afterAll(() => logged.mockRestore());
+  const errors = jest.spyOn(Logger.prototype, 'error').mockImplementation(() => undefined);
+  afterAll(() => jest.restoreAllMocks());
 
   const boot = async (campaign?: boolean) => {
     const module = await Test.createTestingModule({
@@ -38,10 +40,48 @@ describe('a method with @Leading', () => {
     await LockTesting.lose('price-feed');
     await eventually(() => expect(tokens).toHaveLength(2));
     expect(tokens[1]).toBeGreaterThan(tokens[0] ?? Infinity);
-    expect(logged).toHaveBeenCalledWith(expect.stringMatching(/has lost the role "price-feed"/));
+    expect(warningsIn(logged, 'LEADER_LOST_ROLE')).toEqual([expect.stringContaining('"price-feed"')]);
     await module.close();
     expect(elections.roles).toEqual([]);
     LockTesting.expectIdle();
+  });
+
+  async function lead(work: () => Promise<unknown>) {
+    class Feed {
+      @Leading('feed', { graceMs: 1_000 })
+      async read(): Promise<void> {
+        await work();
+      }
+    }
+    const clock = new ManualClock();
+    const module = await Test.createTestingModule({
+      imports: [LockTesting.module({ campaign: true, clock })],
+      providers: [Feed],
+    }).compile();
+    await module.init();
+    await clock.advance(0);
+    return { module, clock };
+  }
+
+  it.each([
+    ['returns at once', 'LEADER_ENDED_EARLY', logged, () => Promise.resolve()],
+    ['throws', 'LEADER_FAILED', errors, () => Promise.reject(new Error('no feed'))],
+  ] as const)('that %s is logged as %s', async (_, code, log, work) => {
+    const { module } = await lead(work);
+    await eventually(() => expect(warningsIn(log, code)).toEqual([expect.stringContaining('"feed"')]));
+    await module.close();
+  });
+
+  it('is logged if it still runs graceMs after it has lost its role', async () => {
+    let end = (): void => undefined;
+    const { module, clock } = await lead(() => new Promise<void>((resolve) => (end = resolve)));
+    await LockTesting.lose('feed');
+    await clock.advance(999);
+    expect(warningsIn(errors, 'LEADER_OVERDUE')).toEqual([]);
+    await clock.advance(1);
+    expect(warningsIn(errors, 'LEADER_OVERDUE')).toEqual([expect.stringContaining('"feed"')]);
+    end();
+    await module.close();
   });
 
   it('does not run in a test or a script that does not campaign, unless it is called', async () => {

@@ -27,20 +27,23 @@ class Reports {
   }
 }
 
+function routes() {
+  const [controller] = [...app.get(ModulesContainer).values()].flatMap((one) => [
+    ...one.controllers.values(),
+  ]);
+  return controller!.instance as Record<'repeat' | 'markHandled', (...args: object[]) => Promise<void>>;
+}
+
 /**
  * Sends one concurrent request to the `repeat` route for each entry of `changes`, which overrides the default payload.
  * Returns the responses after a minute.
  */
 async function post(...changes: object[]) {
-  const [controller] = [...app.get(ModulesContainer).values()].flatMap((one) => [
-    ...one.controllers.values(),
-  ]);
-  const routes = controller!.instance as { repeat(...args: object[]): Promise<void> };
   const responses = changes.map(async (change) => {
     const payload = { name: 'report', plannedAt: TICK, reason: 'test', ...change };
     const sent: unknown[] = [];
     const record = (part: unknown) => sent.push(part);
-    await routes.repeat({ headers: {} }, payload, { header() {}, status: record, send: record });
+    await routes().repeat({ headers: {} }, payload, { header() {}, status: record, send: record });
     return sent.join(' ');
   });
   for (let i = 0; i < 60; i += 1) await advance(1_000);
@@ -108,4 +111,10 @@ describe('POST /locks/repeat', () => {
   ])('rejects %j, and logs no repeat', async (change, response) => {
     expect([await post(change), runs, requested()]).toEqual([[expect.stringMatching(response)], 1, []]);
   });
+});
+
+it('POST /locks/repeat/handled logs the tick and the reason', async () => {
+  const payload = { name: 'report', plannedAt: TICK, reason: 'sent by mail' };
+  await routes().markHandled({ headers: {} }, payload, { header() {}, status() {}, send() {} });
+  expect(log).toEqual([expect.stringMatching(`RUN_HANDLED.*"report".*${TICK}.*sent by mail`)]);
 });

@@ -115,7 +115,7 @@ describe('the identity of a job', () => {
     await replica(Settlement);
     await advance(10_000);
     expect(runs).toHaveLength(1);
-    expect(log).toEqual([expect.stringContaining('a method of another name')]);
+    expect(log).toEqual([expect.stringContaining('[RUN_SHARED]')]);
   });
 
   it.each([[[Cards]], [[Cards, Wires]]])(
@@ -236,6 +236,22 @@ describe('a run that is due', () => {
   });
 });
 
+it('the search for unfinished runs warns once, when it gives up on an unavailable store', async () => {
+  class Yearly {
+    @Cron('0 0 1 1 *')
+    @Locked('report')
+    async write() {}
+  }
+  await replica(Yearly);
+  for (const command of ['tryAcquire', 'look'] as const)
+    store[command] = () => Promise.reject(new Error('connection refused'));
+  const warnings = () => log.filter((line) => line.startsWith('[RUN_RECOVERY_FAILED]'));
+  await advance(MINUTE);
+  expect(warnings()).toEqual([]);
+  await advance(60 * MINUTE);
+  expect(warnings()).toHaveLength(1);
+});
+
 describe('a job that calls a locked method', () => {
   class Writer {
     @Locked('report')
@@ -290,7 +306,11 @@ describe('a job that calls a locked method', () => {
     for (const [name, callback] of Object.entries(callbacks))
       app.get(SchedulerRegistry).addCronJob(name, new CronJob(EACH_MINUTE, callback, null, true));
     await advance(2_000);
-    expect(log).toEqual(Array(2).fill(expect.stringMatching(/Writer\.write.*ScheduledJobs\.oncePerTick/)));
+    expect(log).toEqual(
+      Array(2).fill(
+        expect.stringMatching(/^\[DYNAMIC_JOB_NOT_LOCKED\].*Writer\.write.*ScheduledJobs\.oncePerTick/),
+      ),
+    );
   });
 
   it('gets a warning if that is all that a bare @Cron does', async () => {
@@ -310,7 +330,9 @@ describe('a job that calls a locked method', () => {
       }
     }
     await replica(Bare, Writer);
-    expect(log).toEqual([expect.stringContaining('Bare.delegates is scheduled and only calls Writer.write')]);
+    expect(log).toEqual([
+      expect.stringContaining('[JOB_NOT_LOCKED] Bare.delegates is scheduled and only calls Writer.write'),
+    ]);
   });
 });
 

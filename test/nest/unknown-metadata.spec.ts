@@ -5,6 +5,8 @@ import { Cron, Interval, ScheduleModule, Timeout } from '@nestjs/schedule';
 import { Test } from '@nestjs/testing';
 import { DistributedLockModule, Locked, memoryStore } from 'nestjs-distributed-lock';
 
+import { warningsIn } from '../../libs/distributed-lock/test/spied-warnings.js';
+
 const DAY_MS = 86_400_000;
 
 @Injectable()
@@ -33,9 +35,9 @@ function accessorClass() {
 
 afterEach(() => jest.restoreAllMocks());
 
-async function errorsOfBoot() {
+async function errorsOfBoot(scheduler = ScheduleModule.forRoot()) {
   const module = await Test.createTestingModule({
-    imports: [DistributedLockModule.forRoot({ store: memoryStore() }), ScheduleModule.forRoot()],
+    imports: [DistributedLockModule.forRoot({ store: memoryStore() }), scheduler],
     providers: [Jobs],
   }).compile();
   await module.init();
@@ -62,6 +64,7 @@ describe('the boot', () => {
       .spyOn(Reflect, 'defineMetadata')
       .mockImplementation((key, ...rest: unknown[]) => define(key === renamed ? 'renamed' : key, ...rest));
     expect(await errorsOfBoot()).toEqual([expect.stringMatching(message)]);
+    expect(warningsIn(errors, 'NEST_METADATA_UNKNOWN')).toHaveLength(1);
   });
 
   it.each([
@@ -74,6 +77,15 @@ describe('the boot', () => {
     const logged = await errorsOfBoot().finally(() =>
       Reflect.defineMetadata(renamed, stored, Jobs.prototype[job]),
     );
-    expect(logged).toEqual([expect.stringMatching(`Jobs.${job}.*each process runs it`)]);
+    expect(logged).toEqual([expect.stringMatching(`SCHEDULE_UNREADABLE.*Jobs.${job}.*each process runs it`)]);
+  });
+
+  it('logs an error if the scheduler finds its jobs in an unknown way', async () => {
+    const scheduler = ScheduleModule.forRoot();
+    const providers = scheduler.providers?.filter(
+      (provider) => !('name' in provider && provider.name === 'ScheduleExplorer'),
+    );
+    await errorsOfBoot({ ...scheduler, providers });
+    expect(warningsIn(errors, 'SCHEDULER_UNKNOWN')).toHaveLength(1);
   });
 });

@@ -9,6 +9,7 @@ import { Broadcaster } from 'typeorm/subscriber/Broadcaster.js';
 import { describeOnEachDatabase } from '../support/databases.js';
 import { Label } from '../support/invoices.js';
 import { Owners, type Owner } from '../support/owners.js';
+import { warningsIn } from '../../libs/distributed-lock/test/spied-warnings.js';
 
 type Methods = Record<string, (...args: unknown[]) => unknown>;
 
@@ -139,6 +140,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
     expect(await warningsOfFirstLock({ locks } as Owner)).toEqual([
       expect.stringContaining('is recorded as done'),
     ]);
+    expect(warningsIn(warnings, 'COMMIT_UNCHECKED')).toHaveLength(1);
   });
 
   it.each(['COMMIT', '/* done */ commit;', 'END; SELECT 1'])(

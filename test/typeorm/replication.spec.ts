@@ -15,6 +15,7 @@ import {
 
 import { describeWithServers, startPostgres, type PostgresServer } from '../support/servers/index.js';
 import { Invoice, InvoiceLine, Label } from '../support/invoices.js';
+import { warningsIn } from '../../libs/distributed-lock/test/spied-warnings.js';
 
 describeWithServers(['postgres'], 'A DataSource with a primary and a replica', () => {
   const entities = [Invoice, InvoiceLine, Label];
@@ -35,6 +36,7 @@ describeWithServers(['postgres'], 'A DataSource with a primary and a replica', (
     locks = new LockService({ stores: { default: memoryStore() } });
   });
   afterEach(async () => {
+    jest.restoreAllMocks();
     for (const dataSource of opened.splice(0)) await dataSource.destroy();
   });
   afterAll(async () => {
@@ -58,6 +60,26 @@ describeWithServers(['postgres'], 'A DataSource with a primary and a replica', (
       expect(() => guard(dataSource)).toThrow(/replication: \{ defaultMode: 'master' \}/);
       expect(() => guard(dataSource)).toThrow(/replicaReads: 'allow'/);
     }
+  });
+
+  it('only gets a warning for that in observing mode', async () => {
+    const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
+    guard(await connect('slave'), { mode: 'observe' });
+    expect(warningsIn(warn, 'DATABASE_UNPROTECTED')).toEqual([expect.stringContaining('defaultMode')]);
+  });
+
+  it('gets a warning if its version of TypeORM has no defaultMode', async () => {
+    const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
+    const dataSource = await connect('master');
+    const name = 'defaultReplicationModeForReads';
+    const method = Object.getOwnPropertyDescriptor(DataSource.prototype, name)!;
+    Reflect.deleteProperty(DataSource.prototype, name);
+    try {
+      guard(dataSource);
+    } finally {
+      Object.defineProperty(DataSource.prototype, name, method);
+    }
+    expect(warningsIn(warn, 'REPLICA_MODE_IGNORED')).toHaveLength(1);
   });
 
   it('is guarded when it reads from the primary by default', async () => {

@@ -15,6 +15,7 @@ import { describeOnEachDatabase } from '../../support/databases.js';
 import { eventually } from '../../support/eventually.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 function noteEntity(options: FencedByOptions) {
   @Entity('note')
@@ -272,6 +273,7 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
     expect(violations(await owners.add({ mode: 'observe' }, model({})))).toMatchObject([
       { kind: 'cascade', entity: 'Note', fix: expect.stringContaining('acceptCascades') },
     ]);
+    expect(warningsIn(warn, 'CASCADE_UNGUARDED')).toHaveLength(1);
   });
 
   it('sends keys as parameters, in any schema', async () => {
@@ -342,11 +344,12 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
         count: 10,
         fix: expect.stringContaining('unfenced('),
       });
-      expect(warn).toHaveBeenCalledTimes(mode === 'observe' ? 2 : 1);
+      expect(warningsIn(warn, 'WRITE_UNGUARDABLE')).toHaveLength(mode === 'observe' ? 2 : 1);
       await lines().insert({ invoice: { id }, text: 'free' });
       await payElsewhere();
       await lines().insert({ invoice: { id }, text: 'locked before' });
       expect(violations(owner()).slice(10)).toMatchObject([{ kind: 'no-lock', path: 'insert()' }]);
+      expect(warningsIn(warn, 'WRITE_WITHOUT_LOCK')).toEqual([expect.stringContaining('insert()')]);
     });
 
     if (dialect !== 'sqlite')
@@ -367,6 +370,7 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
     await lease.run(() => rows(observer).save(Object.assign(invoice, { paid: 1 })));
     expect(observer.events.filter(({ type }) => type === 'stale-write-passed')).toHaveLength(1);
     expect(violations(observer)).toMatchObject([{ kind: 'stale-write', key: lost.key }]);
+    expect(warningsIn(warn, 'STALE_WRITE_PASSED')).toHaveLength(1);
     await expect(observer.locks.acceptToken({ key: lost.key, token: lost.token })).rejects.toThrow(
       /Token \d+/,
     );

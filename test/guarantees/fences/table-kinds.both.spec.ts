@@ -5,6 +5,7 @@ import { lockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase, describeOnEachDialect, type TestDatabase } from '../../support/databases.js';
 import { type Owner, Owners } from '../../support/owners.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 interface Row {
   id: unknown;
@@ -65,8 +66,7 @@ describeOnEachDatabase('a fenced entity', (start, dialect) => {
   let warnings: jest.SpyInstance;
   beforeEach(() => void (warnings = jest.spyOn(process, 'emitWarning').mockImplementation()));
   afterEach(() => warnings.mockRestore());
-  const viewWarnings = () =>
-    warnings.mock.calls.map(([text]) => String(text)).filter((text) => text.includes('the view'));
+  const viewWarnings = () => warningsIn(warnings, 'VIEW_UNCHECKED');
 
   it('on a view without the token column gets no lock', async () => {
     await sql(`CREATE TABLE bare_rows (${COLUMNS})`, 'CREATE VIEW bare AS SELECT * FROM bare_rows');

@@ -6,6 +6,7 @@ import { managerOf, unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { codeOf, effect, TransactionalPlace, write, type Replica } from './transactional-place.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 const SLOW_MS = 50;
 const SLOW = { postgres: 'SELECT pg_sleep(0.05)', mysql: 'SELECT sleep(0.05)', sqlite: 'SELECT 1' };
@@ -103,10 +104,25 @@ describeOnEachDatabase('what a transactional call writes', (start, dialect) => {
           throw new Error('no');
         });
         expect(await codeOf(failing)).toBe('no');
-        const warnings = warn.mock.calls.map(([text]) => text);
+        const warnings = warningsIn(warn, 'WRITE_IN_OWN_TRANSACTION');
         warn.mockRestore();
         expect(await place.effectsOf(key)).toEqual(['one', 'two']);
         expect(warnings).toEqual([expect.stringMatching(/went past the transaction.*keepContext\(queue\)/)]);
+      });
+
+    if (dialect !== 'sqlite')
+      it('gives a warning if unfenced() sends it through a transaction that began before the call', async () => {
+        const { dataSource, service } = await place.replica(); // which has not warned yet
+        const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
+        await dataSource.transaction((outer) =>
+          service.runOnce(key, { transactional }, () =>
+            unfenced('a log entry', () => write(outer, key, 'outer')),
+          ),
+        );
+        const warnings = warningsIn(warn, 'WRITE_IN_OLDER_TRANSACTION');
+        warn.mockRestore();
+        expect(await place.effectsOf(key)).toEqual(['outer']);
+        expect(warnings).toHaveLength(1);
       });
 
     it.each(ENDS[dialect])('is not cut in two by %s', async (sql) => {

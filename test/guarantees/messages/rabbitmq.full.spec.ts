@@ -9,8 +9,10 @@ import {
 } from '@nestjs/common';
 import {
   ClientProxyFactory,
+  Ctx,
   EventPattern,
   MessagePattern,
+  RmqContext,
   Transport,
   type ClientProxy,
   type MicroserviceOptions,
@@ -29,7 +31,7 @@ import { LockTesting, ManualClock } from 'nestjs-distributed-lock/testing';
 import { finalize, lastValueFrom, tap } from 'rxjs';
 
 import { describeWithServers, startRabbitMq, type TestServer } from '../../support/servers/index.js';
-import { until } from '../../support/eventually.js';
+import { eventually, until } from '../../support/eventually.js';
 
 interface Invoice {
   readonly id: string;
@@ -176,7 +178,9 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     const options = { urls: [server.url], queue, queueOptions };
     const imports = [LockTesting.module({ clock, defaults: { ttlMs: 250 } })]; // the pause before a requeue
     const module = await Test.createTestingModule({ imports, controllers }).compile();
-    expect(logged.splice(0)).toEqual([expect.stringContaining('ttlMs is 250 milliseconds')]);
+    expect(logged.splice(0)).toEqual([
+      expect.stringMatching(/^\[TTL_TOO_SHORT\].*ttlMs is 250 milliseconds/),
+    ]);
     app = module.createNestMicroservice<MicroserviceOptions>({
       transport: Transport.RMQ,
       options: { ...options, ...(noAck !== undefined && { noAck }) },
@@ -314,10 +318,29 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     expect(effects).toEqual(['settled 1']);
   });
 
+  it('stays in the queue if its channel has closed before the acknowledgement, and the log says so', async () => {
+    @Controller()
+    @UseInterceptors(RmqAckInterceptor)
+    class Disconnected {
+      @EventPattern('paid')
+      async book(@Ctx() context: RmqContext): Promise<void> {
+        await (context.getChannelRef() as Channel).close();
+      }
+    }
+    await consume([Disconnected], { noAck: false });
+    await emit('paid', { id: '1' });
+    await until('it is explained', () =>
+      logged.some((text) => text.startsWith('[MESSAGE_NOT_ACKNOWLEDGED]')),
+    );
+    await eventually(async () => expect(await broker.checkQueue(queue)).toMatchObject({ messageCount: 1 }));
+  });
+
   it('is acknowledged twice where noAck: false is missing, and the log says so', async () => {
     await consume([Acknowledging], {});
     await emit('paid', { id: '1' });
-    await until('it is explained', () => logged.some((text) => text.includes('Set noAck: false')));
+    await until('it is explained', () =>
+      logged.some((text) => /^\[MESSAGE_ACKNOWLEDGED_TWICE\].*Set noAck: false/.test(text)),
+    );
     expect(effects).toEqual(['booked 1']);
   });
 });

@@ -2,6 +2,7 @@ import type { Server } from 'node:http';
 
 import {
   Injectable,
+  Logger,
   Module,
   VersioningType,
   type CallHandler,
@@ -29,6 +30,7 @@ import {
 import { LockDashboardModule, type LockDashboardOptions } from 'nestjs-distributed-lock/dashboard';
 
 import { eventually } from '../../support/eventually.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 /** What the guard needs, from a module of its own. */
 @Injectable()
@@ -57,6 +59,7 @@ class Wrapped implements NestInterceptor {
 const open: { close(): Promise<unknown> }[] = [];
 afterEach(async () => {
   for (const one of open.splice(0).reverse()) await one.close();
+  jest.restoreAllMocks();
 });
 
 async function serve(
@@ -177,6 +180,7 @@ describe('LockDashboardModule', () => {
   });
 
   it('takes a lock away only if that is allowed, and only for its own page', async () => {
+    const warn = jest.spyOn(Logger.prototype, 'warn').mockImplementation();
     const reading = await serve();
     const acting = await serve({ allowRelease: true });
     const release = async ({ url, locks }: typeof reading, headers = {}, more = {}) => {
@@ -203,6 +207,22 @@ describe('LockDashboardModule', () => {
     expect(await release(acting, {}, { reason: ' ' })).toMatchObject([400, {}, false]);
     expect(await release(acting, {}, { token: 1 })).toMatchObject([200, { released: false }, false]);
     expect(await release(acting)).toMatchObject([200, { released: true }, true]);
+    expect(warningsIn(warn, 'LOCK_FORCE_RELEASED')).toEqual([
+      expect.stringMatching(/"invoice:42".*office: it hangs/),
+    ]);
+  });
+
+  it('shows the locks of this process, and warns, if the table for the reports of replicas is missing', async () => {
+    const warn = jest.spyOn(Logger.prototype, 'warn').mockImplementation();
+    const store = memoryStore();
+    jest
+      .spyOn(store.board!, 'read')
+      .mockRejectedValue(new LockConfigInvalidError('There is no table "lock_process".'));
+    const { url, locks } = await serve({}, { store });
+    await locks.acquire('invoice:42');
+    const { views } = watch(`${url}/locks/live`);
+    await eventually(() => expect(views.at(-1)).toMatchObject({ rows: [{ id: 'invoice:42' }] }));
+    expect(warningsIn(warn, 'DASHBOARD_LOCAL_ONLY')).toEqual([expect.stringContaining('lock_process')]);
   });
 
   it('polls the store once a second for all open dashboards together, and never while none is open', async () => {

@@ -90,7 +90,7 @@ describeWithServers(['redis'], 'a Redis that has lost its records', () => {
     const subject = { key: 'idempotency-store', label: 'idempotency-store' };
     expect(losses).toEqual([{ ...subject, type: 'records-lost', intactAgoMs: expect.any(Number) }]);
     const besidesOutage = errors.filter((line) => !line.startsWith('[STORE_UNAVAILABLE]')); // a restart is one
-    expect(besidesOutage).toEqual([expect.stringMatching(/has lost its records.*appendonly yes/)]);
+    expect(besidesOutage).toEqual([expect.stringMatching(/^\[RECORDS_LOST\].*appendonly yes/)]);
     expect(await registry.metrics()).toContain('idempotency_record_losses_total{store="redis"} 1');
     await eventually(async () =>
       expect((await locks.inspector.snapshot())?.past.recordsLostAgoMs).toBeGreaterThanOrEqual(0),

@@ -1,4 +1,4 @@
-import { Global, Injectable, Module, type DynamicModule } from '@nestjs/common';
+import { Global, Injectable, Logger, Module, type DynamicModule } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import { context, metrics, trace } from '@opentelemetry/api';
 import { AsyncLocalStorageContextManager } from '@opentelemetry/context-async-hooks';
@@ -49,6 +49,7 @@ import {
   type TcpProxy,
 } from '../../support/servers/index.js';
 import { redisCommand } from '../../support/servers/redis-command.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 @Injectable()
 class Billing {
@@ -311,8 +312,11 @@ describe('the metrics of locks', () => {
         throw new Error('the registry is full');
       },
     };
+    const logged = jest.spyOn(Logger.prototype, 'error').mockImplementation();
+    ends.push(async () => logged.mockRestore());
     const { billing } = await boot({ registry: broken });
     await expect(billing.settle('42')).resolves.toBe('42');
+    expect(warningsIn(logged, 'METRICS_INCOMPLETE')).toHaveLength(1);
   });
 });
 

@@ -1,11 +1,13 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
+import { guardDataSource, type GuardOptions } from 'nestjs-distributed-lock/typeorm';
 import type { DataSource, EntityManager } from 'typeorm';
 
 import { type Pooler, processNumberOfPostgres, startPooler } from '../../support/pooler.js';
 import { describeWithServers, startPostgres, type PostgresServer } from '../../support/servers/index.js';
 import { describeOnMySqlDatabases, testDatabase, type TestDatabase } from '../../support/databases.js';
 import { Owners, type Owner } from '../../support/owners.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 /** Two thirds of it are a minute. */
 const TTL_MS = 90_000;
@@ -55,6 +57,26 @@ describeOnMySqlDatabases('An owner may be idle inside a transaction', (start) =>
     await owner.dataSource.query('SET SESSION wait_timeout = 30');
     expect(await underLock(owner, limitOf)).toBe(30);
     expect(await limitOf(owner.dataSource)).toBe(30);
+  });
+
+  it('without a limit if SET does not reach the server, and gets a warning unless idleLimitMs is false', async () => {
+    const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
+    async function warningsWith(options: GuardOptions): Promise<string[]> {
+      warn.mockClear();
+      const owner = await owners.add({ plain: true }, { poolSize: 1 });
+      const runner = owner.dataSource.createQueryRunner();
+      const connection = (await runner.connect()) as { query: (sql: unknown, ...rest: unknown[]) => unknown };
+      const query = connection.query.bind(connection);
+      connection.query = (sql, ...rest) =>
+        query(/^SET .*wait_timeout/.test(String(sql)) ? 'DO 0' : sql, ...rest);
+      await runner.release();
+      guardDataSource(owner.dataSource, owner.locks, options);
+      expect(await underLock(owner, limitOf)).toBeGreaterThan(TTL_MS / 1_000);
+      return warningsIn(warn, 'IDLE_LIMIT_UNAVAILABLE');
+    }
+    expect(await warningsWith({})).toHaveLength(1);
+    expect(await warningsWith({ idleLimitMs: false })).toEqual([]);
+    warn.mockRestore();
   });
 
   it('for idleLimitMs, or as the server has it', async () => {

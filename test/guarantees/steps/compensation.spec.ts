@@ -365,8 +365,10 @@ describe('the recovery on another replica gets', () => {
     const reasons = (await calls.unfinished()).map(({ reason }) => reason);
     return {
       reasons,
-      isWarned: logged.some((line) =>
-        line.includes(`payment:<id>" went on after a transaction threw a ${error.constructor.name}.`),
+      isWarned: logged.some(
+        (line) =>
+          line.startsWith('[ERROR_CLASS_UNKNOWN]') &&
+          line.includes(`payment:<id>" went on after a transaction threw a ${error.constructor.name}.`),
       ),
     };
   }

@@ -1,6 +1,7 @@
 import {
   Controller,
   Injectable,
+  Logger,
   Param,
   Post,
   Req,
@@ -16,7 +17,8 @@ import type { FastifyInstance } from 'fastify';
 import { Idempotent, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 import { map, type Observable } from 'rxjs';
 
-import { Calls, describeOnEachAdapter, expectReplay, type TestResponse } from './http-adapters.js';
+import { Calls, describeOnEachAdapter, expectReplay, HttpApp, type TestResponse } from './http-adapters.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 interface Message {
   readonly headers: Readonly<Record<string, string>>;
@@ -188,6 +190,25 @@ describeOnEachAdapter(
     });
   },
 );
+
+it('credentials that identify no caller cause one warning, and others get no replay', async () => {
+  @Controller('orders')
+  class Orders {
+    @Post()
+    @Idempotent()
+    async place(): Promise<void> {}
+  }
+  const app = await HttpApp.start('Express', { controllers: [Orders], strict: false });
+  const warn = jest.spyOn(Logger.prototype, 'warn').mockImplementation();
+  const sendAs = (session: string) => app.send('/orders', { key, headers: { Cookie: `session=${session}` } });
+  try {
+    expect([await sendAs('a'), await sendAs('b')]).toMatchObject([{ status: 201 }, { status: 422 }]);
+    expect(warningsIn(warn, 'CALLER_UNIDENTIFIED')).toEqual([expect.stringContaining('Orders.place')]);
+  } finally {
+    warn.mockRestore();
+    await app.close();
+  }
+});
 
 /**
  * Sets the request's user as session middleware or a Fastify hook does: before any Nest guard, and also on routes that

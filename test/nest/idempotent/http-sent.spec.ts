@@ -11,6 +11,7 @@ import {
   HttpCode,
   HttpException,
   Injectable,
+  Logger,
   NotFoundException,
   Post,
   RequestTimeoutException,
@@ -44,6 +45,7 @@ import {
   type AppParts,
   GUEST,
 } from './http-adapters.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 @Entity()
 class Customer extends BaseEntity {
@@ -259,6 +261,22 @@ describeOnEachAdapter('what the client got', parts, (app) => {
     settle.mockRestore();
     expect(written).toContain('Zoë');
     expect(written).not.toContain('s3cret');
+  });
+
+  it('is sent with a warning if the store does not accept it', async () => {
+    const warn = jest.spyOn(Logger.prototype, 'warn').mockImplementation();
+    const settle = store.settle.bind(store);
+    const failing = jest
+      .spyOn(store, 'settle')
+      .mockImplementation((id, ownerId, ending, timeoutMs) =>
+        ending.kind === 'answered'
+          ? Promise.reject(new Error('out of memory'))
+          : settle(id, ownerId, ending, timeoutMs),
+      );
+    const { status } = await app().send('/responses/entity', { key });
+    const warnings = warningsIn(warn, 'RESPONSE_NOT_STORED');
+    for (const spy of [warn, failing]) spy.mockRestore();
+    expect([status, warnings]).toEqual([201, [expect.stringMatching(/Responses\.entity.*out of memory/)]]);
   });
 
   it.each(['entity', 'file'])('is stored for a client that has disconnected: %s', async (path) => {

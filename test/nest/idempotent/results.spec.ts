@@ -4,6 +4,8 @@ import { Idempotent } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 import { of } from 'rxjs';
 
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
+
 class Payout {
   constructor(
     readonly id: string,
@@ -54,7 +56,7 @@ describe('what a repeated call of a method returns', () => {
 
   it('is never a plain object in the place of an instance: the first call warns, and a retry is rejected', async () => {
     expect((await payouts.unregistered('1')).isLarge()).toBe(false);
-    expect(warned.mock.calls.flat().join()).toMatch(
+    expect(warningsIn(warned, 'RESULT_NOT_STORED').join()).toMatch(
       /unregistered:<id> is done, and .* classes: \{ Payout: \{ type: Payout \} \}.* IDEMPOTENCY_RESULT_OMITTED/,
     );
     await expect(payouts.unregistered('1')).rejects.toMatchObject({

@@ -195,7 +195,7 @@ describeWithServers(['mongodb'], 'a standalone MongoDB', () => {
     await (await open('/?appName=shop')).acquire('invoice:1');
     await expect(open('/test')).rejects.toThrow('set authSource=admin');
     const named = await open('/test?authSource=admin');
-    expect(warnings().match(/names no database/g)).toHaveLength(1);
+    expect(warnings().match(/MONGODB_DATABASE_UNNAMED/g)).toHaveLength(1);
     expect(await named.tryAcquire('invoice:1')).toBeNull();
   });
 

@@ -17,6 +17,7 @@ import {
   type SecuredServer,
 } from '../../support/servers/secured-stores.js';
 import { boot, bootError, closeApps, expectLocksToWork, trusting } from '../secured.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 export function describeSecured(kind: 'redis' | 'valkey') {
   describeWithServers([kind], `${kind} with TLS and a least-privilege user`, () => {
@@ -167,6 +168,7 @@ export function describeSecured(kind: 'redis' | 'valkey') {
         expect.stringMatching(/^Idempotent calls will fail.*billing:idempotency:/),
         expect.objectContaining({ type: 'Warning' }),
       );
+      expect(warningsIn(warn, 'RECORDS_NOT_WRITABLE')).not.toEqual([]);
       warn.mockRestore();
     });
 

@@ -33,6 +33,7 @@ import {
   type SecuredSql,
 } from '../../support/servers/secured-sql.js';
 import { databaseAt } from '../../support/store-places.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 const entities = [Invoice, InvoiceLine, Label];
 const ENCODED_PASSWORD = encodeURIComponent(SQL_PASSWORD);
@@ -288,6 +289,7 @@ for (const kind of ['postgres', 'mariadb', 'mysql'] as const)
       const store = typeormStore({ dataSource: databaseAt(url) });
       cleanups.push(() => store.close());
       await store.open?.();
-      expect(warn.mock.calls).toEqual([[expect.stringContaining('TypeORM ignores'), expect.anything()]]);
+      expect(warn).toHaveBeenCalledTimes(1);
+      expect(warningsIn(warn, 'MYSQL_TLS_IGNORED')).toHaveLength(1);
     });
   });

@@ -146,21 +146,39 @@ describe('the audit of an application', () => {
   });
 
   it('is in the log of an application that starts while you develop', async () => {
-    @Module({ imports: [locking()], providers: [Careless] })
+    class Crowded {
+      @Locked('invoice:<id>', { permits: 2 })
+      async print(id: string): Promise<string> {
+        return id;
+      }
+    }
+    @Module({ imports: [locking()], controllers: [Orders], providers: [Careless, Crowded, fencing] })
     class Root {}
     const warned: string[] = [];
     const logger = { log: () => 0, error: () => 0, warn: (message: string) => void warned.push(message) };
     const environment = process.env['NODE_ENV'];
     for (const [name, warnings] of [
-      ['development', 3],
-      ['production', 0],
+      [
+        'development',
+        [
+          '[FETCH_WITHOUT_TIMEOUT] Careless.send',
+          '[LOCKED_ROUTE_NOT_IDEMPOTENT] Orders.pay',
+          '[METHOD_UNFENCED] Careless.save',
+          '[ONE_LOCK_FOR_ALL] Careless.payOne',
+          '[PERMITS_FOR_ROWS] Crowded.print',
+        ],
+      ],
+      ['production', []],
     ] as const) {
       process.env['NODE_ENV'] = name;
       const app = await NestFactory.createApplicationContext(Root, { logger });
       await app.close();
-      expect(warned.splice(0).filter((message) => /^\[\w+\] Careless\./.test(message))).toHaveLength(
-        warnings,
-      );
+      expect(
+        warned
+          .splice(0)
+          .flatMap((message) => /^\[\w+\] \w+\.\w+/.exec(message) ?? [])
+          .sort(),
+      ).toEqual(warnings);
     }
     process.env['NODE_ENV'] = environment;
   });

@@ -6,6 +6,7 @@ import { qualifyKey } from './key-space.js';
 import { matchKey, parseKeyTemplate, renderKey, type KeyPart } from './key-template.js';
 import { canonicalText, spellingsOf } from './key-text.js';
 import { exactKey, labelledKey, lockKey, type KeyInput } from './keys.js';
+import { warningsIn } from '../../../test/spied-warnings.js';
 
 const seed = Number(process.env.SEED ?? 1);
 
@@ -197,6 +198,7 @@ describe('one row', () => {
     expect(warn.mock.calls).toEqual([
       [expect.stringMatching(/"slot:10%3A30".*lockKey\('slot:<time>'\)\(\{ time: … \}\)/), expect.anything()],
     ]);
+    expect(warningsIn(warn, 'KEY_WRITTEN_BY_HAND')).toHaveLength(1);
     warn.mockRestore();
   });
 
