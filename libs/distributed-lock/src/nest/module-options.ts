@@ -108,6 +108,15 @@ export interface DistributedLockOptions {
    * above your slowest call. It needs `app.enableShutdownHooks()`. Default 10 000.
    */
   readonly shutdownGraceMs?: number;
+  /**
+   * A shutdown also finishes event listeners, calls that wait for a lock, and jobs that call locked methods. Default
+   * false.
+   *
+   * The HTTP server stops listening when the grace period begins, and new calls are admitted. So locked work cannot
+   * call its own server, an endless loop must stop at `shutdownSignal`, and a call that starts late can be cut off.
+   * See docs/production/deploying.md.
+   */
+  readonly finishOnShutdown?: boolean;
   /** Replaces clocks and timers in tests, for example with a `ManualClock` from `nestjs-distributed-lock/testing`. */
   readonly clock?: Clock;
 }
@@ -218,6 +227,7 @@ export const MODULE_RULES = {
   script: valueRule('flag', false),
   bootWaitMs: new NumberRule('bootWaitMs', { type: 'duration', default: 30_000, atLeast: 0, infinite: true }),
   shutdownGraceMs: SHUTDOWN_GRACE_RULE.named('shutdownGraceMs'),
+  finishOnShutdown: valueRule('flag', false),
   clock: 'any',
   filter: valueRule('flag', true),
   convertErrors: valueRule('flag', true),

@@ -4,7 +4,8 @@
 // 1. Before any `onModuleDestroy` of the application: leaders stop, and give up their roles.
 // 2. After every `beforeApplicationShutdown` of the application, such as the delay of Terminus: the consumers of Bull,
 //    BullMQ, RabbitMQ and Kafka stop fetching, and new calls are rejected. Work that has arrived gets `shutdownGraceMs` to
-//    finish, while the transports can respond and acknowledge.
+//    finish, while the transports can respond and acknowledge. With `finishOnShutdown`, the HTTP server stops listening,
+//    and new calls are admitted: see finishing-drain.ts.
 // 3. Locks that are still held after that time count as lost, and are released. Their jobs fail, and their RabbitMQ
 //    messages go back to the queue.
 // 4. Calls are admitted again, for the application's other hooks and for work that closing the transports starts, such
@@ -12,6 +13,8 @@
 // 5. Before any `onApplicationShutdown` of the application, where clients and data sources close: steps 2 and 3 run
 //    again, with the grace period that is left. Calls stay rejected from then on.
 // 6. The lock stores and the idempotency store close, and `LockEvents` completes.
+
+import type { Server } from 'node:http';
 
 import {
   Inject,
@@ -24,11 +27,12 @@ import {
   type OnModuleInit,
   type Type,
 } from '@nestjs/common';
-import { ModulesContainer } from '@nestjs/core';
+import { HttpAdapterHost, ModulesContainer } from '@nestjs/core';
 
 import { LeaderElection, LockService, systemClock, warn } from '../core/index.js';
 import { Campaigns } from './boot/campaigns.js';
 import { logOutages } from './errors/store-outages.js';
+import { FinishingDrain } from './finishing-drain.js';
 import { isUnderTest } from './framework/nest-internals.js';
 import { admitDisconnects } from './gateway-disconnects.js';
 import { warnOfLostLocks } from './lost-locks.js';
@@ -49,6 +53,8 @@ const ENABLE_HOOKS_WITHIN_MS = 10_000;
  * handlers can run even if the first wait used up `shutdownGraceMs`.
  */
 const MIN_FINAL_GRACE_MS = 1_000;
+const FINISH_ADVICE =
+  'If nobody retries this call, as with an event listener, set finishOnShutdown: true in DistributedLockModule.forRoot().';
 
 /**
  * Waits for running work at shutdown, releases the remaining locks, and closes the stores (steps 2 to 6 in the file
@@ -58,6 +64,7 @@ const MIN_FINAL_GRACE_MS = 1_000;
 export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
   readonly #workers: QueueWorkers;
   readonly #consumers: MessageConsumers;
+  readonly #finishing: FinishingDrain | undefined;
   readonly #modulesBooted = new Set<object>();
   readonly #modulesReached = new Set<object>();
   #graceLeftMs: number;
@@ -70,9 +77,13 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
     @Inject(LOCK_OPTIONS) private readonly options: DistributedLockOptions,
     @Inject(ModulesContainer) private readonly modules: ModulesContainer,
     @Inject(Campaigns) private readonly campaigns: Campaigns,
+    @Inject(HttpAdapterHost) private readonly adapterHost: HttpAdapterHost,
   ) {
     this.#graceLeftMs = options.shutdownGraceMs ?? MODULE_RULES.shutdownGraceMs.default;
     locks.lifecycle.delaysRejections = true;
+    this.#finishing = options.finishOnShutdown ? new FinishingDrain(locks.clock) : undefined;
+    locks.lifecycle.policy = this.#finishing;
+    locks.lifecycle.rejectionAdvice = this.#finishing ? undefined : FINISH_ADVICE;
     this.#workers = new QueueWorkers(locks.lifecycle);
     this.#consumers = new MessageConsumers(modules, locks.lifecycle);
     admitDisconnects(modules, locks.lifecycle);
@@ -144,6 +155,7 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
     const graceMs = this.#graceLeftMs;
     const deadlineMs = clock.monotonicMs() + graceMs;
     lifecycle.graceOver.addEventListener('abort', () => this.#consumers.abandon());
+    this.#finishing?.stopAccepting(this.adapterHost.httpAdapter?.getHttpServer() as Server | undefined);
     this.#workers.stop();
     this.#consumers.stop();
     await lifecycle.drain(graceMs);

@@ -26,6 +26,8 @@ export interface LockRequest extends HoldOptions {
   readonly signal: AbortSignal | undefined;
   /** Aborts when the process shuts down and this call may no longer start. */
   readonly closing: AbortSignal;
+  /** Ends the message of the error that the call then gets. */
+  readonly closingAdvice?: string | undefined;
   /** True if the call locks several keys, and this request is for one of them. */
   readonly isOneOfSeveral?: boolean;
 }
@@ -168,9 +170,9 @@ export function isAborted({ signal, closing }: LockRequest): boolean {
 }
 
 /** @throws the reason of the caller's signal, or {@link ShuttingDownError} */
-export function throwIfAborted({ signal, closing, key, store }: LockRequest): void {
+export function throwIfAborted({ signal, closing, closingAdvice, key, store }: LockRequest): void {
   signal?.throwIfAborted();
-  if (closing.aborted) throw shuttingDown(`The work under lock "${key}"`, { key, store });
+  if (closing.aborted) throw shuttingDown(`The work under lock "${key}"`, { key, store }, closingAdvice);
 }
 
 const LONGEST_PAUSE_MS = 250;

@@ -7,6 +7,7 @@ import { pause, Wait } from '../runtime/wait.js';
 import { AsyncContext } from './async-context.js';
 import { currentExecution, Execution } from './execution.js';
 import { Job } from './job.js';
+import { Period, type DrainPolicy } from './period.js';
 import { callingRequest, currentRequest, type RequestScope } from './request-scope.js';
 
 /**
@@ -43,31 +44,6 @@ export function currentJob(): Job | undefined {
 }
 
 /**
- * The state of one cycle in which the service accepts calls, and then shuts down by waiting for them to finish.
- * `resume()` starts a new cycle.
- */
-class Period {
-  readonly closing = new AbortController();
-  readonly halfOver = new AbortController();
-  readonly graceOver = new AbortController();
-  /** Aborts at the end of a shutdown, after the wait for running work and the cleanup. */
-  readonly ended = new AbortController();
-  /**
-   * When the shutdown began. It uses the system's monotonic clock, so that it can be compared with the arrival of a
-   * request.
-   */
-  closingAtMs = Infinity;
-  active = 0;
-  idle: Wait | undefined;
-  drained: Promise<void> | undefined;
-
-  readonly leave = (): void => {
-    this.active -= 1;
-    if (this.active === 0) this.idle?.wake();
-  };
-}
-
-/**
  * Tracks running work and drains it at shutdown. Shared by the locks, idempotent calls, scheduled runs and leaders of
  * one application.
  */
@@ -77,6 +53,10 @@ export class Lifecycle {
    * fetching jobs meanwhile, as in a Nest application. See {@link delay}.
    */
   delaysRejections = false;
+  /** @internal If set, a drain admits new calls by these rules: see the option `finishOnShutdown`. */
+  policy: DrainPolicy | undefined;
+  /** @internal Ends the message of each `SHUTTING_DOWN`. */
+  rejectionAdvice: string | undefined;
   /** @internal True if this process takes no ticks of scheduled jobs and no leader roles: see the option `script`. */
   isScript = false;
   #period = new Period();
@@ -103,13 +83,17 @@ export class Lifecycle {
    * ends.
    * - For a call that was already waiting for a lock when the drain began, it aborts halfway through the grace period.
    * A call that gets its lock in time thus has the other half to finish.
+   *
+   * With a {@link policy}, new work is admitted like work that arrived before the drain.
+   *
+   * @param waitMs the call's own option
    */
-  admission(): AbortSignal {
+  admission(waitMs?: number): AbortSignal {
     const caller = currentExecution();
     if (caller) return caller.isCutShort ? caller.graceOver : this.graceOver;
     const request = currentRequest();
     if (request?.effects && !request.over) return this.graceOver;
-    if (!this.#hasArrivedInTime()) return this.closing;
+    if (!this.#policyFor(waitMs) && !this.#hasArrivedInTime()) return this.closing;
     return this.closing.aborted ? this.graceOver : this.#period.halfOver.signal;
   }
 
@@ -118,15 +102,20 @@ export class Lifecycle {
    * backlog in a moment. A request whose client can retry on another replica is not delayed.
    * The delay lasts until running work has been drained, after which calls may be accepted again. If the sender would
    * retry the call, the delay is also limited to a few seconds. Await the result before calling {@link admission}.
+   * A {@link policy} may also hold back a call that is admitted.
    *
    * @param mayWait false shortens the delay, for a call that is not meant to wait
+   * @param waitMs the call's own option
    */
-  delay(signal: AbortSignal | undefined, mayWait = true): Promise<void> | undefined {
-    if (!this.closing.aborted || !this.delaysRejections) return undefined;
-    if (currentExecution() || !this.admission().aborted) return undefined;
+  delay(signal: AbortSignal | undefined, mayWait = true, waitMs?: number): Promise<void> | undefined {
+    this.policy?.noteCall();
+    if (!this.closing.aborted || !this.delaysRejections || currentExecution()) return undefined;
+    const signals = signal ? [signal] : [];
+    if (!this.admission(waitMs).aborted) return this.#holdBack(signals);
     const request = liveRequest();
-    const hasNoRetry = this.#hasArrivedInTime() || request?.isEvent === true;
-    return request && !hasNoRetry ? undefined : this.#delay(signal ? [signal] : [], mayWait, hasNoRetry);
+    const runsAfterDrain = !this.#isClosed && this.#policyFor(waitMs) !== undefined;
+    const hasNoRetry = runsAfterDrain || this.#hasArrivedInTime() || request?.isEvent === true;
+    return request && !hasNoRetry ? undefined : this.#delay(this.#period, signals, mayWait, hasNoRetry);
   }
 
   /**
@@ -165,6 +154,7 @@ export class Lifecycle {
 
   /** Registers running work. A shutdown waits until the returned function is called, which must happen exactly once. */
   track(): () => void {
+    this.#period.begun += 1;
     this.#period.active += 1;
     return this.#period.leave;
   }
@@ -177,7 +167,7 @@ export class Lifecycle {
   async run<T>(work: (execution: Execution) => Promise<T> | T): Promise<T> {
     const delay = this.delay(undefined);
     if (delay) await delay;
-    if (this.admission().aborted) throw shuttingDown('The work');
+    if (this.admission().aborted) throw shuttingDown('The work', undefined, this.rejectionAdvice);
     return this.runAdmitted(work);
   }
 
@@ -205,7 +195,8 @@ export class Lifecycle {
   }
 
   /**
-   * Rejects new calls, and waits up to `graceMs` for running work to finish. Concurrent callers share the same wait.
+   * Waits up to `graceMs` for running work to finish. New calls are rejected, unless a {@link policy} admits them.
+   * Concurrent callers share the same wait.
    */
   drain(graceMs: number): Promise<void> {
     return (this.#period.drained ??= this.#drain(this.#period, graceMs));
@@ -217,11 +208,25 @@ export class Lifecycle {
   }
 
   /**
-   * Rejects new calls for good, and waits up to `graceMs` for running work. {@link resume} has no effect afterwards.
+   * The final {@link drain}. Afterwards, calls are rejected for good, and {@link resume} has no effect.
    */
   close(graceMs: number): Promise<void> {
     this.#isClosed = true;
     return this.drain(graceMs);
+  }
+
+  /** No policy admits a standby, which waits without a limit and for no request. It would only prolong the drain. */
+  #policyFor(waitMs: number | undefined): DrainPolicy | undefined {
+    return waitMs === Infinity && !currentRequest() ? undefined : this.policy;
+  }
+
+  /** Lets the {@link policy} hold back an admitted call of new work. */
+  #holdBack(signals: readonly AbortSignal[]): Promise<void> | undefined {
+    if (this.#hasArrivedInTime() || liveRequest()?.effects) return undefined;
+    const period = this.#period;
+    return this.policy?.holdBack(period, signals)?.then(async () => {
+      if (period.graceOver.signal.aborted) await this.#delay(period, signals, true, true);
+    });
   }
 
   #hasArrivedInTime(): boolean {
@@ -234,8 +239,12 @@ export class Lifecycle {
    * Implements {@link delay}. It uses the system clock instead of the injected one: a test does not advance its manual
    * clock after the application has closed, so the wait would never end.
    */
-  async #delay(signals: readonly AbortSignal[], mayWait: boolean, hasNoRetry: boolean): Promise<void> {
-    const { ended, drained } = this.#period;
+  async #delay(
+    { ended, drained }: Period,
+    signals: readonly AbortSignal[],
+    mayWait: boolean,
+    hasNoRetry: boolean,
+  ): Promise<void> {
     const timeoutMs = hasNoRetry ? Infinity : MAX_WAIT_FOR_DRAIN_MS;
     if (mayWait || hasNoRetry) await pause(systemClock, { timeoutMs, signals: [...signals, ended.signal] });
     if (ended.signal.aborted) await drained; // Lets the caller of drain() call resume() first.
@@ -247,7 +256,10 @@ export class Lifecycle {
     // `delaysRejections` is set. Outside Nest, do not read the system clock: the core must use only the injected clock.
     period.closingAtMs = this.delaysRejections ? systemClock.monotonicMs() : -Infinity;
     period.closing.abort();
-    if (period.active > 0 && graceMs > 0) {
+    if (this.policy && graceMs > 0) {
+      // The final drain waits even if nothing runs: the listeners of the last request may not have made their calls yet.
+      if (period.active > 0 || this.#isClosed) await this.policy.waitForWork(period, graceMs);
+    } else if (period.active > 0 && graceMs > 0) {
       const half = this.clock.schedule(graceMs / 2, () => period.halfOver.abort());
       await new Promise((resolve) => {
         period.idle = new Wait(this.clock, { timeoutMs: graceMs, signals: [] }, resolve);
@@ -270,9 +282,8 @@ function liveRequest(): RequestScope | undefined {
 export function shuttingDown(
   subject: string,
   details?: { readonly key: string; readonly store: string },
+  advice?: string,
 ): ShuttingDownError {
-  return new ShuttingDownError(
-    `${subject} did not start, because this process is shutting down. Retry on another replica.`,
-    details,
-  );
+  const message = `${subject} did not start, because this process is shutting down. Retry on another replica.`;
+  return new ShuttingDownError(advice ? `${message} ${advice}` : message, details);
 }

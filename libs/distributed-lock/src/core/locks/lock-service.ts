@@ -214,7 +214,8 @@ export class LockService {
     let untracked: UntrackedCall | undefined;
     try {
       untracked = this.#checkTransaction(key, given);
-      const delay = given.lease === undefined ? this.lifecycle.delay(given.signal) : undefined;
+      const delay =
+        given.lease === undefined ? this.lifecycle.delay(given.signal, true, given.waitMs) : undefined;
       if (delay) await delay;
       if (isList(key)) return await this.#withLocks(key, given, work);
       // A reentrant call must register with the lease before the first `await`. Otherwise, if the enclosing work
@@ -255,7 +256,7 @@ export class LockService {
     if (runInContext) return runInContext(() => this.acquire(key, written));
     const onError = beginCall();
     try {
-      const delay = this.lifecycle.delay(given.signal, given.waitMs !== 0);
+      const delay = this.lifecycle.delay(given.signal, given.waitMs !== 0, given.waitMs);
       if (delay) await delay;
       if (isList(key)) return await leaseForAll(await this.#takeAll(key, given, 'caller'));
       const backlog = this.#pace.step(queueKeyOf(key));
@@ -444,6 +445,8 @@ export class LockService {
   /**
    * Shuts the service down. New calls are rejected with `SHUTTING_DOWN`. Running work has `graceMs` to finish, including its nested calls.
    * Then its locks are released, and the stores close. Calling it twice is harmless.
+   *
+   * With the module's option `finishOnShutdown`, new calls are still admitted while it waits.
    */
   async close(graceMs: number = SHUTDOWN_GRACE_RULE.default): Promise<void> {
     SHUTDOWN_GRACE_RULE.check(graceMs);
@@ -478,7 +481,8 @@ export class LockService {
       timing,
       requestedAtMs: this.clock.monotonicMs(),
       signal: options.signal,
-      closing: this.lifecycle.admission(),
+      closing: this.lifecycle.admission(options.waitMs),
+      closingAdvice: this.lifecycle.rejectionAdvice,
     };
   }
 

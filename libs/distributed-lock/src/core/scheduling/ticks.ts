@@ -219,9 +219,11 @@ class TickRun {
    */
   async #attempt(): Promise<Failure | undefined> {
     const { store, tenant, ttlMs, origin } = this.tick;
+    // A drain that admits new calls would let a tick go on waiting, if a request has added its job.
+    const signal = this.locks.lifecycle.policy && this.#closing;
     // While another replica runs the tick, wait for its lock without a limit, to take over if needed. If the
     // application has asked to repeat a failed or missed tick, wait only for the default `waitMs`.
-    const wait = origin === 'repeat' ? {} : { waitMs: Infinity };
+    const wait = origin === 'repeat' ? {} : { waitMs: Infinity, signal };
     const leases: Lease[] = [];
     this.#body = {};
     try {

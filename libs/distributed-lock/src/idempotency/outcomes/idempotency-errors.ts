@@ -8,6 +8,7 @@ import {
   retryBusyAfterMs,
   shuttingDown,
   StoreUnavailableError,
+  type Lifecycle,
   type LockErrorCode,
   type LockErrorDetails,
   type LossReason,
@@ -367,8 +368,8 @@ export function commitUnconfirmed(call: FailedCall, cause: unknown): StoreUnavai
   );
 }
 
-export function notAdmitted(call: FailedCall): ShuttingDownError {
-  return shuttingDown(`The call "${call.identity.key}"`, subjectOf(call));
+export function notAdmitted(call: FailedCall & { readonly lifecycle: Lifecycle }): ShuttingDownError {
+  return shuttingDown(`The call "${call.identity.key}"`, subjectOf(call), call.lifecycle.rejectionAdvice);
 }
 
 const subjectOf = ({ identity, store }: FailedCall) => ({ key: identity.key, store: store.kind });

@@ -522,8 +522,8 @@ interface GuardsConsumer {
 
 interface ConsumerWrappers {
   appliesTo(handler: object): boolean;
-  /** Runs inside all interceptors, around the pipes and the handler. */
-  handler(context: ExecutionContext, instance: object, next: () => unknown): unknown;
+  /** Runs inside all interceptors, around the pipes and the handler. No two applications share a `dispatcher`. */
+  handler(context: ExecutionContext, instance: object, next: () => unknown, dispatcher: object): unknown;
   /** Wraps the promise that Nest gets from the guards, and the promise that it gets from the outermost interceptor. */
   result(result: Promise<unknown>): Promise<unknown>;
 }
@@ -547,7 +547,7 @@ export function wrapConsumers(creator: ExternalContextCreator, wrap: ConsumerWra
     if (!wrap.appliesTo(handler)) return intercept.apply(this, invocation);
     const context = this.createContext(args, instance, handler);
     context.setType(rest[0]);
-    const inner = (): unknown => wrap.handler(context, instance, next);
+    const inner = (): unknown => wrap.handler(context, instance, next, this);
     return wrap.result(intercept.call(this, enhancers, args, instance, handler, inner, ...rest));
   };
   guards.tryActivate = function (...invocation) {

@@ -15,15 +15,14 @@ import {
   isLockError,
   LockConfigInvalidError,
   runInRequest,
-  type RequestScope,
 } from '../../core/index.js';
 import { redacted } from '../errors/redacted-error.js';
 import { handlersOf, isEventHandler, wrapConsumers } from '../framework/nest-internals.js';
 import { arrivalMsOf, watchArrivals } from './arrivals.js';
+import { type DispatchedRequest, unlessTooLate } from './late-requests.js';
 import { type FetchedMessage, MessageConsumers } from './message-consumers.js';
 
-interface NestRequest extends RequestScope {
-  readonly context: ExecutionContext;
+interface NestRequest extends DispatchedRequest {
   readonly fetched: FetchedMessage | undefined;
   over: boolean;
 }
@@ -37,12 +36,14 @@ export function currentExecutionContext(): ExecutionContext | undefined {
  * Runs a handler in its request context. A synchronous handler stays synchronous.
  *
  * @param fetched given for a message of a queue whose consumer a shutdown stops
+ * @param dispatcher given if a shutdown may reject the request before its handler starts
  */
 export function runHandler(
   context: ExecutionContext,
   handler: () => unknown,
   toClientError: (error: unknown) => unknown = (error) => error,
   fetched?: FetchedMessage,
+  dispatcher?: object,
 ): unknown {
   const pending = { idempotent: 0, unprotected: 0 };
   const request: NestRequest = {
@@ -54,6 +55,7 @@ export function runHandler(
     isFetched: fetched !== undefined,
     isEvent: context.getType() === 'rpc' && isEventHandler(context.getHandler()),
     fetched,
+    dispatcher,
   };
   const fail = (error: unknown): Promise<never> => {
     finish(request);
@@ -66,7 +68,7 @@ export function runHandler(
     return isReplyDropped(request) ? noReply() : value;
   };
   try {
-    const result = runInRequest(request, handler);
+    const result = runInRequest(request, unlessTooLate(request, handler));
     return types.isPromise(result) ? result.then(succeed, fail) : succeed(result);
   } catch (error) {
     return fail(error);
@@ -126,8 +128,8 @@ export function wrapHandlers(creator: ExternalContextCreator): void {
   watchArrivals();
   const isKnown = wrapConsumers(creator, {
     appliesTo: (handler) => Reflect.hasMetadata(HAS_CONTEXT, handler),
-    handler: (context, instance, next) =>
-      runHandler(context, next, undefined, MessageConsumers.receive(context, instance)),
+    handler: (context, instance, next, dispatcher) =>
+      runHandler(context, next, undefined, MessageConsumers.receive(context, instance), dispatcher),
     result: (result) =>
       result.then(
         (value) => (isObservable(value) ? value.pipe(catchError(throwRedacted)) : value),

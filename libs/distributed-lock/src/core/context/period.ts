@@ -1,0 +1,40 @@
+// The state of one drain, and the rules that a framework may add to it. `Lifecycle` uses both.
+
+import type { Wait } from '../runtime/wait.js';
+
+/**
+ * The state of one cycle in which the service accepts calls, and then shuts down by waiting for them to finish.
+ * `Lifecycle.resume()` starts a new cycle.
+ */
+export class Period {
+  readonly closing = new AbortController();
+  readonly halfOver = new AbortController();
+  readonly graceOver = new AbortController();
+  /** Aborts at the end of a shutdown, after the wait for running work and the cleanup. */
+  readonly ended = new AbortController();
+  /**
+   * When the shutdown began. It uses the system's monotonic clock, so that it can be compared with the arrival of a
+   * request.
+   */
+  closingAtMs = Infinity;
+  /** How many pieces of work have begun, including those that have ended. */
+  begun = 0;
+  active = 0;
+  idle: Wait | undefined;
+  drained: Promise<void> | undefined;
+
+  readonly leave = (): void => {
+    this.active -= 1;
+    if (this.active === 0) this.idle?.wake();
+  };
+}
+
+/** The rules of a drain that admits new calls. They must make it end although calls keep coming. */
+export interface DrainPolicy {
+  /** Called at the start of each locked or idempotent call, in its async context. */
+  noteCall(): void;
+  /** During a drain, returns what the current call of new work must wait for, if anything. `signals` end that wait. */
+  holdBack(period: Period, signals: readonly AbortSignal[]): Promise<unknown> | undefined;
+  /** Waits up to `graceMs` for the work of `period`, and aborts its `halfOver` halfway. */
+  waitForWork(period: Period, graceMs: number): Promise<void>;
+}
