@@ -23,6 +23,7 @@ export const locksConfig = registerAs('locks', (): DistributedLockOptions => {
     },
     defaults: { ttlMs: envInteger('LOCK_TTL_MS', 15_000), waitMs: envInteger('LOCK_WAIT_MS', 10_000) },
     namespace: 'billing',
+    finishOnShutdown: true,
     campaign: appConfig().runJobs,
   };
 });

@@ -109,11 +109,11 @@ export interface DistributedLockOptions {
    */
   readonly shutdownGraceMs?: number;
   /**
-   * A shutdown also finishes event listeners, calls that wait for a lock, and jobs that call locked methods. Default
-   * false.
+   * A shutdown also finishes accepted work, such as event listeners. Default false.
    *
    * The HTTP server stops listening when the grace period begins, and new calls are admitted. So locked work cannot
    * call its own server, an endless loop must stop at `shutdownSignal`, and a call that starts late can be cut off.
+   * A call with `waitMs: Infinity` outside any request, queue job or lock counts as a standby, and is still rejected.
    * See docs/production/deploying.md.
    */
   readonly finishOnShutdown?: boolean;
