@@ -32,6 +32,7 @@ const SECTIONS = {
   '`FencedDatabase`': ['FencedDatabaseOptions'],
   '`FencedDatabase.transaction()`': ['DatabaseTransactionOptions'],
   '`FencedMongoDatabase`': ['FencedMongoDatabaseOptions'],
+  '`fencedBy()`': ['FencedSchemaOptions'],
   '`FencedTransactionalAdapter`': ['FencedTransactionalAdapterOptions'],
   '`@Transactional()` with that adapter': ['FencedTransactionalOptions'],
   '`installWriteTrigger()`, `installWriteTriggerSql()`': ['WriteTriggerOptions'],

@@ -1,6 +1,6 @@
 import { getModelToken } from '@nestjs/mongoose';
 import { Test } from '@nestjs/testing';
-import mongoose, { type ClientSession, type Model } from 'mongoose';
+import type { ClientSession, Model } from 'mongoose';
 import { DistributedLockModule, Idempotent, LockService } from 'nestjs-distributed-lock';
 import type { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
@@ -11,8 +11,6 @@ import { describeWithServers, startMongoReplicaSet } from '../../support/servers
 
 describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
   const opened = new Opened();
-
-  afterAll(() => void mongoose.set('transactionAsyncLocalStorage', false));
 
   it('charges and credits each top-up once on two replicas, also after failures', async () => {
     process.env['MONGODB_URL'] = opened.server(await startMongoReplicaSet()).url;
@@ -71,12 +69,10 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
     await charge(String);
     expect(await balance()).toBe(19);
 
-    // The setup puts a query without the session into the transaction.
-    const forgetful = () =>
-      model.updateOne({ _id: id }, { balance: 0 }).then(() => Promise.reject(new Error('no')));
+    const forgetful = () => model.updateOne({ _id: id }, { balance: 0 });
     await expect(
       one.get(LockService).withLock(`account:${id}`, () => db.transaction(forgetful)),
-    ).rejects.toThrow('no');
+    ).rejects.toMatchObject({ code: 'UNFENCED_WRITE' });
     expect(await balance()).toBe(19);
   });
 });

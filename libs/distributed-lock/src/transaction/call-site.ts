@@ -10,8 +10,6 @@ const FRAMEWORK =
   /^node:|^$|[\\/]node_modules[\\/](?:typeorm[^\\/]*|mongoose[^\\/]*|kareem|mquery|nestjs-distributed-lock|@nestjs|@?nestjs-cls|@sentry|@opentelemetry|rxjs|tslib)[\\/]/;
 const DEPENDENCY = /[\\/]node_modules[\\/]/;
 
-export const UNKNOWN_CALLER = 'unknown caller';
-
 /** The stack traces that a place may capture after the start, and after each report. */
 export const CAPTURES_PER_PLACE = 1_000;
 const MOST_CAPTURES_PER_PLACE = 128 * CAPTURES_PER_PLACE;
@@ -101,7 +99,7 @@ function format(error: Error, printed: readonly string[] | undefined): string {
       .join(' < ');
   };
   try {
-    return error.stack || UNKNOWN_CALLER;
+    return error.stack || 'unknown caller';
   } finally {
     Error.prepareStackTrace = prepareStackTrace;
   }

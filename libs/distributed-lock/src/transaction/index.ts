@@ -1,4 +1,4 @@
-export { CallSite, UNKNOWN_CALLER } from './call-site.js';
+export { CallSite } from './call-site.js';
 export {
   type Hazard,
   isServerRejection,

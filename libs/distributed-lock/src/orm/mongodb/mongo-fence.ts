@@ -25,6 +25,7 @@ import {
   voidTransaction,
 } from '../../transaction/index.js';
 import { COMMANDS_AT_ONCE, FenceDocuments, type MongoServer } from '../../stores/mongodb/index.js';
+import { unfenced } from './fenced-by.js';
 import { requireGuardable } from './guarded-session.js';
 
 /** Events and the dashboard show it in place of an entity's name. */
@@ -99,6 +100,10 @@ export class MongoFence implements Fence {
   /** The outage of a tenant's database is no outage of the application. */
   async probe(timeoutMs: number): Promise<void> {
     if (this.#tenantKeys.tenant === undefined) await this.documents.probe(timeoutMs);
+  }
+
+  runUnguarded(work: () => unknown): unknown {
+    return unfenced('LockTesting.resetDatabase()', work);
   }
 
   resetForTest(): Promise<void> {

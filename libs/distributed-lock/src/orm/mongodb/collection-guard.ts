@@ -1,0 +1,169 @@
+// Checks each write to a collection of Mongoose before it is sent. The evidence is the session that the write carries, and
+// never the async context. No tokens are compared here: the pinned fence document stops a stale owner.
+
+import { type KeyTemplate, UnfencedWriteError } from '../../core/index.js';
+import { isUnfenced } from '../../transaction/index.js';
+import {
+  type CollectionCall,
+  type Fields,
+  fieldsOf,
+  pathsOverlap,
+  pick,
+  readCall,
+  type Write,
+  WRITE_METHODS,
+  type WriteMethod,
+} from './collection-writes.js';
+import { DocumentKeys, pinnedKeys } from './document-keys.js';
+import { currentSite, reportWrite } from './observed-writes.js';
+
+type Method = (...args: unknown[]) => Promise<unknown>;
+
+export interface Collection extends Record<WriteMethod, Method> {
+  readonly name: string;
+  find(filter: Fields, options: Fields): AsyncIterable<Fields> | Promise<AsyncIterable<Fields>>;
+}
+
+export interface CollectionRule {
+  readonly template: KeyTemplate;
+  /** The path of each placeholder in a document. */
+  readonly keyFields: readonly string[];
+  readonly fields: readonly string[] | undefined;
+  readonly inserts: boolean;
+  readonly observe: boolean;
+  /** Mongoose sets this field in each update, even in an upsert that only inserts. */
+  readonly updatedAt: string | undefined;
+}
+
+interface Violation {
+  readonly problem: string;
+  /** The lock that the transaction lacks. Undefined if the write is in no fenced transaction. */
+  readonly lock?: string;
+}
+
+export class CollectionGuard {
+  readonly #keysBySession = new WeakMap<object, DocumentKeys>();
+
+  constructor(
+    private readonly collection: Collection,
+    private readonly rule: CollectionRule,
+  ) {}
+
+  /** Mongoose sends each write through these methods, after all middleware and casts, and with its final session. */
+  install(): void {
+    for (const method of WRITE_METHODS) {
+      const send = this.collection[method].bind(this.collection);
+      // Once it has connected, Mongoose repeats a buffered call with a callback. That call has been checked already.
+      this.collection[method] = (...args) =>
+        typeof args.at(-1) === 'function' ? send(...args) : this.#checkAndSend(method, args, send);
+    }
+  }
+
+  /** It must reject, and never throw. Otherwise `save()` forgets the changes of its document. */
+  async #checkAndSend(method: WriteMethod, args: unknown[], send: Method): Promise<unknown> {
+    const { writes, options } = readCall(method, args);
+    const keys = this.#keysOf(fieldsOf(options['session']));
+    const checked = writes.filter((write) => this.#checksChange(write) || this.#checksInsert(write));
+    if (checked.length > 0 && !isUnfenced()) {
+      const site = this.rule.observe ? currentSite() : undefined;
+      const violation = keys
+        ? await this.#violationOf({ writes: checked, options }, keys)
+        : { problem: options['session'] ? 'has a session that is not fenced' : 'has no session' };
+      if (violation) this.#enforce(`${method}()`, violation, site?.text);
+    }
+    const result = await send(...args);
+    for (const { filter, inserted } of writes) if (inserted && !filter) keys?.noteInsert(inserted);
+    return result;
+  }
+
+  #keysOf(session: object): DocumentKeys | undefined {
+    const pinned = pinnedKeys.get(session);
+    if (pinned && !this.#keysBySession.has(session))
+      this.#keysBySession.set(session, new DocumentKeys(this.rule.template, this.rule.keyFields, pinned));
+    return this.#keysBySession.get(session);
+  }
+
+  /** A change of the key always counts. Otherwise anyone could move a document away from its lock. */
+  #checksChange({ filter, paths }: Write): boolean {
+    const { fields, keyFields, updatedAt } = this.rule;
+    if (!paths) return filter !== undefined;
+    if (!fields) return paths.some((path) => path !== updatedAt);
+    return [...fields, ...keyFields].some((field) => paths.some((path) => pathsOverlap(field, path)));
+  }
+
+  #checksInsert({ inserted }: Write): boolean {
+    return this.rule.inserts && inserted !== undefined;
+  }
+
+  async #violationOf(
+    { writes, options }: CollectionCall,
+    keys: DocumentKeys,
+  ): Promise<Violation | undefined> {
+    if (!keys.hasLock && !keys.hasInserted)
+      return { problem: 'is in a transaction without its lock', lock: this.rule.template.text };
+    const unproved: Write[] = [];
+    for (const write of writes) {
+      const { filter = {}, inserted, assigned = {} } = write;
+      const movedTo = this.#moves(write, keys) ? keys.valuesOf([assigned], filter) : undefined;
+      const insertedAt = this.rule.inserts && inserted ? keys.valuesOf([inserted], filter) : undefined;
+      const lock = (movedTo && keys.missingLock(movedTo)) ?? (insertedAt && keys.missingLock(insertedAt));
+      if (lock) return { problem: 'adds a document to another lock', lock };
+      if (movedTo?.includes(undefined)) unproved.push(write);
+      else if (this.#checksChange(write) && !keys.confines(filter))
+        unproved.push({ ...write, assigned: undefined });
+    }
+    for (const write of merged(unproved)) {
+      const lock = await this.#readMissingLock(write, options, keys);
+      if (lock) return { problem: 'changes a document of another lock', lock };
+    }
+    return undefined;
+  }
+
+  /** With `inserts`, a document that gets another key needs that lock too. */
+  #moves({ assigned = {} }: Write, keys: DocumentKeys): boolean {
+    return this.rule.inserts && keys.valuesOf([assigned]).some((value) => value !== undefined);
+  }
+
+  /** The read has the snapshot of the transaction, so it sees the documents as the write will. */
+  async #readMissingLock(write: Write, options: Fields, keys: DocumentKeys): Promise<string | undefined> {
+    const { filter = {}, selection, isMany, assigned } = write;
+    const documents = await this.collection.find(filter, {
+      ...pick(options, ['session', 'let', 'ignoreUndefined', 'maxTimeMS']),
+      ...selection,
+      ...(!isMany && { limit: 1, singleBatch: true }),
+      readPreference: 'primary',
+      projection: Object.fromEntries(this.rule.keyFields.map((path) => [path.replace(/\..*/, ''), 1])),
+    });
+    for await (const document of documents) {
+      const before = keys.isInserted(document) ? undefined : keys.missingLock(keys.valuesOf([document]));
+      const lock = before ?? (assigned && keys.missingLock(keys.valuesOf([assigned, document])));
+      if (lock) return lock;
+    }
+    return undefined;
+  }
+
+  /** @param site defined in observing mode */
+  #enforce(path: string, { problem, lock }: Violation, site: string | undefined): void {
+    const { name } = this.collection;
+    const template = this.rule.template.text;
+    const fixFor = (key: string): string =>
+      (lock
+        ? `Lock "${key}" before the transaction begins, and list '${template}' in the keys of FencedMongoDatabase.`
+        : `Lock "${key}", and pass the session of db.transaction(), or in an idempotent method that of attempt.transaction().`) +
+      " For a repair, a seed or test clean-up, use unfenced('reason', () => …) of nestjs-distributed-lock/mongodb.";
+    if (site !== undefined) return reportWrite({ entity: name, path, problem, site, fix: fixFor(template) });
+    throw new UnfencedWriteError(
+      `A write to ${name} by ${path} ${problem}. It was not sent. ${fixFor(lock ?? template)}`,
+      { key: lock === template ? undefined : lock },
+    );
+  }
+}
+
+/** The operations of a `bulkWrite()` share one read, if their filters alone decide. */
+function merged(writes: readonly Write[]): readonly Write[] {
+  const isPlain = ({ filter = {}, selection = {}, assigned }: Write): boolean =>
+    !assigned && Object.keys(selection).length === 0 && !('$text' in filter);
+  const filters = writes.filter(isPlain).map(({ filter }) => filter);
+  if (filters.length < 2) return writes;
+  return [{ filter: { $or: filters }, isMany: true }, ...writes.filter((write) => !isPlain(write))];
+}

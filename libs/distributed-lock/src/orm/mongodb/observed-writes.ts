@@ -1,0 +1,59 @@
+// The observing mode of the Mongoose plugin. When a write reaches its collection, its caller has left the stack. So the
+// call site is captured where the call enters the model, and travels in the async context.
+
+import { AsyncLocalStorage } from 'node:async_hooks';
+
+import { warn } from '../../core/index.js';
+import { CallSite } from '../../transaction/index.js';
+import { WRITE_METHODS } from './collection-writes.js';
+import { wrapMethod } from './wrap-method.js';
+
+const MOST_PLACES = 1_000;
+
+type Report = Readonly<Record<'entity' | 'path' | 'problem' | 'site' | 'fix', string>>;
+
+export interface ObservedModel {
+  readonly prototype: object;
+  readonly Query: { readonly prototype: object };
+}
+
+/** `receiver` is the model, document or query whose method was called. */
+const calls = new AsyncLocalStorage<{ readonly receiver: object; readonly site: CallSite }>();
+const sitesOfQueries = new WeakMap<object, CallSite>();
+const counts = new Map<string, number>();
+
+export function captureSites(model: ObservedModel): void {
+  for (const name of ['create', 'insertOne', 'insertMany', 'bulkWrite', 'bulkSave'])
+    wrapMethod(model, name, runHere);
+  wrapMethod(model.prototype, 'save', runHere);
+  // A query is lazy: it is built in one place, and may be awaited in another.
+  for (const name of WRITE_METHODS)
+    wrapMethod(model.Query.prototype, name, (call, query) => {
+      sitesOfQueries.set(query, sitesOfQueries.get(query) ?? new CallSite());
+      return call();
+    });
+  wrapMethod(model.Query.prototype, 'exec', (call, query) => {
+    const site = sitesOfQueries.get(query);
+    return site ? calls.run({ receiver: query, site }, call) : call();
+  });
+}
+
+/** One method may delegate to another, as `bulkSave()` does to `bulkWrite()`. The first has the application's line. */
+function runHere(call: () => unknown, receiver: object): unknown {
+  if (calls.getStore()?.receiver === receiver) return call();
+  return calls.run({ receiver, site: new CallSite() }, call);
+}
+
+/** A direct call of `Model.collection` still has its caller on the stack. */
+export function currentSite(): CallSite {
+  return calls.getStore()?.site ?? new CallSite();
+}
+
+/** Logs a place once, and again when its count reaches 10, 100 and so on. */
+export function reportWrite(report: Report): void {
+  const place = Object.values(report).join(' ');
+  if (!counts.has(place) && counts.size >= MOST_PLACES) return;
+  const count = (counts.get(place) ?? 0) + 1;
+  counts.set(place, count);
+  if (Number.isInteger(Math.log10(count))) warn('WRITE_WITHOUT_LOCK', { ...report, count });
+}
