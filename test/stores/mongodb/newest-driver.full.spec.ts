@@ -1,4 +1,4 @@
 import { describeWithVersions } from './other-versions.js';
 
-// For `*`, npm takes the newest stable release that supports this version of Node.
-describeWithVersions({ mongodb: '*', mongoose: '*' });
+// Compare them with `npm view` before a release.
+describeWithVersions({ mongodb: '8.0.0', mongoose: '9.13.7' });

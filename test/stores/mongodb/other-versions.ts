@@ -4,7 +4,10 @@ import { join } from 'node:path';
 
 import { npm } from '../../packaging/packed-library.js';
 
-/** Installs these versions from the registry, and runs the specs that depend on the driver with them. */
+/**
+ * Installs these versions from the registry, and runs the programs of the Mongoose plugin with them. Those also use the
+ * stores, fenced transactions and steps. The specs that wait for real timeouts run only with the locked driver.
+ */
 export function describeWithVersions(dependencies: { mongodb: string; mongoose: string }): void {
   const folder = realpathSync(mkdtempSync(join(tmpdir(), 'lock-mongodb-')));
   afterAll(() => rmSync(folder, { recursive: true }));
@@ -16,7 +19,6 @@ export function describeWithVersions(dependencies: { mongodb: string; mongoose: 
     return `${name} ${JSON.parse(readFileSync(join(installed, 'package.json'), 'utf8')).version}`;
   });
   describe(`With ${versions.join(' and ')},`, () => {
-    for (const spec of ['steps.matrix', 'timeouts.full', 'fence.full', 'recipe.full'])
-      jest.requireActual<object>(`./${spec}.spec`);
+    jest.requireActual<object>('./plugin/fenced-by.matrix.spec');
   });
 }
