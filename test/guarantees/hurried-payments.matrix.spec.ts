@@ -404,7 +404,7 @@ describe('the docs name the harm', () => {
     await recover();
     expect(await invoice()).toMatchObject({ refunded: 200 });
     expect(await report()).toEqual({ listed: [], logged: ['WRITE_BEFORE_STEP'] });
-    expect(MISTAKES).toContain('A plain write comes before a step');
+    expect(MISTAKES).toContain('A plain write is outside');
   });
 
   it('if a plain write sets a shipped order back to paid', async () => {
@@ -422,7 +422,7 @@ describe('the docs name the harm', () => {
     await recover();
     expect(await invoice()).toMatchObject({ status: 'PAID' });
     expect(await report()).toEqual({ listed: [], logged: ['WRITE_BEFORE_STEP'] });
-    expect(MISTAKES).toContain('A plain write comes before a step');
+    expect(MISTAKES).toContain('A plain write is outside');
   });
 
   it("if the merchant's account comes from the async context", async () => {

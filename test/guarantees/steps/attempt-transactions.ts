@@ -300,6 +300,19 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
     expect(provider.keys).toEqual([]);
   });
 
+  it.each(['charge', 'book'] as const)(
+    'is advised for a plain write after the last operation, %s',
+    async (last) => {
+      const { run, add, inOwnTransaction, ...operations } = await setUp();
+      await run(async (attempt) => {
+        await operations[last](attempt);
+        expect(warnings).toEqual([]);
+        await inOwnTransaction((manager) => add(manager, 1));
+      });
+      expect(warnings).toEqual(['WRITE_BEFORE_STEP']);
+    },
+  );
+
   it('is advised for a plain write that a step follows', async () => {
     const { run, charge, add, inOwnTransaction } = await setUp();
     await run((attempt) => inOwnTransaction((manager) => add(manager, 1)).then(() => charge(attempt)));

@@ -121,7 +121,7 @@ export const STEP_WARNINGS = {
   },
   WRITE_BEFORE_STEP: {
     message: ({ label, table }: Values<'label' | 'table'>) =>
-      `"${label}" writes to ${table}, and then begins a step. If that step fails, the rerun repeats the write.`,
+      `"${label}" writes to ${table} outside its steps and attempt.transaction(). After a crash or an error, the rerun repeats the write.`,
     fix: 'Write inside attempt.transaction(name, (manager) => …), which commits once.',
   },
 } satisfies WarningEntries;

@@ -1,9 +1,10 @@
 // Finds the idempotent call that the running code belongs to, through the async context. An in-process queue may run
 // code in another caller's context, so these functions are only used to warn or to reject.
 
-import { contextChain } from '../../core/index.js';
+import { contextChain, currentExecution } from '../../core/index.js';
 import { AttemptBody } from '../claims/attempt-body.js';
 import { Recovery } from '../journal/recovery.js';
+import { PlainWrites } from './plain-writes.js';
 
 /**
  * Returns the recovery in whose async context the current code runs, if any. Returns undefined once the code is inside
@@ -35,14 +36,17 @@ export function isInRecoverableCall(): boolean {
 }
 
 /**
- * Reports a statement to the innermost idempotent call. That call warns if a step follows a write, because a rerun
- * would repeat the write.
+ * Reports a statement to the innermost idempotent call, unless it belongs to a step or to `attempt.transaction()`.
  *
  * @param table returns the table that the statement writes to, if any
  */
 export function noteWrite(table: () => string | undefined): void {
   for (let frame = contextChain.current; frame; frame = frame.outer) {
     const { part } = frame;
-    if (part instanceof AttemptBody && !part.over) return part.steps?.noteWrite(table);
+    if (part instanceof PlainWrites && !part.over) return;
+    if (!(part instanceof AttemptBody) || part.over) continue;
+    // A nested transactional call writes its record outside its own body, and commits once.
+    if (part.steps && currentExecution()?.recordId === part.recordId) part.steps.noteWrite(table);
+    return;
   }
 }

@@ -3,6 +3,7 @@
 import { nextTurn, type Clock } from '../../core/index.js';
 import type { Operation } from '../journal/saved-call.js';
 import type { FailedRun } from './endings.js';
+import { PlainWrites } from './plain-writes.js';
 import type { Likeness } from './saved-refusals.js';
 
 export type Names = Record<Operation[0], Set<string>>;
@@ -60,17 +61,18 @@ export class Run {
   readonly stepErrors = new Set<unknown>();
   /** True once two steps or transactions have run side by side. */
   hasBranches = false;
-  /**
-   * The first table that the method wrote to outside all steps and transactions. A step that follows causes the warning
-   * `WRITE_BEFORE_STEP`, because a rerun would repeat the write.
-   */
-  plainWrite: string | undefined;
+  readonly plainWrites: PlainWrites;
   isUndone = false;
   isOver = false;
   /** Whether the method has thrown `UndoneError` or another error. Its parallel branches may still be running. */
   #thrown: 'undone' | 'error' | undefined;
   readonly #changeListeners = new Set<() => void>();
   #turn: Promise<void> | undefined;
+
+  /** @param label names the call in warnings */
+  constructor(label: string) {
+    this.plainWrites = new PlainWrites(label, this);
+  }
 
   /**
    * True once the method has thrown an error that leaves the call unfinished, so that its parallel branches should
@@ -101,7 +103,7 @@ export class Run {
       this.failures.delete(name);
       this.runningTransactions.add(name);
     }
-    const result = begin();
+    const result = this.plainWrites.startOperation(begin);
     this.pending.add(result);
     this.#changed();
     const end = (): void => {

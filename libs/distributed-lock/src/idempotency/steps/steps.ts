@@ -73,7 +73,7 @@ export class Steps implements AttemptSteps {
     if (finding) await finding;
     progress.checkParameters();
     this.resumed = this.#stepIn('done') !== undefined || this.#transactions.hasCommitted;
-    const run = (this.#run = new Run());
+    const run = (this.#run = new Run(this.call.identity.label));
     let value: T;
     try {
       value = await work();
@@ -168,8 +168,7 @@ export class Steps implements AttemptSteps {
   }
 
   noteWrite(table: () => string | undefined): void {
-    const run = this.#run;
-    if (run && run.pending.size === 0) run.plainWrite ??= table();
+    this.#run?.plainWrites.note(table);
   }
 
   /**
@@ -347,8 +346,6 @@ export class Steps implements AttemptSteps {
     const { run, operation, follows } = invocation;
     this.#requireKnownOutcomes(run, operation[1]);
     this.#noteCaughtRefusals(run, operation);
-    if (run.plainWrite !== undefined)
-      warnOnce('WRITE_BEFORE_STEP', { label: this.call.identity.label, table: run.plainWrite });
     this.progress.begin();
     this.#errors.note(run, follows, operation);
     const open = follows.filter((name) => run.runningTransactions.has(name));

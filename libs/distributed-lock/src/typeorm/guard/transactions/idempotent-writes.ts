@@ -3,6 +3,7 @@
 
 import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, WarnOnce, warn } from '../../../core/index.js';
 import { noteWrite } from '../../../idempotency/index.js';
+import { FENCE_TABLE } from '../../../sql/fence/index.js';
 import { tieRecords } from '../../../transaction/index.js';
 import type { Statement } from '../connection/statement.js';
 import type { Transactions } from './transactions.js';
@@ -29,9 +30,7 @@ export class IdempotentWrites {
     // A fast path for the common case, in which no idempotent call is involved with this statement or its connection.
     if (!this.transactions.hasContext && !statement.connection.lastIdempotent) return;
     this.#trackOuter(statement);
-    noteWrite(() =>
-      statement.isAuxiliary || statement.isUnfenced ? undefined : statement.writes[0]?.table.join('.'),
-    );
+    noteWrite(() => tableToReport(statement));
     const place = this.transactions.placeOf(runner);
     if (place === 'apart') this.#warnOnce(statement);
     if (place === 'beside')
@@ -89,4 +88,10 @@ export class IdempotentWrites {
     const [write] = statement.writes;
     if (write && !statement.isUnfenced) throw rejection(write.table.join('.'));
   }
+}
+
+/** The table that a statement writes to, unless the write may repeat, as those of a pin or of the self-test may. */
+function tableToReport({ isAuxiliary, isUnfenced, writes: [write] }: Statement): string | undefined {
+  if (!write || isAuxiliary || isUnfenced || write.table.at(-1) === FENCE_TABLE) return undefined;
+  return write.table.join('.');
 }
