@@ -1,6 +1,14 @@
 import { Body, Controller, Inject, Post, type Type } from '@nestjs/common';
 import { DocumentBuilder, SwaggerModule } from '@nestjs/swagger';
-import { IdempotencyKey, Idempotent, Locked, SkipIdempotency } from 'nestjs-distributed-lock';
+import {
+  AcceptFencingToken,
+  type Attempt,
+  CurrentAttempt,
+  IdempotencyKey,
+  Idempotent,
+  Locked,
+  SkipIdempotency,
+} from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
 import { Calls } from '../idempotent/http-adapters.js';
@@ -142,6 +150,65 @@ describe('@SkipIdempotency()', () => {
     expect([first.status, second.status]).toEqual([201, 201]);
     expect(first.text).not.toBe(second.text);
   });
+
+  it.each([
+    { isBaseFirst: false, takesToken: false },
+    { isBaseFirst: true, takesToken: false },
+    { isBaseFirst: false, takesToken: true },
+    { isBaseFirst: true, takesToken: true },
+  ])(
+    'lets a subclass make the route idempotent again, with all its parameters: %j',
+    async ({ isBaseFirst, takesToken }) => {
+      const keys: unknown[] = [];
+      const token = (takesToken ? AcceptFencingToken('item') : () => undefined) as MethodDecorator;
+      @Controller('base')
+      @Idempotent()
+      class Base {
+        @Post()
+        @token
+        async create(
+          @Body() body: unknown,
+          @IdempotencyKey() key?: string,
+          @CurrentAttempt() attempt?: Attempt,
+        ) {
+          if (keys.push(key) === 1) throw new Error('The first run fails.');
+          return { body, hasAttempt: attempt !== undefined };
+        }
+      }
+      @Controller('exempt')
+      @SkipIdempotency()
+      class Exempt extends Base {}
+      @Controller('again')
+      @Idempotent()
+      class Again extends Exempt {}
+      @Controller('override')
+      class Override extends Exempt {
+        @Post()
+        @Idempotent()
+        override async create(...args: [unknown]) {
+          return super.create(...args);
+        }
+      }
+      @Controller('exempt-again')
+      @SkipIdempotency()
+      class ExemptAgain extends Again {}
+      const controllers = [Base, Exempt, Again, Override, ExemptAgain];
+      const app = await apps.start(isBaseFirst ? controllers : controllers.reverse());
+      const sent = { key: 'k', body: { id: 1 }, headers: { ...OF_ANN.headers, 'Fencing-Token': '7' } };
+      const response = { text: '{"body":{"id":1},"hasAttempt":true}' };
+      for (const path of ['/base', '/exempt', '/again', '/override', '/exempt-again']) {
+        keys.length = 0;
+        await app.send(path, sent);
+        expect([path, ...(await app.twice(path, sent))]).toMatchObject([path, response, response]);
+        const [runs, distinctKeys] = path.includes('exempt') ? [3, 3] : [2, 1];
+        expect([path, keys, new Set(keys).size]).toEqual([
+          path,
+          Array(runs).fill(expect.any(String)),
+          distinctKeys,
+        ]);
+      }
+    },
+  );
 
   it('keeps the @Idempotent on an overridden method, whose error names the fix', async () => {
     class Base {

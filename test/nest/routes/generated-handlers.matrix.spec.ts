@@ -4,6 +4,7 @@ import { AcceptFencingToken, Idempotent } from 'nestjs-distributed-lock';
 import { Calls } from '../idempotent/http-adapters.js';
 import { Applications, OF_ANN } from './applications.js';
 
+const WITH_TOKEN = { ...OF_ANN, headers: { ...OF_ANN.headers, 'Fencing-Token': '7' } };
 const CurrentUser = createParamDecorator((_, context) => context.switchToHttp().getRequest().user.id);
 
 /** Applies the decorators in the order of `steps`. */
@@ -35,7 +36,7 @@ describe('a handler that declares only (...args)', () => {
       const names = [...'abcde'].slice(0, count);
       const parameters = names.map((name) => Query(name));
       const idempotent = Idempotent() as MethodDecorator;
-      const accepting = AcceptFencingToken('item', { required: false }) as MethodDecorator;
+      const accepting = AcceptFencingToken('item') as MethodDecorator;
       const orders = [
         [parameters],
         [parameters, idempotent],
@@ -43,12 +44,17 @@ describe('a handler that declares only (...args)', () => {
         [parameters, accepting],
         [parameters, accepting, idempotent],
         [parameters, idempotent, accepting],
+        [accepting, parameters],
+        [accepting, parameters, idempotent],
+        [accepting, idempotent, parameters],
+        [idempotent, accepting, parameters],
+        [idempotent, parameters, accepting],
       ];
       const controllers = orders.map((steps, index) => generate(`${index}`, steps));
       for (const app of [await apps.start(controllers), await apps.start(controllers)]) {
         const response = { text: JSON.stringify(names) };
         for (const index of orders.keys())
-          expect(await app.twice(`/${index}?a=a&b=b&c=c&d=d&e=e`, OF_ANN)).toMatchObject([
+          expect(await app.twice(`/${index}?a=a&b=b&c=c&d=d&e=e`, WITH_TOKEN)).toMatchObject([
             response,
             response,
           ]);
@@ -56,6 +62,21 @@ describe('a handler that declares only (...args)', () => {
       }
     },
   );
+
+  it('still requires its token, also in a subclass that adds parameters', async () => {
+    const Items = generate('items', [
+      AcceptFencingToken('item') as MethodDecorator,
+      [Query('a'), Query('b')],
+    ]);
+    @Controller('heir')
+    class Heir extends Items {}
+    Query('c')(Heir.prototype, 'create', 2);
+    const app = await apps.start([Heir, Items]);
+    for (const [path, text] of Object.entries({ '/items': '["a","b"]', '/heir': '["a","b","c"]' })) {
+      expect((await app.send(path)).status).toBe(428);
+      expect((await app.send(`${path}?a=a&b=b&c=c`, WITH_TOKEN)).text).toBe(text);
+    }
+  });
 
   describe.each(['before', 'after'])('with a business key that is applied %s its parameters', (order) => {
     function itemsAt(path: string, ...more: ParameterDecorator[]) {

@@ -14,7 +14,7 @@ import {
 } from '../framework/nest-internals.js';
 import { notConfigured } from '../idempotent/idempotent-call.js';
 import { checkOnUnavailable } from '../idempotent/on-unavailable.js';
-import { isAccepting, type AcceptingMethod } from '../locked/accept-fencing-token.js';
+import { isAccepting, moveTokenHeaders, type AcceptingMethod } from '../locked/accept-fencing-token.js';
 import { leadingMethodsOf } from '../locked/leading.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { hasCaller, idempotencyOf, type AppIdempotency } from '../methods/app-services.js';
@@ -33,6 +33,7 @@ import { provideRequestContext } from '../transports/request-context.js';
  */
 export function checkOwner(owner: object, locks: LockService): void {
   const methods = decoratedMethodsOf(owner);
+  moveTokenHeaders(owner);
   for (const method of methods) checkMethod(method, locks);
   for (const method of methods) warnOfMethod(method);
   for (const outermost of lastByName(methods)) warnIfReplaced(outermost);

@@ -431,6 +431,27 @@ export function addHiddenParameter(place: Place, index: number, decorator: Param
     if (key.endsWith(`:${index}`)) Object.defineProperty(parameter, HIDDEN, { value: true });
 }
 
+/** The header of a fencing token has a custom decorator. The request and the response have those of Nest. */
+type HiddenRole = 'token' | 'exchange';
+
+function hiddenParametersOf(place: Place, role: HiddenRole): RouteParameter[] {
+  return parametersOf(place).filter(
+    ({ kind, isHidden }) => isHidden && kind.endsWith(CUSTOM) === (role === 'token'),
+  );
+}
+
+/** The positions of a method's hidden parameters, including those that it has inherited. */
+export function hiddenPositionsOf(place: Place, role: HiddenRole): number[] {
+  return hiddenParametersOf(place, role).map(({ index }) => index);
+}
+
+/** A base class keeps its own. */
+export function removeHiddenParameters(place: Place, role: HiddenRole): void {
+  const kept = { ...routeArgumentsOf(place) };
+  for (const { kind, index } of hiddenParametersOf(place, role)) delete kept[`${kind}:${index}`];
+  Reflect.defineMetadata(ROUTE_ARGUMENTS, kept, place.owner.constructor, place.name);
+}
+
 interface RouteParameter {
   readonly kind: string;
   readonly index: number;

@@ -3,6 +3,7 @@
 import 'reflect-metadata';
 
 import { LockConfigInvalidError } from '../../core/index.js';
+import { inheritFilledParameters } from '../methods/filled-parameters.js';
 import { withoutClaim } from '../methods/invoke.js';
 import { chainOf, methodsOf, type Method, type MethodPlace } from '../methods/method-source.js';
 import { copyProperties, decoratedMethodsOf, removeDecorator } from '../methods/wrap-method.js';
@@ -17,6 +18,9 @@ const SKIP = Symbol.for('nestjs-distributed-lock/skip-idempotency');
  * request then runs the handler, with or without a key. Subclasses inherit the exemption.
  *
  * An `@Idempotent` on the method itself still applies, also if an exempt override calls that method.
+ *
+ * An `@Idempotent` in a subclass protects the route again. But if the exempt class has written its own override, the base
+ * method gets a new `@IdempotencyKey()` and `@CurrentAttempt()` in each run. Extend the base class instead.
  *
  * @example
  * class Sessions {
@@ -71,5 +75,6 @@ function undoClassDecorator(prototype: object, { owner, name, method }: MethodPl
     return Reflect.apply(method, this, exchange ? args : withoutClaim(args));
   };
   copyProperties(method as Method, value);
+  inheritFilledParameters(prototype, name, owner);
   Object.defineProperty(prototype, name, { value, configurable: true, writable: true });
 }

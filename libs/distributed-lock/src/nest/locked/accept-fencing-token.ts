@@ -20,18 +20,24 @@ import {
   type OpenReceivedTokens,
   type TokenOrigin,
 } from '../../core/index.js';
-import { addHiddenParameter, argumentCountOf } from '../framework/nest-internals.js';
+import {
+  addHiddenParameter,
+  argumentCountOf,
+  hiddenPositionsOf,
+  removeHiddenParameters,
+} from '../framework/nest-internals.js';
 import { locksFor, standaloneLocks } from '../methods/app-services.js';
 import { GETS_ARGUMENTS, keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';
 import type { MethodCall } from '../methods/method-plan.js';
 import {
+  chainOf,
   isStaticOwner,
   readMethodSource,
   resultKindOf,
   type DecoratedMethod,
   type Method,
 } from '../methods/method-source.js';
-import { wrapMethod } from '../methods/wrap-method.js';
+import { decoratedMethodsOf, wrapMethod } from '../methods/wrap-method.js';
 import { FENCING_TOKEN_HEADER } from '../providers/lock-context.js';
 import { currentExecutionContext } from '../transports/request-context.js';
 import type { Fits } from './method-types.js';
@@ -129,7 +135,7 @@ export interface AcceptingMethod extends DecoratedMethod {
   readonly store: TokenOrigin | undefined;
   readonly required: boolean;
   readonly from: TokenSource | undefined;
-  /** The position of the {@link TokenHeader} argument, after the method's own parameters. */
+  /** The lowest position of the {@link TokenHeader} argument, after the method's own parameters. */
   readonly headerIndex: number;
 }
 
@@ -289,9 +295,28 @@ const TokenHeaderParameter = createParamDecorator((_data: unknown, context: Exec
   return new TokenHeader(transport, request.headers?.[FENCING_TOKEN_HEADER.toLowerCase()]);
 });
 
-function splitHeader({ args, method }: AcceptingCall): [args: readonly unknown[], header?: TokenHeader] {
-  const last = args[method.headerIndex];
-  return last instanceof TokenHeader ? [args.filter((one) => one !== last), last] : [args];
+/**
+ * Moves the header behind the parameters that were decorated after `@AcceptFencingToken`, as a generator of controllers
+ * or a subclass does. Call it at boot. Base classes come first, because a subclass may share their metadata.
+ */
+export function moveTokenHeaders(prototype: object): void {
+  const names = new Set<string | symbol>();
+  for (const owner of chainOf(prototype).reverse()) {
+    for (const { name } of decoratedMethodsOf(owner).filter(isAccepting)) names.add(name);
+    for (const name of names) {
+      const place = { owner, name };
+      const count = argumentCountOf(place, 0);
+      const positions = hiddenPositionsOf(place, 'token');
+      if (positions.every((index) => index >= count)) continue;
+      removeHiddenParameters(place, 'token');
+      addHiddenParameter(place, Math.max(count, ...positions), TokenHeaderParameter());
+    }
+  }
+}
+
+function splitHeader({ args }: AcceptingCall): [args: readonly unknown[], header?: TokenHeader] {
+  const header = args.findLast((one) => one instanceof TokenHeader);
+  return header ? [args.filter((one) => one !== header), header] : [args];
 }
 
 /** A caller may send anything, so messages and logs show at most this many characters of it. */

@@ -4,6 +4,7 @@
 import 'reflect-metadata';
 
 import { LockConfigInvalidError } from '../../core/index.js';
+import { chainOf, readMethodSource, type Method } from './method-source.js';
 
 /**
  * Gives a `@Locked` method the lease of its call. Pass it on to another method with the same key, and that one does not wait for the lock.
@@ -134,7 +135,29 @@ export function filledParametersOf(owner: object): ReadonlyMap<string | symbol, 
 
 /** The positions of one parameter decorator in one method. */
 export function positionsOf(owner: object, name: string | symbol, filling: Filling): readonly number[] {
-  return (filledParametersOf(owner).get(name) ?? [])
+  const declaredIn = FILLED_BY[filling] === '@Idempotent' ? declaringOwnerOf(owner, name) : owner;
+  return (filledParametersOf(declaredIn).get(name) ?? [])
     .filter((parameter) => parameter.filling === filling)
     .map(({ index }) => index);
+}
+
+/** The metadata of an override that turns off the `@Idempotent` of a base class: the prototype with the parameters. */
+const DECLARED_IN = Symbol.for('nestjs-distributed-lock/parameters-declared-in');
+
+/** Lets the `@Idempotent` of a subclass of `exempt` fill the parameters of `base`, whose own decorator is turned off. */
+export function inheritFilledParameters(exempt: object, name: string | symbol, base: object): void {
+  Reflect.defineMetadata(DECLARED_IN, declaringOwnerOf(base, name), exempt, name);
+}
+
+/** The positions of a base class apply only if each override on the way declares nothing but `(...args)`. */
+function declaringOwnerOf(start: object, name: string | symbol): object {
+  if (!Reflect.hasMetadata(DECLARED_IN, start, name)) return start;
+  for (const owner of chainOf(start)) {
+    const base = Reflect.getOwnMetadata(DECLARED_IN, owner, name) as object | undefined;
+    if (base) return base;
+    if (filledParametersOf(owner).has(name)) break;
+    const method = Object.getOwnPropertyDescriptor(owner, name)?.value as Method | undefined;
+    if (method && !readMethodSource({ owner, name, method })?.parameters[0]?.rest) break;
+  }
+  return start;
 }

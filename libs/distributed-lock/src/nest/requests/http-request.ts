@@ -3,7 +3,12 @@
 
 import { Req, Res } from '@nestjs/common';
 
-import { addHiddenParameter, argumentCountOf } from '../framework/nest-internals.js';
+import {
+  addHiddenParameter,
+  argumentCountOf,
+  hiddenPositionsOf,
+  removeHiddenParameters,
+} from '../framework/nest-internals.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
 /** The part of a request of Express or Fastify that is used here. */
@@ -55,7 +60,10 @@ export interface HttpExchange {
  */
 export function addExchangeParameters(method: IdempotentMethod): void {
   // Counts again, because a generator of controllers may apply its parameter decorators after `@Idempotent`.
-  const index = argumentCountOf(method, method.requestIndex - 1) + 1;
+  const count = argumentCountOf(method, method.requestIndex - 1);
+  // An override inherits the hidden parameters of its base class, whose method may declare more parameters or fewer.
+  const index = Math.max(count, ...hiddenPositionsOf(method, 'token')) + 1;
+  removeHiddenParameters(method, 'exchange');
   addHiddenParameter(method, index, Req());
   addHiddenParameter(method, index + 1, Res({ passthrough: true }));
 }
