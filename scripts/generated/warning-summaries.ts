@@ -53,6 +53,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   ARGUMENTS_TOO_LARGE: 'The arguments are so large that hashing them blocks the event loop',
   BUSINESS_KEY_SHARED: "Two methods have one key template, so one can get the other's result",
   BUSY_LOCK_IN_ROUTE: 'A route found a lock busy after it had started, and responded with 503',
+  CALLER_GUESSED: '`idempotentRoutes` has no `caller`, and guesses it',
   CALLER_MISSING: "A route has no `caller`, so one user can get another's response",
   CALLER_UNIDENTIFIED:
     "A request's credentials name no user, so a retry with a new cookie or token is rejected",
@@ -61,6 +62,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   COOKIE_NOT_REPLAYED: 'A stored response sets a cookie, which a retry does not get',
   ERROR_STORED: 'An error was stored, so each call with its key gets it until `retentionMs` has passed',
   FINGERPRINT_INCOMPLETE: "The data has `$: 'undefined'`, so calls with different data can get one result",
+  HANDLER_RETURNS_WORK: 'A handler returns its work, which then runs unprotected',
   HOST_WITHOUT_TENANT: "A route has `@HostParam()` and no tenant, so one host can replay another's response",
   OUTCOME_FROM_SOURCE: "The outcome `not-started` was guessed from the method's source text",
   RECORDS_LOST: 'The idempotency store has lost its records, so retries of earlier calls run again',
@@ -109,7 +111,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   TRANSACTION_DATABASE_AMBIGUOUS:
     '`attempt.transaction()` without `{ database }` runs on SQL, but may be meant for MongoDB',
   WRITE_BEFORE_STEP:
-    'A method writes outside `attempt.transaction()` before a step, so a rerun repeats the write',
+    'A method with steps writes outside `attempt.transaction()`, so a rerun repeats the write',
 
   // Databases and transactions
   CASCADE_UNGUARDED: 'A foreign key rule writes a fenced table without its lock',

@@ -1,5 +1,5 @@
 // The option `strict` itself: its values, who inherits it, the audit, and correct programs that it must not reject.
-import { Controller, Module, Param, ParseIntPipe, Post, UseGuards } from '@nestjs/common';
+import { Controller, HostParam, Module, Param, ParseIntPipe, Post, UseGuards } from '@nestjs/common';
 import type { TestingModuleBuilder } from '@nestjs/testing';
 import {
   type Attempt,
@@ -166,6 +166,24 @@ describe('the audit', () => {
     expect(codesIn(text)).toEqual(['BUSINESS_KEY_SHARED', 'CALLER_MISSING', 'KEY_PLACEHOLDER_MISSED']);
     expect(isFine).toBe(false);
   });
+
+  it.each([undefined, '0.7', '0.8'] as const)(
+    'shows what no set rejects as a warning, under %s',
+    async (strict) => {
+      @Controller({ host: ':org.example.test' })
+      class Orders {
+        @Post()
+        @Idempotent({ caller: 'anybody' })
+        async create(@HostParam('org') _org: string) {}
+      }
+      @Module({ imports: [apps.root({ strict })], controllers: [Orders] })
+      class Root {}
+      const { text, isFine } = await reportOn(Root);
+
+      expect(text).toMatch(/^- \[HOST_WITHOUT_TENANT\]/m);
+      expect([codesIn(text), isFine]).toEqual([[], true]);
+    },
+  );
 
   it('lists the mistakes of methods with steps', async () => {
     jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'production' });

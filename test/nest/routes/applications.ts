@@ -35,6 +35,11 @@ export class Applications {
     return app;
   }
 
+  /** The codes of all warnings since the latest start. */
+  get codes(): string[] {
+    return this.#warnings.map(({ code }) => code);
+  }
+
   /** The methods that the warnings with this code have named, since the latest start. */
   warned(code: string): string[] {
     return this.#warnings

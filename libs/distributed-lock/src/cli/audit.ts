@@ -53,8 +53,9 @@ export async function reportOn(root: new () => object): Promise<CommandResult> {
         guards.length > 0 ? `stale writes to ${guards.join(', ')} are rejected` : 'no guarded table';
       return `${method}\n  ${keys.join(', ') || 'a function makes its key'}; store ${store}; ${protection}; ${isIdempotent ? 'idempotent' : 'not idempotent'}`;
     });
-    const found = warnings.length > 0 ? warnings.map((warning) => `- ${warning}`) : ['Nothing to warn of.'];
-    // What only a newer set rejects is advice, so the audit of an existing application keeps passing.
+    const shown = [...warnings, ...(strictAudit?.advisory ?? [])];
+    const found = shown.length > 0 ? shown.map((warning) => `- ${warning}`) : ['Nothing to warn of.'];
+    // What the boot only warns of is advice, so the audit of an existing application keeps passing.
     const failsBoot = (strictAudit?.rejected?.length ?? 0) > 0;
     const text = [...lines, '', ...found, ...strictLines(strictAudit)].join('\n');
     return { text, data: methods, isFine: warnings.length === 0 && !failsBoot };

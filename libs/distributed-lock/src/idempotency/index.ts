@@ -122,6 +122,7 @@ export { currentRecovery, isInRecoverableCall, noteWrite } from './steps/enclosi
 export { KEEP_MARKER_MS, markerDatabasesOf, type MarkerDatabase } from './steps/markers.js';
 export { stepsOnRedis } from './journal/setup-mistakes.js';
 export { isRetryableBusyLock } from './outcomes/busy-locks.js';
+export { isCausedByContention, RERUN_CAUTION } from './outcomes/stored-errors.js';
 export { UndoneError } from './outcomes/undone-error.js';
 export type { Steps } from './steps/steps.js';
 export { ISOLATION_LEVELS } from './options/step-options.js';

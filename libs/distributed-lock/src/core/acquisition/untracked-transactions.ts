@@ -62,6 +62,21 @@ export class UntrackedTransactions {
     };
   }
 
+  /**
+   * Warns of a transaction that an interceptor or a middleware has put on the request. It never rejects, because
+   * nothing proves that the call uses that transaction.
+   */
+  checkRequest(api: Api, request: object, name: string): void {
+    if (this.isIgnored || this.fences.ambient.isInTransaction) return;
+    const values = Reflect.ownKeys(request).map(
+      (key): unknown => Object.getOwnPropertyDescriptor(request, key)?.value,
+    );
+    const found = this.#find(values).find(({ mayBeFlush }) => !mayBeFlush);
+    if (!found || !this.#warnedMethods.isFirst(name)) return;
+    const fix = `The transaction is on the request. Begin and commit it inside ${name} instead.`;
+    raise(warningFor(api, name, found, fix));
+  }
+
   #find(args: readonly unknown[]): readonly FoundTransaction[] {
     const found: FoundTransaction[] = [];
     for (const value of args) collectTransactions(value, found);
@@ -96,18 +111,18 @@ function spansCall(atStart: FoundTransaction, atEnd: FoundTransaction): boolean 
   return atStart.root === atEnd.root || (!atStart.mayBeFlush && !atEnd.mayBeFlush);
 }
 
-function warningFor(api: Api, name: string, found: FoundTransaction): Warning {
-  const advice = [
-    isDecorator(api)
-      ? `Move ${api} to the method that begins the transaction.`
-      : `Put ${api} around the whole transaction.`,
-    found.advice,
-  ];
+function fixFor(api: Api): string {
+  return isDecorator(api)
+    ? `Move ${api} to the method that begins the transaction.`
+    : `Put ${api} around the whole transaction.`;
+}
+
+function warningFor(api: Api, name: string, found: FoundTransaction, fix: string = fixFor(api)): Warning {
   return warningOf('TRANSACTION_UNTRACKED', {
     subject: isDecorator(api) ? `${api} on ${name}` : `${api} for "${name}"`,
     library: found.library,
     hazard: hazardOf(api, found),
-    advice: advice.filter(Boolean).join(' '),
+    advice: [fix, found.advice].filter(Boolean).join(' '),
     exception: isLock(api)
       ? 'the lock need not last until COMMIT'
       : 'the call writes nothing in that transaction',

@@ -78,10 +78,31 @@ export function busyResult(
 ): unknown {
   if (onBusy === 'throw' || !hasCode(error, 'LOCK_TIMEOUT')) throw error;
   const busy = error as BusyLock;
-  if (typeof onBusy === 'function') return onBusy(busy, ...(args as never[]));
+  if (typeof onBusy === 'function') return markingErrors(() => onBusy(busy, ...(args as never[])));
   const { key, retryAfterMs, store } = busy;
   const labelled = [keys].flat().map((one) => labelledKey(one));
   const { template = key } = labelled.find((one) => one.key === key) ?? {};
   events.emit({ type: 'skipped', key, template, store, retryAfterMs });
   return undefined;
+}
+
+const thrownByOnBusy = new WeakSet<object>();
+
+/** Whether an `onBusy` function has thrown this error, which then stands for a busy lock. */
+export function isThrownByOnBusy(error: unknown): boolean {
+  return thrownByOnBusy.has(error as object);
+}
+
+function markingErrors(onBusy: () => unknown): unknown {
+  try {
+    const result = onBusy();
+    return result instanceof Promise ? result.catch(markAndThrow) : result;
+  } catch (error) {
+    return markAndThrow(error);
+  }
+}
+
+function markAndThrow(error: unknown): never {
+  if (typeof error === 'object' && error !== null) thrownByOnBusy.add(error);
+  throw error;
 }

@@ -57,6 +57,11 @@ export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>
 };
 export const NEWEST_STRICT: StrictVersion = '0.8';
 
+/** Whether any set rejects this warning. Each set contains the earlier ones. */
+export function isStrictRule(code: WarningCode): boolean {
+  return STRICT_SETS[NEWEST_STRICT].includes(code);
+}
+
 /**
  * The maximum number of key templates that get a warning about a mistake in their keys. It bounds memory and log
  * volume, because templates may come from data.
@@ -87,7 +92,7 @@ export class Strictness {
     return this.#own ?? this.#inherited;
   }
 
-  /** The setup mistakes that have only caused a warning, but that the newest value of `strict` would reject. */
+  /** The setup mistakes that have only caused a warning. */
   get findings(): readonly Warning[] {
     return [...this.#findings.values()];
   }

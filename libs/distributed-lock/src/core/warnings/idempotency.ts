@@ -24,6 +24,14 @@ export const IDEMPOTENCY_WARNINGS = {
       'gives 423, unless another of those calls has started. If it has effects of its own, set onlyDelegates: false. ' +
       'Add required: false if clients may omit the key.',
   },
+  CALLER_GUESSED: {
+    message:
+      'idempotentRoutes has no caller, so it takes request.user.id, or else request.user.sub. Users with the same id can get ' +
+      "each other's responses, and a request without request.user runs unprotected.",
+    fix:
+      'Write forRoot({ idempotency: { caller: (request) => request.user.id } }), or sub if there is no id. With any other ' +
+      "value, retries of earlier requests run again. Only without authentication, write caller: 'anybody'.",
+  },
   CALLER_MISSING: {
     message: ({ routes }: Values<'routes'>) =>
       `Nothing names the caller of ${routes}. If the user is not in request.user, one user can get the response of another ` +
@@ -62,8 +70,8 @@ export const IDEMPOTENCY_WARNINGS = {
       'place of any @Idempotent.',
   },
   ERROR_STORED: {
-    message: ({ method, status, detail }: Values<'method' | 'status' | 'detail'>) =>
-      `${method} failed with status ${status}, which is stored ${detail}. Every call with that key gets this ` +
+    message: ({ method, problem }: Values<'method' | 'problem'>) =>
+      `${method} ${problem}. Every call with that key gets this ` +
       'error until retentionMs has passed, even if its cause is gone.',
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
@@ -72,6 +80,15 @@ export const IDEMPOTENCY_WARNINGS = {
       `The data of ${subject} has an object with the property $: 'undefined'. A fingerprint ignores the other properties of ` +
       'such an object, so calls that differ only in them count as one call, and get the same result.',
     fix: 'Have the sender rename or omit the property $.',
+  },
+  HANDLER_RETURNS_WORK: {
+    message: ({ method }: Values<'method'>) =>
+      `${method} returns its work instead of doing it, as a handler of ts-rest or oRPC does. That work runs after ` +
+      '@Locked and @Idempotent have ended, so they do not protect it.',
+    fix:
+      'Move them to a method of a service that the work calls, and give @Idempotent a business key and a caller. Under ' +
+      'idempotentRoutes, also write @SkipIdempotency() on the controller. See ' +
+      'node_modules/nestjs-distributed-lock/docs/idempotency/transports.md.',
   },
   HOST_WITHOUT_TENANT: {
     message: ({ routes }: Values<'routes'>) =>

@@ -6,6 +6,7 @@ import type { ClaimedAttempt } from '../claims/claimed-attempt.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
 import type { Attempt, CrashVerdict } from '../options/idempotency-options.js';
 import { noteBusyLock } from '../outcomes/busy-locks.js';
+import { warnOfStoredContention } from '../outcomes/stored-errors.js';
 import { uncountedAttempts, type RecordEnding } from '../store/idempotency-store.js';
 import type { RecordCompletion } from '../store/paired-stores.js';
 import { encodeResult } from './results.js';
@@ -61,6 +62,7 @@ export async function failedWith<T>(
   if (description === undefined) return notDone(call, attempt, { countsAttempt: true });
   const { result } = await encodeResult(call.identity.id, 'error', description, call);
   if (result.outcome === 'omitted') return notDone(call, attempt, { countsAttempt: true });
+  warnOfStoredContention(call.identity.label, error);
   return { kind: 'done', result, keepMs: call.options.retentionMs };
 }
 

@@ -8,6 +8,7 @@ import {
   contextWasKept,
   DEFAULT_STORE,
   isContextKept,
+  isStrictRule,
   LockService,
   warn,
   raise,
@@ -25,7 +26,12 @@ import { warnOfLateClasses } from '../diagnostics/late-classes.js';
 import { missedPlaceholdersOf } from '../diagnostics/likely-mistakes.js';
 import { rejectNestedCalls } from '../diagnostics/nested-calls.js';
 import { queuedFunctions } from '../diagnostics/queued-functions.js';
-import { sharedBetweenHosts, sharedBetweenVersions, sharedRecords } from '../diagnostics/shared-records.js';
+import {
+  guessedCaller,
+  sharedBetweenHosts,
+  sharedBetweenVersions,
+  sharedRecords,
+} from '../diagnostics/shared-records.js';
 import { httpExceptionClasses } from '../framework/http-exceptions.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { assignStoredNames } from './stored-names.js';
@@ -41,7 +47,8 @@ import { hasAttempt, startRecovery } from '../idempotent/recoverable.js';
 import { unstorableParameters } from '../idempotent/stored-arguments.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { bindLocks, idempotencyOf, STRICTNESS } from '../methods/app-services.js';
-import { chainOf, isOwn } from '../methods/method-source.js';
+import { chainOf, isOwn, type DecoratedMethod } from '../methods/method-source.js';
+import { decoratedRouters } from '../methods/returned-work.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { wrapFieldResolvers } from '../transports/field-resolvers.js';
 import { registerObjectTypes } from '../transports/graphql.js';
@@ -115,7 +122,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     // Under `strict`, reject keys with a mistyped placeholder. Log nothing, because checkOwner() has already warned of
     // them.
     this.strict.checkSilently(...this.#missedPlaceholders());
-    this.strict.check(...this.#idempotentMistakes());
+    this.strict.check(...this.#idempotentMistakes(), ...decoratedRouters(this.#methods));
     warnOfLateClasses(this.locks, this.#checked);
     for (const { instance } of providersOf(this.modules)) this.#warnOfQueues(instance);
     // Audit warnings are for developers, so they are not logged in production or in tests.
@@ -144,7 +151,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
   }
 
   get lockedMethods(): readonly LockedMethod[] {
-    return [...this.#checked].flatMap((owner) => decoratedMethodsOf(owner)).filter(isLocked);
+    return this.#methods.filter(isLocked);
   }
 
   /** The locked methods of the application, with their audit warnings. */
@@ -161,7 +168,7 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
   }
 
   /**
-   * The application's mistakes, split into those that its `strict` option rejects and those that it tolerates. The
+   * The application's mistakes, split by whether its `strict` option, only a newer set, or no set rejects them. The
    * `audit` command reads this. It runs no lifecycle hooks, so the checks of `onModuleInit()` are repeated here.
    */
   get strictAudit(): StrictAudit {
@@ -172,20 +179,30 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
       ...this.#missedPlaceholders(),
       ...this.#missingGuards(),
       ...this.#stepMistakes(),
+      ...decoratedRouters(this.#methods),
     ];
-    const listed = (isRejected: boolean): string[] =>
+    const listed = (select: (code: WarningCode) => boolean): string[] =>
       mistakes
-        .filter(({ code }) => this.strict.has(code as WarningCode) === isRejected)
+        .filter(({ code }) => select(code as WarningCode))
         .map((one) => `[${one.code}] ${warningText(one)}`);
-    return { version: this.strict.version, rejected: listed(true), tolerated: listed(false) };
+    return {
+      version: this.strict.version,
+      rejected: listed((code) => this.strict.has(code)),
+      tolerated: listed((code) => !this.strict.has(code) && isStrictRule(code)),
+      advisory: listed((code) => !isStrictRule(code)),
+    };
+  }
+
+  get #methods(): readonly DecoratedMethod[] {
+    return [...this.#checked].flatMap((owner) => decoratedMethodsOf(owner));
   }
 
   #missedPlaceholders(): readonly Warning[] {
-    return [...this.#checked].flatMap((owner) => decoratedMethodsOf(owner)).flatMap(missedPlaceholdersOf);
+    return this.#methods.flatMap(missedPlaceholdersOf);
   }
 
   #stepMistakes(): readonly Warning[] {
-    const methods = [...this.#checked].flatMap((owner) => decoratedMethodsOf(owner)).filter(isIdempotent);
+    const methods = this.#methods.filter(isIdempotent);
     return methods.some(hasAttempt) ? (idempotencyOf(this.locks)?.service.stepMistakes ?? []) : [];
   }
 
@@ -195,10 +212,11 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
   }
 
   #idempotentMistakes(): readonly Warning[] {
-    const methods = [...this.#checked].flatMap((owner) => decoratedMethodsOf(owner)).filter(isIdempotent);
+    const methods = this.#methods.filter(isIdempotent);
     const withRoutes = [...methods, ...(this.routes?.methods ?? [])];
     return [
       ...sharedRecords(methods, idempotencyOf(this.locks)),
+      ...guessedCaller(this.routes?.methods ?? [], idempotencyOf(this.locks)),
       ...(this.locks.hasTenants ? [] : sharedBetweenHosts(withRoutes)),
       ...sharedBetweenVersions(withRoutes, this.modules, this.config?.getVersioning()),
       ...unstorableParameters(methods),

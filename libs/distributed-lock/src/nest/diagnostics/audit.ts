@@ -52,6 +52,8 @@ export interface StrictAudit {
    * this list nor `rejected`.
    */
   readonly tolerated?: readonly string[];
+  /** The warnings of the boot that no set rejects. Versions before 0.10 report them as `tolerated`. */
+  readonly advisory?: readonly string[];
 }
 
 /** One method with `@Locked`, and what protects its data. */

@@ -62,6 +62,14 @@ function missingCallers(methods: readonly IdempotentMethod[]): readonly Warning[
   return routes.length > 0 ? [warningOf('CALLER_MISSING', { routes: routes.join(', ') })] : [];
 }
 
+/** @param routes those that `idempotentRoutes` covers. Unlike `CALLER_MISSING`, no `strict` set rejects this */
+export function guessedCaller(
+  routes: readonly IdempotentMethod[],
+  app: AppIdempotency | undefined,
+): readonly Warning[] {
+  return routes.length > 0 && app && !hasCaller(app) ? [warningOf('CALLER_GUESSED')] : [];
+}
+
 /** A record's id has the path of its route, and so includes only a URI version. */
 export function sharedBetweenVersions(
   methods: readonly IdempotentMethod[],

@@ -11,8 +11,8 @@ import {
   UnprocessableEntityException,
 } from '@nestjs/common';
 
-import { hasCode, WarnOnce, warn } from '../../core/index.js';
-import type { FinalErrors } from '../../idempotency/index.js';
+import { WarnOnce, warn } from '../../core/index.js';
+import { isCausedByContention, RERUN_CAUTION, type FinalErrors } from '../../idempotency/index.js';
 import { LockHttpException } from '../errors/lock-problem.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 import type { Headers, CapturedResponse } from './response-capture.js';
@@ -82,31 +82,38 @@ export function finalErrorsOfRoute(method: IdempotentMethod, byStatus: FinalErro
       if (method.keyOf && error instanceof HttpException && error.getStatus() === 404 && onCrash !== 'reject')
         return undefined;
       const failure = byStatus.describe(error) as HttpFailure | undefined;
-      if (failure) warnIfCauseMayPass(method, failure.status, (error as Error).cause);
+      // Contention has a warning of its own, with better advice.
+      if (failure && method.keyOf && !isCausedByContention(error)) warnOfBlockedKey(method, failure.status);
       return failure;
     },
     revive: (stored) => byStatus.revive(stored),
   };
 }
 
-const warned = new WarnOnce();
+const warnedOfBlockedKey = new WarnOnce();
 
-const STORED_ERRORS = {
-  busy: {
-    detail: 'although its cause is a busy lock or a call in progress',
-    advice: 'Let that error propagate, or throw a 503.',
-  },
-  businessKey: {
-    detail: 'under its business key',
+function warnOfBlockedKey(method: IdempotentMethod, status: number): void {
+  if (!warnedOfBlockedKey.isFirst(method)) return;
+  warn('ERROR_STORED', {
+    method: method.label,
+    problem: `failed with status ${status}, which is stored under its business key`,
     advice:
       'Set finalErrors to choose the errors that are stored, or throw a 503 for a failure that may pass.',
-  },
-};
+  });
+}
 
-function warnIfCauseMayPass(method: IdempotentMethod, status: number, cause: unknown): void {
-  const isBusy = hasCode(cause, 'LOCK_TIMEOUT', 'IDEMPOTENCY_IN_PROGRESS');
-  if ((isBusy || method.keyOf) && warned.isFirst(method))
-    warn('ERROR_STORED', { method: method.label, status, ...STORED_ERRORS[isBusy ? 'busy' : 'businessKey'] });
+/** The statuses that tell a client to send the same request again. */
+const RETRY_STATUSES = [429, 503];
+const warnedOfStatus = new WarnOnce();
+
+/** Call it with the stored status of a handler that has returned. */
+export function warnIfStatusInvitesRetry(method: IdempotentMethod, status: number): void {
+  if (!RETRY_STATUSES.includes(status) || !warnedOfStatus.isFirst(method)) return;
+  warn('ERROR_STORED', {
+    method: method.label,
+    problem: `set the status ${status} and returned, so that response is stored as its result`,
+    advice: `Throw it instead: throw new HttpException(body, ${status}). ${RERUN_CAUTION}`,
+  });
 }
 
 export function exceptionFrom({ status, response, message, isStandard, instance }: HttpFailure): unknown {

@@ -30,12 +30,14 @@ import { markRetryWithSameKey } from '../errors/lock-problem.js';
 import { isGraphQlMethod } from '../framework/nest-internals.js';
 import { dropMockedLocks, idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
 import { WITHOUT_RECORD, type BodyRunner, type MethodCall } from '../methods/method-plan.js';
+import { warnIfWorkIsReturned } from '../methods/returned-work.js';
 import { readerOf } from '../requests/callers.js';
 import { inspectUploads, mayHaveUploads, type FileHashes } from '../requests/http-payload.js';
 import { splitExchange, type HttpExchange } from '../requests/http-request.js';
 import { updateParameters, type IdempotentMethod } from '../requests/idempotent-method.js';
 import { UnparsedBody } from '../requests/unparsed-body.js';
 import { objectTypesOf } from '../transports/graphql.js';
+import { checkRequestTransaction } from '../transports/request-transactions.js';
 import type { IncomingCall } from '../transports/transport.js';
 import { pairedLockOf } from './adjacent-lock.js';
 import { CallIdentity, type RecordAddress } from './call-identity.js';
@@ -94,8 +96,10 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     if (method.counts && (this.#exchange || !isUnkeyed)) method.counts.calls += 1;
     if (isUnkeyed && !needsAttempt(this.call)) return this.call.proceed(this.#args, WITHOUT_RECORD);
     const locks = locksFor(method, self);
-    if (!isUnkeyed && method.options.outerTransaction !== 'ignore')
+    if (!isUnkeyed && method.options.outerTransaction !== 'ignore') {
       this.#untracked = locks.untracked.check('@Idempotent', this.#args, () => method.label);
+      if (!this.#untracked) checkRequestTransaction('@Idempotent', method, locks);
+    }
     // With the option `recover`, `stepsOf()` rejects arguments that cannot be stored. It runs before the fingerprint is
     // computed, because that would read all arguments, however large.
     const steps =
@@ -211,6 +215,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     // Over HTTP an Observable becomes its last value, because that is what Nest sends.
     if (recorder && isObservable(value)) value = await lastValueFrom(value, { defaultValue: undefined });
     else rejectStream(value, this.call.method.label);
+    warnIfWorkIsReturned(this.call.method, value);
     if (recorder) return recorder.record(value);
     return this.#toStorable ? this.#toStorable(value) : value;
   }

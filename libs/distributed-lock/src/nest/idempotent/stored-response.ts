@@ -22,7 +22,7 @@ import {
 import { isSharedByAllCallers } from '../requests/callers.js';
 import type { HttpResponse } from '../requests/http-request.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
-import { exceptionFrom, failureOf, type HttpFailure } from './http-failure.js';
+import { exceptionFrom, failureOf, warnIfStatusInvitesRetry, type HttpFailure } from './http-failure.js';
 import { LateResult, type LateResultCodec } from './late-result.js';
 import { FileContent, readAhead, type ReadAhead } from './read-ahead.js';
 import { headersToReplay } from './replay-headers.js';
@@ -203,6 +203,7 @@ export class ResponseRecorder {
    * sent in its place, this stores the handler's result instead, so that a retry still gets that result.
    */
   #storeResponse(result: StoredResponse): void {
+    warnIfStatusInvitesRetry(this.method, result.status);
     const putLate = async (): Promise<void> => {
       if (!this.#attempt || !(result.value instanceof PendingBody)) return;
       const late = this.#lateResponse(result, this.#own?.returned);

@@ -32,6 +32,8 @@ import {
   type DecoratedMethod,
   type ResultKind,
 } from '../methods/method-source.js';
+import { warnIfWorkIsReturned } from '../methods/returned-work.js';
+import { checkRequestTransaction } from '../transports/request-transactions.js';
 
 /** Options of `@Locked`. Durations are milliseconds. Omitted options come from the module's `defaults`. */
 export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOptions, 'signal'> {
@@ -152,6 +154,7 @@ function templatesOf(keys: KeysSource): readonly KeyTemplate[] {
 export function lockedPromise(call: LockedCall): Promise<unknown> {
   const work = async (lease: Lease): Promise<unknown> => {
     const value = rejectStream(await runMethod(call, lease), call.method.label);
+    warnIfWorkIsReturned(call.method, value);
     return call.pairedLock ? await call.pairedLock.beforeRelease(lease, value) : value;
   };
   return underLock(call, work, (fallback) => fallback);
@@ -177,10 +180,11 @@ export async function underLock<T>(
   const options = hasNoCallOptions
     ? method.options
     : { lease: passed, ...wait, transaction: args, ...method.options };
-  const untracked =
-    method.checksTransaction && passed === undefined
-      ? locks.untracked.check('@Locked', args, () => method.label)
-      : undefined;
+  const checksTransaction = method.checksTransaction && passed === undefined;
+  const untracked = checksTransaction
+    ? locks.untracked.check('@Locked', args, () => method.label)
+    : undefined;
+  if (checksTransaction && !untracked) checkRequestTransaction('@Locked', method, locks);
   let hasLock = false;
   try {
     return await locks.withLock(keys, options, (lease) => {

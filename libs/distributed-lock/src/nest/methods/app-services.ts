@@ -243,10 +243,8 @@ export interface IdempotencyModuleOptions {
    * from before you set `caller`. `false` saves some calls a round trip, but a retry of such a record runs again.
    * Default true.
    *
-   * - In a new application, set `false`.
-   * - In an existing one, set `false` only when the older records have expired, and their unfinished calls have ended.
-   *   By default, they expire 30 days after the upgrade or after you added `caller`. If you set it sooner, a retry
-   *   misses its record, and runs again.
+   * Before you set `false`, wait until the older records have expired, and their unfinished calls have ended. By
+   * default, they expire 30 days after the upgrade or after you added `caller`.
    */
   readonly findLegacyRecords?: boolean;
   /**

@@ -116,6 +116,9 @@ export interface IdempotentOptions extends Omit<
    * parameters, query, body and files over HTTP, otherwise all arguments except Nest contexts. With a business key, a
    * job of BullMQ or Bull is compared by its name and data.
    *
+   * Keep its result small. Before a reused business key is rejected, the function may run for up to 26 other spellings
+   * of the key's ids.
+   *
    * If you change or remove the function, retries of stored calls fail with `IDEMPOTENCY_KEY_REUSED`.
    */
   readonly fingerprint?: false | UserFunction<unknown>;
