@@ -414,23 +414,23 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a run that a shutdown cut short is not done',
-    file: 'core/scheduling/ticks.ts',
+    file: 'core/scheduling/tick-run.ts',
     instead: 'if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort)',
     write: 'if (false)',
     among: { ...DEPLOYMENT, latencyMs: 40 },
   },
   {
     rule: 'a repeated run outwaits the record of its predecessor',
-    file: 'core/scheduling/ticks.ts',
+    file: 'core/scheduling/tick-run.ts',
     instead: 'execution.scheduledRun = ',
     write: '',
     among: { ...DEPLOYMENT, ttlMs: 15_000, calmAtMs: 90_000 },
   },
   {
     rule: 'a tick that is done does not run again',
-    file: 'core/scheduling/ticks.ts',
-    instead: "if (state !== 'open') return false;",
-    write: "if (state !== 'open') return true;",
+    file: 'core/scheduling/tick-run.ts',
+    instead: 'if (!(await this.#isOpen(leases))) return false;',
+    write: '',
     among: DEPLOYMENT,
   },
   // Steps

@@ -86,7 +86,7 @@ describe('the stories of jobs', () => {
   it.each([
     {
       invariant: 'a tick that began is done or listed',
-      file: 'core/scheduling/ticks.ts',
+      file: 'core/scheduling/tick-run.ts',
       instead: 'await this.#markBegun(leases);',
       write: '',
     },

@@ -3,8 +3,10 @@
 
 import type { LockService } from '../locks/lock-service.js';
 import { Wait } from '../runtime/wait.js';
-import { TickMarkers, type Tick, type TickState } from './tick-markers.js';
+import { TickMarkers } from './tick-markers.js';
 import { reportTick } from './tick-reports.js';
+import { publicState, type DetailedState, type TickState } from './tick-state.js';
+import type { Tick } from './tick.js';
 import { MAX_PASSED } from './ticks.js';
 
 /**
@@ -18,7 +20,7 @@ export interface PastTicks<T extends Tick = Tick> {
    */
   readonly unexpectedUntilMs: Map<string, number>;
   /** A cache of the overdue ticks that need no action, by tenant and planned time. */
-  readonly settled: Map<string, TickState>;
+  readonly settled: Map<string, DetailedState>;
 }
 
 /** A tick of a scheduled job, and what the store knows of it. */
@@ -185,14 +187,14 @@ export class TickReader {
       const { plannedAt } = tick;
       // A run that outlasts its period is followed by skipped ticks. Read past them, to find how that run has ended.
       const isKnownSkip: boolean = endedInARow > 0 && this.past.settled.get(this.#idOf(tick)) === 'ended';
-      const state: TickState = isKnownSkip ? 'ended' : await this.#stateOf(tick);
+      const detailed: DetailedState = isKnownSkip ? 'ended' : await this.#stateOf(tick);
+      const state: TickState = publicState(detailed);
       if (state === 'unknown' && overdueAtMs(tick) > this.#nowMs) continue;
       lastTick ??= { plannedAt, state };
       endedInARow = state === 'ended' ? endedInARow + 1 : 0;
-      if (state === 'ended') this.#settle(tick, state);
+      if (state === 'ended') this.#settle(tick, detailed);
       else if (await this.#needsAction(tick, state)) unsuccessfulTicks.push({ plannedAt, state });
-      else if (state === 'done' && (await new TickMarkers(this.locks, tick).wasHandled())) continue;
-      else if (state !== 'running') break;
+      else if (state !== 'running' && detailed !== 'handled') break;
     }
     return { lastTick, unsuccessfulTicks };
   }
@@ -208,7 +210,8 @@ export class TickReader {
     const found: TickStatus[] = [];
     for (const tick of ticks.values()) {
       const state = await this.#stateOf(tick);
-      if (await this.#needsAction(tick, state)) found.push({ plannedAt: tick.plannedAt, state });
+      if (await this.#needsAction(tick, state))
+        found.push({ plannedAt: tick.plannedAt, state: publicState(state) });
       else if (state !== 'running') this.#settle(tick, state);
     }
     return found.sort((a, b) => b.plannedAt.getTime() - a.plannedAt.getTime());
@@ -222,11 +225,11 @@ export class TickReader {
     return !markers.areRetained && markers.hasBegun();
   }
 
-  async #needsAction(tick: Tick, state: TickState): Promise<boolean> {
+  async #needsAction(tick: Tick, state: DetailedState): Promise<boolean> {
     return state === 'failed' || state === 'missed' || (state === 'unknown' && this.shouldHaveResult(tick));
   }
 
-  async #stateOf(tick: Tick): Promise<TickState> {
+  async #stateOf(tick: Tick): Promise<DetailedState> {
     const { locks, past } = this;
     const state = await new TickMarkers(locks, tick).currentState();
     if (state !== 'unknown' || !(await this.shouldHaveResult(tick))) return state;
@@ -235,7 +238,7 @@ export class TickReader {
   }
 
   /** A result is written just after `done`, under the tick's lock. An overdue tick that is not locked has its final state. */
-  #settle(tick: Tick, state: TickState): void {
+  #settle(tick: Tick, state: DetailedState): void {
     const { settled } = this.past;
     if (overdueAtMs(tick) <= this.#nowMs) settled.set(this.#idOf(tick), state);
     if (settled.size > 2 * MAX_LISTED) settled.clear();

@@ -1,7 +1,6 @@
-// Stores whether a tick of a scheduled job is expected, due or done, and its result. ticks.ts and tick-history.ts read and
-// write these markers.
+// Reads and writes the markers of a tick: whether it is expected, due or done, and its result. tick-state.ts says what
+// they mean.
 
-import type { LockLocation } from '../activity/lock-views.js';
 import { labelledKey, type LabelledKey } from '../keys/keys.js';
 import type { LockService } from '../locks/lock-service.js';
 import { isLockError, LockConfigInvalidError, StoreUnavailableError } from '../errors/errors.js';
@@ -9,119 +8,21 @@ import { DEFAULT_STORE } from '../options/options.js';
 import { newOwnerId } from '../runtime/platform.js';
 import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
 import type { LockStore } from '../store/store.js';
-
-/** One run of a schedule. Replicas agree on it by its name and time. */
-export interface Tick extends LockLocation {
-  readonly name: string;
-  /**
-   * The job's name in version 0.2. The tick is locked and marked under both names, so that replicas of both versions
-   * can run side by side.
-   */
-  readonly formerName?: string | undefined;
-  /**
-   * True if other jobs had the same name (`formerName`) in version 0.2, so that a `done` marker under that name may
-   * belong to any of them.
-   */
-  readonly sharesFormerName?: boolean;
-  /**
-   * The time for which the tick was planned. Unlike the actual start time, it is the same on all replicas even if their
-   * clocks differ.
-   */
-  readonly plannedAt: Date;
-  /** How long the store keeps the marker keys that say that this tick is `due` or `done`, in milliseconds. */
-  readonly rememberMs: number;
-  /**
-   * How long the store keeps the tick's `expected` marker and its result, counted from the planned time. Default
-   * `rememberMs`.
-   */
-  readonly historyMs?: number;
-  /** How long after the planned time a running replica may still start the tick, as when its clock is behind. */
-  readonly startsWithinMs?: number;
-  /** Identifies the cron expression and its time zone. */
-  readonly scheduleId?: string | undefined;
-  /**
-   * The next tick of a cron job. When the current tick is marked as due, the next one is marked as expected, so that it
-   * counts as missed if it never runs.
-   */
-  readonly next?: Tick | undefined;
-  /**
-   * Set when this tick is being recovered. Lists the job's later ticks, up to the next planned one. If this tick is a
-   * catch-up run and a later tick has already started, the catch-up is dropped.
-   */
-  readonly newer?: (() => Iterable<Tick>) | undefined;
-  readonly ttlMs?: number | undefined;
-  /** True if no decorator is above `@Locked`. One might undo the work when it sees `LEASE_LOST`, as a transaction does. */
-  readonly endsWithBody?: boolean;
-  /** True in a repeat whose operator has accepted that completed work may run again. */
-  readonly isConfirmed?: boolean | undefined;
-  readonly log?: TickLog | undefined;
-  /** Asks this replica to recover the tick, through the job's decorators, once the current run has ended. */
-  readonly recoverHere?: (() => void) | undefined;
-  /**
-   * Why the tick runs. `timer`: its schedule fired; it is marked as due, so that a replica that starts later can run
-   * it. `recovery`: a replica found that `due` marker. `repeat`: the tick failed or was missed, and the application
-   * runs it again.
-   */
-  readonly origin?: 'timer' | 'recovery' | 'repeat' | undefined;
-}
-
-/** Notes the runs of one tick in the job's history. No method rejects. */
-export interface TickLog {
-  /** Called before a run, because a crashed process notes nothing. It may be called again if the store was unavailable. */
-  addStart(): Promise<void>;
-  /** The job did not start after all. */
-  removeStart(isTickOpen: boolean): Promise<void>;
-  addRun(run: EndedRun): Promise<void>;
-  /** This replica has marked the tick as missed. */
-  addMissed(): Promise<void>;
-}
-
-export interface EndedRun {
-  /** `rejected`: a repeat stopped at a `perTick` call whose record may have expired. */
-  readonly result: 'succeeded' | 'failed' | 'interrupted' | 'rejected';
-  readonly durationMs: number;
-  readonly error?: unknown;
-  /** The shortest `retentionMs` of the run's `perTick` calls. Null if it made none. */
-  readonly retentionMs: number | null;
-}
-
-/**
- * - `running`: it runs, or waits for its turn.
- * - `done`: it has succeeded, or an operator has marked it as handled.
- * - `failed`: it has thrown, reached `maxHoldMs`, or was force-released.
- * - `missed`: no replica has completed it, and none is running it. It may have run in part.
- * - `ended`: it is over, and no result is recorded, as after `onBusy: 'skip'`.
- * - `unknown`: the store has no record of it, or no longer.
- */
-export type TickState = 'running' | 'done' | 'failed' | 'missed' | 'ended' | 'unknown';
-
-/**
- * - `failed kept`: the tick has failed, and all its `perTick` records last for `historyMs`. It replaces `failed`, so that
- *   0.7 does not repeat the tick: that would add records with a shorter retention.
- * - `ended`: the tick was skipped, or ran on a release that stores no result.
- */
-export type TickResult = 'succeeded' | 'failed' | 'failed kept' | 'ended';
-
-/**
- * The markers that a tick can have in the store.
- *
- * `split` is for jobs that shared one name in version 0.2. It says that the `done` marker under that shared name was
- * written only for replicas of 0.2. Newer replicas must check the `done` marker under the job's own name instead.
- */
-type Marker =
-  | 'due'
-  | 'begun'
-  | 'failing'
-  | 'done'
-  | 'split'
-  | 'missed'
-  | 'handled'
-  | 'caught up'
-  | TickResult
-  | `recovery ${number}`
-  | `repeat ${number}`
-  | `repeat ${number} kept`
-  | `expected ${string}`;
+import {
+  COMPLETION,
+  derive,
+  HAS_RETENTION_PROOF,
+  STATE,
+  WAS_STARTED,
+  type Completion,
+  type DecisionTable,
+  type DetailedState,
+  type Fact,
+  type Facts,
+  type Marker,
+  type TickResult,
+} from './tick-state.js';
+import type { Tick } from './tick.js';
 
 /**
  * A tick may be started late only within this fraction of the lifetime of its `due` and `done` markers. The rest is a
@@ -197,34 +98,34 @@ export class TickMarkers {
   }
 
   isLocked(): Promise<boolean> {
-    return this.#has(this.#key);
+    return this.#has('locked');
   }
 
   isDue(): Promise<boolean> {
-    return this.#has(this.#key, 'due');
+    return this.#has('due');
   }
 
   /** Returns false if the tick was already marked as due. */
   markDue(): Promise<boolean> {
-    return this.#set(this.#key, 'due');
+    return this.#set('due');
   }
 
   /** Written under the tick's lock, before each run. Returns false if an earlier run has begun. */
   markBegun(): Promise<boolean> {
-    return this.#set(this.#key, 'begun', this.historyMs);
+    return this.#set('begun', this.historyMs);
   }
 
   hasBegun(): Promise<boolean> {
-    return this.#has(this.#key, 'begun');
+    return this.#has('begun');
   }
 
   hasSucceeded(): Promise<boolean> {
-    return this.#has(this.#key, 'succeeded');
+    return this.#has('succeeded');
   }
 
   /** Makes `done` without a success count as a failure, so that a fault before the result hides nothing. */
   async markFailing(): Promise<void> {
-    await this.#set(this.#key, 'failing', this.historyMs);
+    await this.#set('failing', this.historyMs);
   }
 
   async markNextExpected(): Promise<void> {
@@ -239,20 +140,20 @@ export class TickMarkers {
    * has not lost its data since.
    */
   wasExpected(): Promise<boolean> {
-    return this.#has(this.#key, `expected ${this.tick.scheduleId}`);
+    return this.#has(`expected ${this.tick.scheduleId}`);
   }
 
-  async wasStarted(): Promise<boolean> {
-    return (await this.isDue()) || (await this.state()) !== 'open' || this.#has(this.#key, 'ended');
+  wasStarted(): Promise<boolean> {
+    return this.#derive(WAS_STARTED);
   }
 
   wasMissed(): Promise<boolean> {
-    return this.#has(this.#key, 'missed');
+    return this.#has('missed');
   }
 
   /** Records that the tick needs no run. Unlike `done`, it does not stop a replica whose timer has fired. */
   async markEnded(): Promise<void> {
-    await this.#set(this.#key, 'ended', this.historyMs);
+    await this.#set('ended', this.historyMs);
   }
 
   /** Releases before 0.7 store no result. Their tick would look as if it had never run once `done` has expired. */
@@ -261,8 +162,8 @@ export class TickMarkers {
   }
 
   /** False if {@link takeRetentionProof} cannot succeed. */
-  async mayHaveRetentionProof(): Promise<boolean> {
-    return (await this.#has(this.#key, 'failed kept')) && !(await this.#has(this.#key, 'failed'));
+  mayHaveRetentionProof(): Promise<boolean> {
+    return this.#derive(HAS_RETENTION_PROOF);
   }
 
   /**
@@ -272,23 +173,19 @@ export class TickMarkers {
   async takeRetentionProof(): Promise<(() => Promise<unknown>) | undefined> {
     if (!(await this.mayHaveRetentionProof())) return undefined;
     for (let count = 1; ; count += 1) {
-      if (await this.#set(this.#key, `repeat ${count}`, this.historyMs))
-        return () => this.#set(this.#key, `repeat ${count} kept`, this.historyMs);
-      if (!(await this.#has(this.#key, `repeat ${count} kept`))) return undefined;
+      if (await this.#set(`repeat ${count}`, this.historyMs))
+        return () => this.#set(`repeat ${count} kept`, this.historyMs);
+      if (!(await this.#has(`repeat ${count} kept`))) return undefined;
     }
   }
 
   /** Records that the `succeeded` marker, which must follow, comes from an operator and not from a run. */
   async markHandled(): Promise<void> {
-    await this.#set(this.#key, 'handled', this.historyMs);
-  }
-
-  wasHandled(): Promise<boolean> {
-    return this.#has(this.#key, 'handled');
+    await this.#set('handled', this.historyMs);
   }
 
   isCatchUp(): Promise<boolean> {
-    return this.#has(this.#key, 'caught up');
+    return this.#has('caught up');
   }
 
   /** Records that no replica was up for this tick. Returns false if that was already recorded. */
@@ -306,7 +203,7 @@ export class TickMarkers {
   }
 
   async #markMissedFor(lifetimeMs: number): Promise<boolean> {
-    const isFirst = await this.#set(this.#key, 'missed', lifetimeMs);
+    const isFirst = await this.#set('missed', lifetimeMs);
     if (isFirst) await this.tick.log?.addMissed();
     return isFirst;
   }
@@ -316,51 +213,24 @@ export class TickMarkers {
    * last, so that a replica that finds the tick due also knows that it is a catch-up.
    */
   async markCaughtUp(): Promise<void> {
-    await this.#set(this.#key, 'caught up');
+    await this.#set('caught up');
     await this.markDue();
     await this.markNextExpected();
   }
 
-  async currentState(): Promise<TickState> {
-    const state = await this.#readState();
+  async currentState(): Promise<DetailedState> {
+    const state = await this.#derive(STATE);
     // A run that began between the reads of the lock and the markers looks as if it had no holder.
-    return state === 'missed' ? this.#readState() : state;
+    return state === 'missed' ? this.#derive(STATE) : state;
   }
 
-  async #readState(): Promise<TickState> {
-    if (!(await this.isLocked())) return this.recordedState();
-    return (await this.hasSucceeded()) ? 'done' : 'running';
+  /** The tick's state, assuming that nobody is running it. */
+  recordedState(): Promise<DetailedState> {
+    return this.#derive(STATE, { locked: false });
   }
 
-  /**
-   * Derives the tick's state from its markers, assuming that nobody is running it. The `succeeded` marker overrides all others.
-   * It is written after those of earlier runs, so it outlasts them.
-   */
-  async recordedState(): Promise<TickState> {
-    if (await this.hasSucceeded()) return 'done';
-    if ((await this.#has(this.#key, 'failed')) || (await this.#has(this.#key, 'failed kept')))
-      return 'failed';
-    if ((await this.state()) !== 'open') return this.#stateWithoutResult();
-    if ((await this.wasMissed()) || (this.areRetained && (await this.hasBegun()))) return 'missed';
-    if (!(await this.isDue()) || !this.areRetained)
-      return (await this.#has(this.#key, 'ended')) ? this.#stateWithoutResult() : 'unknown';
-    return this.mayStartLate ? 'running' : 'missed';
-  }
-
-  async #stateWithoutResult(): Promise<TickState> {
-    return (await this.#has(this.#key, 'failing')) ? 'failed' : 'ended';
-  }
-
-  /**
-   * Whether the tick has a `done` marker. `open`: it has none. `done-as-renamed`: it has one under this job's name, but
-   * a method with another name ran the tick.
-   */
-  async state(): Promise<'open' | 'done' | 'done-as-renamed'> {
-    const former = this.#formerKey;
-    const isFormerDone = former !== undefined && (await this.#has(former, 'done'));
-    if (isFormerDone && !(this.tick.sharesFormerName && (await this.#has(former, 'split')))) return 'done';
-    if (!(await this.#has(this.#key, 'done'))) return 'open';
-    return former === undefined || isFormerDone ? 'done' : 'done-as-renamed';
+  completion(): Promise<Completion> {
+    return this.#derive(COMPLETION);
   }
 
   /**
@@ -370,22 +240,22 @@ export class TickMarkers {
    */
   async markDone(result: TickResult | undefined): Promise<void> {
     if (this.#formerKey !== undefined) {
-      if (this.tick.sharesFormerName) await this.#set(this.#formerKey, 'split');
-      await this.#set(this.#formerKey, 'done');
+      if (this.tick.sharesFormerName) await this.#set('split');
+      await this.#set('former done');
     }
-    await this.#set(this.#key, 'done');
+    await this.#set('done');
     if (result) await this.markResult(result);
   }
 
   async markResult(result: TickResult): Promise<void> {
-    await this.#set(this.#key, result, this.historyMs);
+    await this.#set(result, this.historyMs);
   }
 
   /** Counts one more recovery of the tick, whose lock must be held. Returns false if the limit has been reached. */
   async countRecovery(): Promise<boolean> {
     for (let count = 1; count <= MAX_RECOVERIES; count += 1) {
-      if (await this.#has(this.#key, `recovery ${count}`)) continue;
-      await this.#set(this.#key, `recovery ${count}`);
+      if (await this.#has(`recovery ${count}`)) continue;
+      await this.#set(`recovery ${count}`);
       return true;
     }
     return false;
@@ -397,7 +267,30 @@ export class TickMarkers {
    */
   async markExpected(): Promise<void> {
     const untilMs = -this.ageMs;
-    if (untilMs > 0) await this.#set(this.#key, `expected ${this.tick.scheduleId}`, untilMs + this.historyMs);
+    if (untilMs > 0) await this.#set(`expected ${this.tick.scheduleId}`, untilMs + this.historyMs);
+  }
+
+  /** Reads the facts that `table` asks for, one by one. The age is taken anew after each, because markers expire. */
+  async #derive<Result>(table: DecisionTable<Result>, given: Facts = {}): Promise<Result> {
+    const hasFormerName = this.#formerKey !== undefined;
+    const known: Partial<Record<Fact, boolean>> = { ...given, 'has former name': hasFormerName };
+    if (!hasFormerName) known['former done'] = false;
+    if (!this.tick.sharesFormerName) known.split = false;
+    for (;;) {
+      const next = derive(table, {
+        ...known,
+        retained: this.areRetained,
+        'may start late': this.mayStartLate,
+      });
+      if ('result' in next) return next.result;
+      known[next.read] = await this.#has(next.read);
+    }
+  }
+
+  #keyOf(fact: Fact): string {
+    if (fact === 'locked') return this.#key;
+    if (fact === 'former done') return `${this.#formerKey} done`;
+    return `${fact === 'split' ? this.#formerKey : this.#key} ${fact}`;
   }
 
   #storable(ms: number): number {
@@ -405,9 +298,9 @@ export class TickMarkers {
     return Math.max(minTtlMs, Math.min(Math.ceil(ms), maxTtlMs, maxMarkerMs));
   }
 
-  #has(key: string, marker?: Marker): Promise<boolean> {
+  #has(fact: Fact): Promise<boolean> {
     return withinTime(this.locks.clock, this.#timeoutMs, async () =>
-      Boolean(await this.#store.look?.(marker ? `${key} ${marker}` : key, this.#timeoutMs)),
+      Boolean(await this.#store.look?.(this.#keyOf(fact), this.#timeoutMs)),
     ).catch((cause: unknown) => {
       if (isLockError(cause)) throw cause;
       const { name, store = DEFAULT_STORE } = this.tick;
@@ -419,10 +312,10 @@ export class TickMarkers {
   }
 
   /** Writes a marker, by acquiring its key and leaving it to expire. Returns false if the marker already existed. */
-  #set(key: string, marker: Marker, lifetimeMs = this.retentionMs): Promise<boolean> {
+  #set(marker: Marker | 'former done', lifetimeMs = this.retentionMs): Promise<boolean> {
     const ttlMs = this.#storable(lifetimeMs);
     const store = this.#store;
-    const owner = { key: `${key} ${marker}`, ownerId: newOwnerId() };
+    const owner = { key: this.#keyOf(marker), ownerId: newOwnerId() };
     return withinTime(this.locks.clock, this.#timeoutMs, async () => {
       const { kind } = await store.tryAcquire({ ...owner, ttlMs }, this.#timeoutMs);
       // Release with `keepForMs`, so that the key stays taken but has no owner. Some stores hold a session lock for

@@ -3,7 +3,8 @@
 import type { LockEventDetails } from '../events/events.js';
 import type { LockService } from '../locks/lock-service.js';
 import { DEFAULT_STORE } from '../options/options.js';
-import { TickMarkers, type Tick } from './tick-markers.js';
+import { TickMarkers } from './tick-markers.js';
+import type { Tick } from './tick.js';
 
 type MissReason = Extract<LockEventDetails, { type: 'tick-missed' }>['reason'];
 

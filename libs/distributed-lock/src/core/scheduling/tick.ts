@@ -1,0 +1,78 @@
+// Describes one tick of a scheduled job. The Nest integration (nest/jobs/job.ts) creates it, and this folder runs it.
+
+import type { LockLocation } from '../activity/lock-views.js';
+
+/** One run of a schedule. Replicas agree on it by its name and time. */
+export interface Tick extends LockLocation {
+  readonly name: string;
+  /**
+   * The job's name in version 0.2. The tick is locked and marked under both names, so that replicas of both versions
+   * can run side by side.
+   */
+  readonly formerName?: string | undefined;
+  /**
+   * True if other jobs had the same name (`formerName`) in version 0.2, so that a `done` marker under that name may
+   * belong to any of them.
+   */
+  readonly sharesFormerName?: boolean;
+  /**
+   * The time for which the tick was planned. Unlike the actual start time, it is the same on all replicas even if their
+   * clocks differ.
+   */
+  readonly plannedAt: Date;
+  /** How long the store keeps the marker keys that say that this tick is `due` or `done`, in milliseconds. */
+  readonly rememberMs: number;
+  /**
+   * How long the store keeps the tick's `expected` marker and its result, counted from the planned time. Default
+   * `rememberMs`.
+   */
+  readonly historyMs?: number;
+  /** How long after the planned time a running replica may still start the tick, as when its clock is behind. */
+  readonly startsWithinMs?: number;
+  /** Identifies the cron expression and its time zone. */
+  readonly scheduleId?: string | undefined;
+  /**
+   * The next tick of a cron job. When the current tick is marked as due, the next one is marked as expected, so that it
+   * counts as missed if it never runs.
+   */
+  readonly next?: Tick | undefined;
+  /**
+   * Set when this tick is being recovered. Lists the job's later ticks, up to the next planned one. If this tick is a
+   * catch-up run and a later tick has already started, the catch-up is dropped.
+   */
+  readonly newer?: (() => Iterable<Tick>) | undefined;
+  readonly ttlMs?: number | undefined;
+  /** True if no decorator is above `@Locked`. One might undo the work when it sees `LEASE_LOST`, as a transaction does. */
+  readonly endsWithBody?: boolean;
+  /** True in a repeat whose operator has accepted that completed work may run again. */
+  readonly isConfirmed?: boolean | undefined;
+  readonly log?: TickLog | undefined;
+  /** Asks this replica to recover the tick, through the job's decorators, once the current run has ended. */
+  readonly recoverHere?: (() => void) | undefined;
+  /**
+   * Why the tick runs. `timer`: its schedule fired; it is marked as due, so that a replica that starts later can run
+   * it. `recovery`: a replica found that `due` marker. `repeat`: the tick failed or was missed, and the application
+   * runs it again.
+   */
+  readonly origin?: 'timer' | 'recovery' | 'repeat' | undefined;
+}
+
+/** Notes the runs of one tick in the job's history. No method rejects. */
+export interface TickLog {
+  /** Called before a run, because a crashed process notes nothing. It may be called again if the store was unavailable. */
+  addStart(): Promise<void>;
+  /** The job did not start after all. */
+  removeStart(isTickOpen: boolean): Promise<void>;
+  addRun(run: EndedRun): Promise<void>;
+  /** This replica has marked the tick as missed. */
+  addMissed(): Promise<void>;
+}
+
+export interface EndedRun {
+  /** `rejected`: a repeat stopped at a `perTick` call whose record may have expired. */
+  readonly result: 'succeeded' | 'failed' | 'interrupted' | 'rejected';
+  readonly durationMs: number;
+  readonly error?: unknown;
+  /** The shortest `retentionMs` of the run's `perTick` calls. Null if it made none. */
+  readonly retentionMs: number | null;
+}
