@@ -38,6 +38,7 @@ export class Cluster {
   ) {
     this.#dice = new Dice(seedOf(story.seed, 1));
     this.#store = releases[0].memoryStore();
+    if (story.batchesMarkers) this.#addMarkerCommands();
     this.#records = releases[0].memoryIdempotencyStore();
     this.#tickTimes = billingTicksOf(story).map((ms) => new Date(ms).toISOString());
   }
@@ -112,6 +113,31 @@ export class Cluster {
     }
   }
 
+  /** Gives the memory store the commands of Redis and PostgreSQL. A fault may strike between the keys of one write. */
+  #addMarkerCommands(): void {
+    const store = this.#store;
+    store.areTaken = (keys) => Promise.all(keys.map(async (key) => Boolean(await store.look?.(key, 0))));
+    store.mark = (markers) =>
+      Promise.all(
+        markers.map(async ({ key, ttlMs }) => {
+          const { kind } = await store.tryAcquire({ key, ownerId: 'marker', ttlMs }, 0);
+          await store.release({ key, ownerId: 'marker', keepForMs: ttlMs }, 0);
+          return kind === 'granted';
+        }),
+      );
+  }
+
+  /** Sends the markers of one write separately, forwards or backwards. */
+  async #markInAnyOrder(
+    markers: readonly object[],
+    send: (marker: object) => Promise<unknown>,
+  ): Promise<unknown[]> {
+    const responses = new Map<object, unknown>();
+    for (const marker of this.#dice.chance(0.5) ? markers : [...markers].reverse())
+      responses.set(marker, await send(marker));
+    return markers.flatMap((marker) => responses.get(marker));
+  }
+
   #skewMs(limitMs = this.story.skewMs): number {
     return Math.round(this.#dice.between(-limitMs, limitMs));
   }
@@ -141,6 +167,9 @@ export class Cluster {
         if (name === 'close') return () => Promise.resolve();
         if (name === 'board' || name === 'journal') return this.#remote(value as object, replica);
         if (typeof value !== 'function' || name in {}) return value;
+        if (name === 'mark')
+          return (markers: object[]) =>
+            this.#markInAnyOrder(markers, (marker) => send(name, value as () => unknown, [[marker]]));
         return (...args: unknown[]) => send(name, value as () => unknown, args);
       },
     });
@@ -151,10 +180,12 @@ export class Cluster {
       const bill = /"done".*(bill-\d+-\d)/.exec(JSON.stringify(args[2]))?.[1];
       if (bill) this.ledger.completed.add(bill);
     }
-    const { key } = Object(args[0]) as { key?: string };
+    const { key } = Object(command === 'mark' ? args.flat()[0] : args[0]) as { key?: string };
     if (!key || key.includes('expected') || !this.#tickTimes.some((time) => key.includes(time))) return;
     if (command !== 'look') this.#calmAtMs = Math.max(this.#calmAtMs, this.time.nowMs);
-    if (command !== 'tryAcquire' || (response as { kind: string }).kind !== 'granted') return;
+    const isGranted = command === 'tryAcquire' && (response as { kind: string }).kind === 'granted';
+    const isMarked = command === 'mark' && (response as boolean[])[0];
+    if (!isGranted && !isMarked) return;
     this.ledger.log(`${replica.name} writes ${key}`);
     this.#writes += 1;
     for (const fault of this.#faults)

@@ -35,6 +35,8 @@ export interface TickStory {
   readonly repairFaults: readonly Fault[];
   /** The delay after which a decorator above `@Locked` retries a failed run once. Null if there is no such decorator. */
   readonly retryMs: number | null;
+  /** Whether the store has `mark()` and `areTaken()`. */
+  readonly batchesMarkers: boolean;
 }
 
 export function tickStoryOf(seed: number): TickStory {
@@ -61,6 +63,7 @@ export function tickStoryOf(seed: number): TickStory {
     isRepairLate: dice.chance(0.5),
     repairFaults: faults(dice.below(2)),
     retryMs: dice.pick([null, null, 1_000, PERIOD_MS - 2_000]),
+    batchesMarkers: dice.chance(0.7),
   };
 }
 

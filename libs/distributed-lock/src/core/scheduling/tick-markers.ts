@@ -11,6 +11,7 @@ import type { LockStore } from '../store/store.js';
 import {
   COMPLETION,
   derive,
+  GLANCE,
   HAS_RETENTION_PROOF,
   STATE,
   WAS_STARTED,
@@ -19,10 +20,14 @@ import {
   type DetailedState,
   type Fact,
   type Facts,
+  type Glance,
   type Marker,
   type TickResult,
 } from './tick-state.js';
 import type { Tick } from './tick.js';
+
+type StoredMarker = Marker | 'former done';
+type MarkerWrite = readonly [marker: StoredMarker, lifetimeMs: number];
 
 /**
  * A tick may be started late only within this fraction of the lifetime of its `due` and `done` markers. The rest is a
@@ -128,11 +133,12 @@ export class TickMarkers {
     await this.#set('failing', this.historyMs);
   }
 
-  async markNextExpected(): Promise<void> {
+  /** Returns false if the marker existed. The timer of another replica has then probably fired first. */
+  async markNextExpected(): Promise<boolean> {
     const { next } = this.tick;
     // Ignore a failure: without the `expected` marker, a missed tick merely shows as unknown, which is no reason to
     // stop this run.
-    if (next) await new TickMarkers(this.locks, next).markExpected().catch(() => undefined);
+    return !next || new TickMarkers(this.locks, next).markExpected().catch(() => true);
   }
 
   /**
@@ -229,6 +235,26 @@ export class TickMarkers {
     return this.#derive(STATE, { locked: false });
   }
 
+  /** Takes one request on a store that can read several keys at once. */
+  async glance(): Promise<Glance> {
+    const store = this.#store;
+    const facts: Fact[] = [...this.#doneMarkers, 'succeeded', 'ended'];
+    const keys = facts.map((fact) => this.#keyOf(fact));
+    const found = await withinTime<readonly unknown[] | undefined>(
+      this.locks.clock,
+      this.#timeoutMs,
+      async () => store.areTaken?.(keys, this.#timeoutMs) ?? store.lookAtSlots?.(keys, this.#timeoutMs),
+    );
+    return this.#derive(
+      GLANCE,
+      found && Object.fromEntries(facts.map((fact, index) => [fact, Boolean(found[index])])),
+    );
+  }
+
+  get #doneMarkers(): StoredMarker[] {
+    return this.#formerKey === undefined ? ['done'] : ['former done', 'done'];
+  }
+
   completion(): Promise<Completion> {
     return this.#derive(COMPLETION);
   }
@@ -236,15 +262,14 @@ export class TickMarkers {
   /**
    * Writes the tick's `done` marker, and then its result. In the other order, a crash in between could leave the result
    * `failed` without `done`. A replica of an older version could then complete the tick, which would still show as
-   * failed.
+   * failed. A success is true in any order, so it shares the request.
    */
   async markDone(result: TickResult | undefined): Promise<void> {
-    if (this.#formerKey !== undefined) {
-      if (this.tick.sharesFormerName) await this.#set('split');
-      await this.#set('former done');
-    }
-    await this.#set('done');
-    if (result) await this.markResult(result);
+    if (this.#formerKey !== undefined && this.tick.sharesFormerName) await this.#set('split');
+    const writes = this.#doneMarkers.map((marker): MarkerWrite => [marker, this.retentionMs]);
+    if (result === 'succeeded') writes.push([result, this.historyMs]);
+    await this.#setAll(writes);
+    if (result && result !== 'succeeded') await this.markResult(result);
   }
 
   async markResult(result: TickResult): Promise<void> {
@@ -263,11 +288,11 @@ export class TickMarkers {
 
   /**
    * Records that this tick should run, so that it counts as missed if it never does. Skips a past tick: it may have run
-   * before the store lost its data, and would then wrongly count as missed.
+   * before the store lost its data, and would then wrongly count as missed. Returns false if the marker existed.
    */
-  async markExpected(): Promise<void> {
+  async markExpected(): Promise<boolean> {
     const untilMs = -this.ageMs;
-    if (untilMs > 0) await this.#set(`expected ${this.tick.scheduleId}`, untilMs + this.historyMs);
+    return untilMs <= 0 || this.#set(`expected ${this.tick.scheduleId}`, untilMs + this.historyMs);
   }
 
   /** Reads the facts that `table` asks for, one by one. The age is taken anew after each, because markers expire. */
@@ -311,11 +336,27 @@ export class TickMarkers {
     });
   }
 
-  /** Writes a marker, by acquiring its key and leaving it to expire. Returns false if the marker already existed. */
-  #set(marker: Marker | 'former done', lifetimeMs = this.retentionMs): Promise<boolean> {
-    const ttlMs = this.#storable(lifetimeMs);
+  /** Returns false if the marker already existed. */
+  async #set(marker: StoredMarker, lifetimeMs = this.retentionMs): Promise<boolean> {
+    const [isNew] = await this.#setAll([[marker, lifetimeMs]]);
+    return isNew === true;
+  }
+
+  async #setAll(writes: readonly MarkerWrite[]): Promise<readonly boolean[]> {
+    const markers = writes.map(([marker, lifetimeMs]) => ({
+      key: this.#keyOf(marker),
+      ttlMs: this.#storable(lifetimeMs),
+    }));
+    const mark = this.#store.mark?.bind(this.#store);
+    if (mark) return withinTime(this.locks.clock, this.#timeoutMs, () => mark(markers, this.#timeoutMs));
+    const areNew: boolean[] = [];
+    for (const { key, ttlMs } of markers) areNew.push(await this.#acquireAndLeave(key, ttlMs));
+    return areNew;
+  }
+
+  #acquireAndLeave(key: string, ttlMs: number): Promise<boolean> {
     const store = this.#store;
-    const owner = { key: this.#keyOf(marker), ownerId: newOwnerId() };
+    const owner = { key, ownerId: newOwnerId() };
     return withinTime(this.locks.clock, this.#timeoutMs, async () => {
       const { kind } = await store.tryAcquire({ ...owner, ttlMs }, this.#timeoutMs);
       // Release with `keepForMs`, so that the key stays taken but has no owner. Some stores hold a session lock for

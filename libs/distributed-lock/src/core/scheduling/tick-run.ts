@@ -38,6 +38,8 @@ interface Failure {
 
 const COMMAND_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
 const RUN_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 10_000 };
+/** The delays after which a standby looks whether the tick is over. Together they are shorter than any cron period. */
+const STANDBY_DELAYS_MS = [250, 500];
 const STOPPED_BY_SHUTDOWN = 'A shutdown has interrupted the run.';
 const BUSY_AT_TAKEOVER = 'An earlier run was interrupted, and onBusy has dropped the takeover.';
 
@@ -80,11 +82,28 @@ export class TickRun {
       if (this.#closing.aborted) void failureOf(this.#markDue());
     });
     try {
-      await Promise.all([turn && failureOf(this.#markDue()), this.#markers.markNextExpected(), turn]);
-      await this.#attemptUntilStarted();
+      const due = turn && failureOf(this.#markDue());
+      const [isFirst] = await Promise.all([this.#markers.markNextExpected(), due, turn]);
+      if (turn || !(await this.#endsElsewhere(isFirst))) await this.#attemptUntilStarted();
     } finally {
       shutdown.wake();
     }
+  }
+
+  /** Most runs are short. Seeing that another replica has ended the tick costs far less than waiting for its lock. */
+  async #endsElsewhere(isFirstTimer: boolean): Promise<boolean> {
+    const { locks, tick } = this;
+    if (locks.storeNamed(tick.store).answersAtOnce) return false;
+    // The timers of an interval are spread over its period, so a delay would not help.
+    const isInterval = tick.origin === undefined;
+    if (isFirstTimer && !isInterval) return false;
+    for (const timeoutMs of isInterval ? [0] : STANDBY_DELAYS_MS) {
+      if (timeoutMs > 0) await pause(locks.clock, { timeoutMs, signals: [this.#closing] });
+      if (this.#closing.aborted) break;
+      const glance = await this.#markers.glance().catch(() => 'unclear');
+      if (glance !== 'open') return glance === 'over';
+    }
+    return false;
   }
 
   /** Returns true if this call has created the `due` marker. */
@@ -183,6 +202,8 @@ export class TickRun {
   /** Whether the tick still has to run. If not, it adds the markers that the tick's run has left out. */
   async #isOpen(leases: readonly Lease[]): Promise<boolean> {
     const { locks, tick } = this;
+    const glance = await this.#retryCommand(leases, () => this.#markers.glance());
+    if (glance !== 'unclear') return glance === 'open';
     const completion = await this.#retryCommand(leases, () => this.#markers.completion());
     if (completion === 'open') return true;
     if (completion === 'done-as-renamed')

@@ -1,6 +1,7 @@
 import {
   COMPLETION,
   derive,
+  GLANCE,
   HAS_RETENTION_PROOF,
   STATE,
   WAS_STARTED,
@@ -84,4 +85,17 @@ it.each<[Fact[], boolean]>([
   [['paused kept', 'failed'], false],
 ])('a tick with %j has proof that its records last: %s', (present, hasProof) => {
   expect(decide(HAS_RETENTION_PROOF, present).result).toBe(hasProof);
+});
+
+it.each<[Fact[], string]>([
+  [[], 'open'],
+  [['ended'], 'open'],
+  [['done'], 'unclear'],
+  [['succeeded'], 'unclear'],
+  [['done', 'succeeded'], 'over'],
+  [['has former name', 'former done'], 'unclear'],
+  [['has former name', 'done', 'succeeded'], 'unclear'],
+  [['has former name', 'former done', 'done', 'ended'], 'over'],
+])('at a glance, a tick with %j is %s', (present, glance) => {
+  expect(decide(GLANCE, present).result).toBe(glance);
 });

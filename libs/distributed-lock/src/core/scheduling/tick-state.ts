@@ -129,6 +129,20 @@ export const COMPLETION: DecisionTable<Completion> = {
   otherwise: 'open',
 };
 
+/** `over`: the tick is done under all its names, and has a result. That is final, so it needs no lock. */
+export type Glance = 'open' | 'over' | 'unclear';
+
+/** The two usual cases. Their markers may be read in any order. An `unclear` tick needs {@link COMPLETION}. */
+export const GLANCE: DecisionTable<Glance> = {
+  rules: [
+    [{ 'former done': false, done: false, succeeded: false }, 'open'],
+    [{ 'has former name': true, 'former done': false }, 'unclear'],
+    [{ done: true, succeeded: true }, 'over'],
+    [{ done: true, ended: true }, 'over'],
+  ],
+  otherwise: 'unclear',
+};
+
 /** Whether any replica has started or skipped the tick. */
 export const WAS_STARTED: DecisionTable<boolean> = {
   rules: [

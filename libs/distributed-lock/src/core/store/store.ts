@@ -87,6 +87,13 @@ export interface LockStore {
    * see permit-slots.ts.
    */
   lookAtSlots?(keys: readonly string[], timeoutMs: number): Promise<readonly (Holder | null)[]>;
+  /** @internal Whether {@link look} would find each key, in fewer requests. It need not be one snapshot. */
+  areTaken?(keys: readonly string[], timeoutMs: number): Promise<readonly boolean[]>;
+  /**
+   * @internal Leaves each free key taken without an owner, as a release with `keepForMs` does, and returns which were
+   * free. The keys may be written in any order, and not atomically.
+   */
+  mark?(markers: readonly Pick<LockClaim, 'key' | 'ttlMs'>[], timeoutMs: number): Promise<readonly boolean[]>;
   /**
    * Calls `wake` whenever `key` may have become free, and once when the subscription becomes active. It must not call
    * `wake` before `watch()` has returned. A wake-up is only a hint: the core then tries to acquire the key again, and
@@ -192,10 +199,10 @@ export interface ProcessRegistry {
    */
   readNote?(id: string, timeoutMs: number): Promise<string | null>;
   /**
-   * @internal Writes a note atomically, if {@link readNote} would return `before`. Otherwise it does nothing. The caller
-   * reads the note again to learn which happened.
+   * @internal Writes a note atomically, if {@link readNote} would return `before`. Otherwise it does nothing. True
+   * confirms the write. After false, the caller reads the note again to learn which happened.
    */
-  swapNote?(note: ProcessReport, before: string | null, timeoutMs: number): Promise<void>;
+  swapNote?(note: ProcessReport, before: string | null, timeoutMs: number): Promise<boolean>;
 }
 
 /** One process's report of the locks that it holds and waits for, as it is written to a {@link ProcessRegistry}. */

@@ -8,8 +8,10 @@ import { randomUUID } from 'node:crypto';
 import {
   DEFAULT_STORE,
   hasCode,
+  notesOf,
   sha256,
   StoreUnavailableError,
+  updateNote,
   warn,
   withinTime,
   type EndedRun,
@@ -76,6 +78,8 @@ const NO_END_TEXT = 'The run has left no result. Its replica has exited, or coul
 export class RunLog implements TickLog {
   #started: StoredRun | undefined;
   #isStartStored = false;
+  /** The note after this run's last change. */
+  #text: string | null | undefined;
 
   /**
    * @param nameOf identifies the note. It is the same for all ticks of a job
@@ -236,15 +240,19 @@ export class RunLog implements TickLog {
     const { locks, tick } = this;
     const keepForMs = MIN_RETENTION_MS + (tick.historyMs ?? 0);
     return withinTime(locks.clock, WRITE_TIMEOUT_MS, async () => {
-      const { board } = locks.storeNamed(tick.store);
-      if (!board?.readNote || !board.swapNote) return;
-      const id = this.#id;
-      for (let writes = 0; writes < MAX_WRITES; writes += 1) {
-        const before = await board.readNote(id, WRITE_TIMEOUT_MS);
-        const after = change(parse(before));
-        if (!after) return;
-        await board.swapNote({ id, text: JSON.stringify(after), keepForMs }, before, WRITE_TIMEOUT_MS);
-      }
+      const notes = notesOf(locks.storeNamed(tick.store));
+      if (!notes) return;
+      const update = {
+        id: this.#id,
+        keepForMs,
+        timeoutMs: WRITE_TIMEOUT_MS,
+        maxWrites: MAX_WRITES,
+        expected: this.#text,
+      };
+      this.#text = await updateNote(notes, update, (text) => {
+        const changed = change(parse(text));
+        return changed && JSON.stringify(changed);
+      });
     }).then(
       () => true,
       () => false,

@@ -74,11 +74,11 @@ class MemoryStore implements LockStore {
     readNote: (id) => Promise.resolve(this.#notes.get(id)?.text ?? null),
     swapNote: ({ id, text, keepForMs }, before) => {
       const nowMs = this.clock.monotonicMs();
-      if ((this.#notes.get(id)?.text ?? null) === before)
-        this.#notes.set(id, { text, endsAtMs: nowMs + keepForMs });
+      const isUnchanged = (this.#notes.get(id)?.text ?? null) === before;
+      if (isUnchanged) this.#notes.set(id, { text, endsAtMs: nowMs + keepForMs });
       if (before === null)
         for (const [other, { endsAtMs }] of this.#notes) if (endsAtMs <= nowMs) this.#notes.delete(other);
-      return Promise.resolve();
+      return Promise.resolve(isUnchanged);
     },
   };
   readonly #notes = new Map<string, { text: string; endsAtMs: number }>();

@@ -149,6 +149,7 @@ function processRegistry(server: MongoServer): ProcessRegistry {
         { update: PROCESSES, updates: [{ q: { _id: `note:${id}` }, u, upsert: before === null }] },
         timeoutMs,
       );
+      return false;
     },
   };
 }

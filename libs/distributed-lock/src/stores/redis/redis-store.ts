@@ -26,6 +26,7 @@ import {
 } from '../../core/index.js';
 import { pairableLockStores, serverOf } from './paired-scripts.js';
 import { permitHolders, RedisPermits } from './permits.js';
+import { RedisMarkers } from './markers.js';
 import {
   ALLOW_EVICTION_RULE,
   keyPrefixRule,
@@ -283,6 +284,7 @@ class RedisStore implements LockStore {
   readonly #scripts: ScriptRunner;
   readonly #watch: ReleaseWatch;
   readonly #permits: RedisPermits;
+  readonly #markers: RedisMarkers;
   readonly #acquires: ScriptBatches;
   readonly #renewals: ScriptBatches;
   readonly #releases: ScriptBatches;
@@ -298,6 +300,7 @@ class RedisStore implements LockStore {
     this.#scripts = new ScriptRunner(link);
     this.#watch = new ReleaseWatch(link);
     this.#permits = new RedisPermits(this.#scripts, (...command) => this.#write(...command));
+    this.#markers = new RedisMarkers(this.#scripts, (...command) => this.#write(...command), isCluster);
     this.#acquires = new ScriptBatches(
       (ownerKeys, args, timeoutMs, singleKey) =>
         this.#write(ACQUIRE, ...this.#acquireInput(ownerKeys, args, singleKey), timeoutMs),
@@ -371,6 +374,20 @@ class RedisStore implements LockStore {
     return { ownerId: held.slice(TOKEN_LENGTH), token, heldMs, remainingMs: Number(remainingMs) };
   }
 
+  areTaken(keys: readonly string[], timeoutMs: number): Promise<boolean[]> {
+    return this.#markers.areTaken(
+      keys.map((key) => this.#ownerKey(key)),
+      timeoutMs,
+    );
+  }
+
+  mark(markers: readonly Pick<LockClaim, 'key' | 'ttlMs'>[], timeoutMs: number): Promise<boolean[]> {
+    return this.#markers.mark(
+      markers.map(({ key, ttlMs }) => [this.#ownerKey(key), ttlMs]),
+      timeoutMs,
+    );
+  }
+
   updateWaitQueue(change: WaitQueueChange, timeoutMs: number): Promise<WaitQueueState> {
     return updateWaitQueue(this.#scripts, this.#ownerKey(change.key), change, timeoutMs);
   }
@@ -435,7 +452,7 @@ class RedisStore implements LockStore {
         'They do not count as held. Check the replicas, or lower minReplicas.',
     );
     return responsesIn(reply).map((response) =>
-      /^(\d+\+?|renewed)$/.test(String(response)) ? unconfirmed : response,
+      /^(\d+\+?|renewed|marked)$/.test(String(response)) ? unconfirmed : response,
     );
   }
 }

@@ -36,8 +36,9 @@ const READ_NOTE = script(`return redis.call('GET', KEYS[1]) or ''`);
 
 /** KEYS: the note. ARGV: the expected text, the new text, retention in ms. */
 const SWAP_NOTE = script(`
-  if (redis.call('GET', KEYS[1]) or '') == ARGV[1] then redis.call('SET', KEYS[1], ARGV[2], 'PX', ARGV[3]) end
-  return 'compared'
+  if (redis.call('GET', KEYS[1]) or '') ~= ARGV[1] then return 'changed' end
+  redis.call('SET', KEYS[1], ARGV[2], 'PX', ARGV[3])
+  return 'written'
 `);
 
 /** One hash for all processes, `lock:processes`, which expires with its last report. Each note has a key of its own. */
@@ -70,13 +71,14 @@ export class RedisProcessRegistry implements ProcessRegistry {
     { id, text, keepForMs }: ProcessReport,
     before: string | null,
     timeoutMs: number,
-  ): Promise<void> {
-    await this.#scripts.run(
+  ): Promise<boolean> {
+    const response = await this.#scripts.run(
       SWAP_NOTE,
       [this.#noteKey(id)],
       [before ?? '', text, wholeMs(keepForMs)],
       timeoutMs,
     );
+    return response === 'written';
   }
 
   #noteKey(id: string): string {

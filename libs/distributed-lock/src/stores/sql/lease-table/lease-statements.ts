@@ -26,7 +26,7 @@ export interface LeaseStatements {
    * or null.
    */
   check(session: Session): Promise<string | null>;
-  tryAcquire(session: Session, claim: LockClaim): Promise<Grant | Busy>;
+  tryAcquire(session: Session, claim: RowClaim): Promise<Grant | Busy>;
   /** The claims that were renewed, as {@link grantName}. */
   renew(session: Session, claims: readonly LockClaim[]): Promise<ReadonlySet<string>>;
   /** True if the grant existed and is now released. */
@@ -42,7 +42,7 @@ export interface LeaseStatements {
 /** The frequent statements as parts of a batch. */
 export interface BatchedLeases {
   /** Its result row is for {@link acquireResponseOf}. */
-  acquire(claim: LockClaim): readonly Change[];
+  acquire(claim: RowClaim): readonly Change[];
   /** Its result row has `ok`. */
   release(request: ReleaseRequest): readonly Change[];
 }
@@ -131,3 +131,6 @@ export function busyFor(remainingMs: unknown): Busy {
     retryAfterMs: typeof remainingMs === 'number' && remainingMs > 0 ? remainingMs : null,
   };
 }
+
+/** A claim without an owner writes a marker. Only the statements of PostgreSQL get one. */
+export type RowClaim = LockClaim | (Omit<LockClaim, 'ownerId'> & { readonly ownerId: null });

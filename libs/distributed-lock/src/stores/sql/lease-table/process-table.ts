@@ -97,7 +97,7 @@ export class ProcessTable implements ProcessRegistry {
     { id, text, keepForMs }: ProcessReport,
     before: string | null,
     timeoutMs: number,
-  ): Promise<void> {
+  ): Promise<boolean> {
     const { dialect } = this.place;
     const now = NOW_MICROS[dialect];
     const unlessPresent =
@@ -108,7 +108,12 @@ export class ProcessTable implements ProcessRegistry {
         : `UPDATE ${this.#table} SET report = ?, until_us = ${now} + ? WHERE id = ? AND report = ?`;
     const values = [asReport(text), Math.ceil(keepForMs * MICROS_PER_MS), NOTE_PREFIX + id];
     if (before !== null) values.push(asReport(before));
-    await this.#run(timeoutMs, (session) => session.query(withPlaceholders(dialect, sql), values));
+    const statement = withPlaceholders(dialect, sql);
+    return this.#run(timeoutMs, async (session) => {
+      if (dialect !== 'postgres') return session.query(statement, values).then(() => false);
+      const counted = `WITH written AS (${statement} RETURNING id) SELECT id FROM written`;
+      return (await rowsOf(session, counted, values)).length === 1;
+    });
   }
 
   /** @throws {LockConfigInvalidError} there is no such table yet */

@@ -38,7 +38,13 @@ import {
   resetTable,
 } from '../../../sql/index.js';
 import { LeasePurge } from './lease-purge.js';
-import { acquireResponseOf, grantName, type LeaseStatements, type Session } from './lease-statements.js';
+import {
+  acquireResponseOf,
+  grantName,
+  type LeaseStatements,
+  type RowClaim,
+  type Session,
+} from './lease-statements.js';
 import { mysqlStatements } from './mysql-statements.js';
 import { PostgresListener } from './postgres-listener.js';
 import { postgresStatements } from './postgres-statements.js';
@@ -70,6 +76,8 @@ export class LeaseTableStore implements LockStore {
   readonly triesAtOnce: number;
   /** Only PostgreSQL has release notifications. */
   readonly watch?: (key: string, wake: () => void) => KeyWatch;
+  /** Only PostgreSQL writes a marker in one statement. */
+  readonly mark?: NonNullable<LockStore['mark']>;
   readonly #statements: LeaseStatements;
   readonly #listener: PostgresListener | undefined;
   readonly #pool: OwnConnections;
@@ -89,6 +97,7 @@ export class LeaseTableStore implements LockStore {
     this.#purge = new LeasePurge(database, this.#statements);
     this.board = new ProcessTable(database, (timeoutMs, work) => this.#pool.run(timeoutMs, work));
     if (this.kind !== 'postgres') return;
+    this.mark = (markers, timeoutMs) => Promise.all(markers.map((marker) => this.#mark(marker, timeoutMs)));
     chainingStores.set(this, this.#pool);
     const listener = new PostgresListener(database, tableIn(database, table));
     this.watch = (key, wake) => listener.watch(storedKey(key), wake);
@@ -107,9 +116,14 @@ export class LeaseTableStore implements LockStore {
     return this.batcher.run(this.acquireCall(claim), timeoutMs);
   }
 
-  acquireCall(claim: LockClaim): BatchCall<Grant | Busy> {
+  async #mark(marker: Pick<LockClaim, 'key' | 'ttlMs'>, timeoutMs: number): Promise<boolean> {
+    const { kind } = await this.batcher.run(this.acquireCall({ ...marker, ownerId: null }), timeoutMs);
+    return kind === 'granted';
+  }
+
+  acquireCall(claim: RowClaim): BatchCall<Grant | Busy> {
     const stored = { ...claim, key: storedKey(claim.key) };
-    const after = changesAfterClaim.get(claim);
+    const after = claim.ownerId === null ? undefined : changesAfterClaim.get(claim);
     const counted = (response: Grant | Busy): Grant | Busy => {
       if (response.kind === 'granted') this.#purge.granted();
       return response;
