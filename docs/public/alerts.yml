@@ -119,6 +119,14 @@ groups:
           summary: The job "{{ $labels.scheduled_job }}" failed or was missed, and has not succeeded for an hour since.
           description: Read its error in the dashboard. Then repeat the tick, or mark it as handled.
 
+      - alert: JobStillPaused
+        expr: max by (scheduled_job) (distributed_lock_job_paused unless distributed_lock_job_enabled == 0) == 1
+        for: 1d
+        labels: { severity: warning }
+        annotations:
+          summary: The job "{{ $labels.scheduled_job }}" has been paused for a day.
+          description: Resume it, or disable it in your code. A pause ends if the store loses its data.
+
       # A job was enabled on targets that are now down, or whose whole scrape job has stopped reporting.
       # A deploy that removes or disables a job does not fire it, because the new replicas still report.
       # Scrape workers and API replicas under different job_names, or it can miss dead workers.

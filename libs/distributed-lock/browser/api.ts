@@ -10,14 +10,14 @@ const STREAM_TIMEOUT_MS = 5_000;
 
 /** Resolves a route relative to this script's URL, because a proxy may change the path. */
 const urlOf = (path: string): URL => new URL(path, import.meta.url);
-const isWatching = (): boolean => !state.paused && !document.hidden;
+const isWatching = (): boolean => !state.frozen && !document.hidden;
 
 let stream: EventSource | undefined;
 let lastEventAtMs = 0;
 
 /**
  * Opens the server's event stream of dashboard updates for the current search and filters, and closes the previous
- * stream. Opens none while the page is paused or hidden.
+ * stream. Opens none while the page is frozen or hidden.
  */
 export function connect(): void {
   stream?.close();
@@ -78,12 +78,12 @@ export function checkConnection(): void {
 export function changeQuery(changes: Partial<DashboardQuery>): void {
   const query = { ...state.query, limit: PAGE_SIZE, ...changes };
   const foundCalls = query.find === state.query.find ? state.foundCalls : undefined;
-  update({ query, foundCalls, paused: false, opensFirstMatch: false });
+  update({ query, foundCalls, frozen: false, opensFirstMatch: false });
   connect();
 }
 
-export function togglePause(): void {
-  update({ paused: !state.paused });
+export function toggleFreeze(): void {
+  update({ frozen: !state.frozen });
   connect();
 }
 
@@ -125,7 +125,7 @@ export function settle(id: string, change: CallChange): Promise<ChangeReport | E
 
 export function changeTick(
   route: 'repeat' | 'repeat/handled',
-  change: { name: string; plannedAt: string; reason: string; confirmed: boolean },
+  change: { name: string; action?: string; plannedAt?: string; reason: string; confirmed: boolean },
 ): Promise<{ readonly state: string } | Error> {
   return request(route, 'The application did not respond. Check the state of the job.', {
     method: 'POST',

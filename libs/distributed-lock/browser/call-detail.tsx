@@ -24,7 +24,7 @@ export function CallDetail({ view, address }: { view: DashboardView; address: Ca
     let timer: number | undefined;
     let isOpen = true;
     const refresh = async (isFirst = false): Promise<void> => {
-      const calls = isFirst || !(state.paused || document.hidden) ? await findCalls(address) : undefined;
+      const calls = isFirst || !(state.frozen || document.hidden) ? await findCalls(address) : undefined;
       if (!isOpen) return;
       if (calls) setFound(calls);
       // A key without a record makes the server search the journal, so that is not repeated.

@@ -1,7 +1,7 @@
 import type { JSX } from 'preact';
 import { useLayoutEffect, useState } from 'preact/hooks';
 
-import { togglePause } from './api.js';
+import { toggleFreeze } from './api.js';
 import { classes, storeName } from './format.js';
 import { isOutdated, state } from './state.js';
 
@@ -22,8 +22,8 @@ export function Header(): JSX.Element {
         {state.view?.namespace}
       </span>
       <p class={classes({ store: true, away: isOutdated() })}>{storeStatus()}</p>
-      <button class="button quiet" onClick={togglePause}>
-        {state.paused ? 'Resume' : 'Pause'}
+      <button class="button quiet" onClick={toggleFreeze}>
+        {state.frozen ? 'Go live' : 'Freeze view'}
       </button>
       <ThemeButton />
     </header>

@@ -20,6 +20,7 @@ import {
 } from './format.js';
 import { byUrgency, needsAction, shownState } from './jobs.js';
 import { remainingSeconds, state } from './state.js';
+import { PAUSE_LIMITS } from './tick-dialog.js';
 import { Time } from './widgets.js';
 
 interface Status {
@@ -86,7 +87,9 @@ function currentStatus(): Status {
     if (ofCalls) return ofCalls;
     if (view.worst) return stuck(view, view.worst);
     if (view.recordsLostAgoMs !== undefined && !view.contended) return RECORDS_LOST;
-    return view.contended ? contended(view, view.contended) : (unsuccessfulJob(view) ?? healthy(view));
+    return view.contended
+      ? contended(view, view.contended)
+      : (unsuccessfulJob(view) ?? pausedJob(view) ?? healthy(view));
   }
   return {
     id: 'unavailable',
@@ -115,6 +118,7 @@ function unsuccessfulJob({ jobs }: DashboardView): Status | undefined {
   const tick = job?.unresolvedTicks[0];
   if (!job || !tick) return undefined;
   const shown = shownState(job, tick);
+  const pausedCount = jobs?.list.filter(({ paused }) => paused).length ?? 0;
   return {
     id: `job ${job.name}`,
     tone: 'look',
@@ -125,8 +129,23 @@ function unsuccessfulJob({ jobs }: DashboardView): Status | undefined {
     ],
     text: [
       shown === 'interrupted' ? 'No replica has taken it over. ' : 'No replica repeats it by itself. ',
+      pausedCount > 0 && `${plural(pausedCount, 'job is', 'jobs are')} paused. `,
       others.length > 0 && `${plural(others.length, 'other job needs', 'other jobs need')} a look too.`,
     ],
+  };
+}
+
+function pausedJob({ jobs }: DashboardView): Status | undefined {
+  const [job, ...others] = jobs?.list.filter(({ paused }) => paused) ?? [];
+  if (!job) return undefined;
+  return {
+    id: `paused ${job.name}`,
+    tone: 'look',
+    title: [
+      <b>{job.name}</b>,
+      others.length > 0 ? ` and ${plural(others.length, 'other job')} are paused.` : ' is paused.',
+    ],
+    text: PAUSE_LIMITS,
   };
 }
 

@@ -10,7 +10,7 @@ import { TickDialog, type TickAction } from './tick-dialog.js';
 
 type Run = Job['runs'][number];
 type Tick = Job['unresolvedTicks'][number];
-/** Undefined if the dashboard is read-only. */
+/** Undefined if the options of the dashboard do not allow the action. */
 type OnAction = ((action: TickAction) => void) | undefined;
 
 const LABELS = {
@@ -43,9 +43,10 @@ export function shownState(job: Job, tick: Tick): Tick['state'] | 'interrupted' 
     : tick.state;
 }
 
-/** First the jobs that have not succeeded since their failure, then those that have, then the healthy ones. */
+/** First the jobs that have not succeeded since their failure, then those that have, the paused ones, and the healthy ones. */
 export function byUrgency(jobs: readonly Job[]): Job[] {
-  const urgency = (job: Job): number => Number(needsAction(job)) + Number(job.unsuccessfulTicks.length > 0);
+  const urgency = (job: Job): number =>
+    Number(needsAction(job)) + Number(job.unsuccessfulTicks.length > 0) + (job.paused ? 0.5 : 0);
   // During a rolling deploy, the view may come from a replica of 0.7, which sends no history.
   const defaultsOf = (job: Job): Partial<Job> => ({
     runs: [],
@@ -57,7 +58,7 @@ export function byUrgency(jobs: readonly Job[]): Job[] {
 
 /** The scheduled jobs that match the search. */
 export function Jobs({ view }: { view: DashboardView }): JSX.Element | null {
-  const { jobs, mayRelease } = view;
+  const { jobs, mayRelease, mayControlJobs } = view;
   const [action, setAction] = useState<TickAction>();
   const rows = byUrgency(jobsMatching(view, state.query.find));
   if (rows.length === 0) return null;
@@ -84,7 +85,12 @@ export function Jobs({ view }: { view: DashboardView }): JSX.Element | null {
       </h2>
       <ul>
         {rows.map((job) => (
-          <JobRow key={job.name + job.schedule} job={job} onAction={mayRelease ? setAction : undefined} />
+          <JobRow
+            key={job.name + job.schedule}
+            job={job}
+            onAction={mayRelease ? setAction : undefined}
+            onControl={mayControlJobs ? setAction : undefined}
+          />
         ))}
       </ul>
       {action && <TickDialog {...action} onClose={() => setAction(undefined)} />}
@@ -92,9 +98,18 @@ export function Jobs({ view }: { view: DashboardView }): JSX.Element | null {
   );
 }
 
-function JobRow({ job, onAction }: { job: Job; onAction: OnAction }): JSX.Element {
-  const { name, schedule, nextTickAt, lastTick, isEnabled, runs, unresolvedTicks } = job;
+function JobRow({
+  job,
+  onAction,
+  onControl,
+}: {
+  job: Job;
+  onAction: OnAction;
+  onControl: OnAction;
+}): JSX.Element {
+  const { name, schedule, nextTickAt, lastTick, isEnabled, paused, runs, unresolvedTicks } = job;
   const [isOpen, setOpen] = useState(false);
+  const toggle = paused ? 'Resume' : 'Pause';
   const ticks = unresolvedTicks.map((tick) => (
     <UnresolvedTick key={isoOf(tick.plannedAt)} job={job} tick={tick} onAction={onAction} />
   ));
@@ -109,13 +124,38 @@ function JobRow({ job, onAction }: { job: Job; onAction: OnAction }): JSX.Elemen
           </span>
           <span class="soft small">
             {schedule}
-            {isEnabled ? nextTickAt && ` · next ${timeOf(nextTickAt)}` : ' · disabled on this replica'}
+            {isEnabled
+              ? !paused && nextTickAt && ` · next ${timeOf(nextTickAt)}`
+              : ' · disabled on this replica'}
           </span>
           <span class="link small">{isOpen ? 'Hide runs' : 'Show runs'}</span>
         </summary>
         {isOpen && runs.map((run) => <Outcome label={LABELS[run.result]} at={run.plannedAt} run={run} />)}
         {isOpen && runs.length === 0 && <p class="outcome soft">No run is recorded.</p>}
       </details>
+      {paused && (
+        <p class="paused">
+          <b>Paused</b> since {timeOf(paused.since)}: {printable(paused.reason)}
+        </p>
+      )}
+      {onControl && (
+        <div class="controls">
+          <button
+            class="link small"
+            aria-label={`${toggle} ${name}`}
+            onClick={() => onControl({ kind: paused ? 'resume' : 'pause', name })}
+          >
+            {toggle}…
+          </button>
+          <button
+            class="link small"
+            aria-label={`Run now: ${name}`}
+            onClick={() => onControl({ kind: 'run', name })}
+          >
+            Run now…
+          </button>
+        </div>
+      )}
       {ticks.slice(0, UNFOLDED_TICKS)}
       {ticks.length > UNFOLDED_TICKS && (
         <details>
@@ -158,14 +198,14 @@ function UnresolvedTick({ job, tick, onAction }: { job: Job; tick: Tick; onActio
           <button
             class="button"
             aria-label={`Repeat ${subject}`}
-            onClick={() => onAction({ route: 'repeat', name, plannedAt, wasRejected })}
+            onClick={() => onAction({ kind: 'repeat', name, plannedAt, wasRejected })}
           >
             Repeat…
           </button>
           <button
             class="button"
             aria-label={`Mark as handled: ${subject}`}
-            onClick={() => onAction({ route: 'repeat/handled', name, plannedAt })}
+            onClick={() => onAction({ kind: 'handled', name, plannedAt })}
           >
             Mark as handled…
           </button>

@@ -63,7 +63,7 @@ export function watchUrl(): void {
   update({
     query: { ...query, open },
     openCall: callInUrl(),
-    ...(open ? { paused: false } : { openId: '' }),
+    ...(open ? { frozen: false } : { openId: '' }),
   });
   connect();
   if (openId && !open) focusRow(rowLinks().find((link) => link.getAttribute('href') === lockHash(openId)));

@@ -9,7 +9,7 @@ const TOAST_MS = 8_000;
 
 interface State {
   readonly query: DashboardQuery;
-  readonly paused: boolean;
+  readonly frozen: boolean;
   /** The latest view from the server. */
   readonly view?: DashboardView;
   /** When `view` was true, by the browser's clock. */
@@ -35,7 +35,7 @@ interface State {
 
 export let state: State = {
   query: { find: '', only: 'all', sort: 'held', up: false, limit: PAGE_SIZE, open: '' },
-  paused: false,
+  frozen: false,
   observedAtMs: 0,
   openId: '',
   disconnected: false,

@@ -19,7 +19,7 @@ describe('the command line', () => {
     await clock.advance(2_200); // holders report only the locks that they have held for more than a second
 
     expect(await runCommand('ls')).toMatch(
-      /^HELD FOR +KEY +HOLDER .*\n\S+ m?s +tenant:7 +billing-1 +renewal not overdue +-\n\S+ m?s +tenant:7 +billing-2 +renewal not overdue +-\n/,
+      /^HELD FOR +KEY +HOLDER .*\n\S+ m?s +tenant:7 +billing-1 \(1 of 5 permits\) +renewal not overdue +-\n\S+ m?s +tenant:7 +billing-2 \(1 of 5 permits\) +renewal not overdue +-\n/,
     );
     const shown = await runCommand('show', 'No permit of "tenant:7" was free after 5003 ms');
     expect(shown).toMatch(

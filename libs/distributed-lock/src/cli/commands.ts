@@ -82,9 +82,10 @@ async function list(args: CliArgs, store: OpenStore): Promise<CommandResult> {
   const heldKeys = new Set(held.map(({ key }) => key));
   const awaitedKeys = new Set(waiting.map(({ key }) => key).filter((key) => !heldKeys.has(key)));
   const rows = [
-    ...held.map(({ key, holder, isAlive, remainingMs }) => {
+    ...held.map(({ key, holder, isAlive, remainingMs, permits }) => {
       const state = isAlive ? 'renewal not overdue' : `not renewed, free in ${describeDuration(remainingMs)}`;
-      return [describeDuration(holder.heldMs ?? 0), readableKey(key), nameOf(holder), state, waitersFor(key)];
+      const who = nameOf(holder) + (permits === undefined ? '' : ` (1 of ${permits} permits)`);
+      return [describeDuration(holder.heldMs ?? 0), readableKey(key), who, state, waitersFor(key)];
     }),
     ...[...awaitedKeys].map((key) => [
       '-',

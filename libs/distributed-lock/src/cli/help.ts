@@ -18,7 +18,7 @@ const FLAG_TEXTS: Readonly<Record<Exclude<FlagName, 'help'>, readonly [value: st
   caller: ['ID', "The call's caller"],
   token: ['N', 'The holder to release'],
   fence: ['URL', 'The database with the guarded tables'],
-  reason: ['TEXT', 'Required for each change'],
+  reason: ['TEXT', 'Required for each change but resume'],
   revision: ['R', "The call's revision, from show"],
   step: ['NAME', 'The step to settle'],
   result: ['JSON', 'What the step or method would have returned'],
@@ -56,6 +56,8 @@ export const HELP = `Who holds a lock, and how to free it. Which calls are unfin
   npx nestjs-distributed-lock recover KEY --revision R --reason TEXT
   npx nestjs-distributed-lock resolve KEY --result JSON --revision R --reason TEXT
   npx nestjs-distributed-lock forget KEY --revision R --reason TEXT
+  npx nestjs-distributed-lock pause JOB --reason TEXT
+  npx nestjs-distributed-lock resume JOB
   npx nestjs-distributed-lock doctor          what makes locks unsafe on this server
   npx nestjs-distributed-lock audit FILE      what makes locked methods unsafe. FILE is the compiled root module: dist/app.module.js
   npx nestjs-distributed-lock schema DIALECT  the SQL that creates the tables, for postgres, mysql or sqlite

@@ -6,6 +6,7 @@ import { audit } from './audit.js';
 import { callCommands } from './calls.js';
 import { commands, type CommandResult } from './commands.js';
 import { HELP } from './help.js';
+import { jobCommands } from './jobs.js';
 import { openStore } from './open-store.js';
 import { schemaSql } from './schema.js';
 
@@ -31,7 +32,7 @@ async function dispatch(argv: readonly string[], terminal: Terminal): Promise<Ex
   const args = parseCliArgs(argv);
   if (args.command === 'audit' && !args.help) return print(await audit(args), args, terminal);
   if (args.command === 'schema' && !args.help) return print(schemaSql(args), args, terminal);
-  const command = callCommands[args.command] ?? commands[args.command];
+  const command = callCommands[args.command] ?? jobCommands[args.command] ?? commands[args.command];
   if (args.help || !command) {
     terminal.stdout.write(`${HELP}\n`);
     return args.help ? 0 : 2;

@@ -20,6 +20,8 @@ export interface LockDashboardOptions {
    * handled. Default false: the dashboard is read-only, and shows the command line for each action.
    */
   readonly allowRelease?: boolean;
+  /** Lets every dashboard user pause, resume and run scheduled jobs. Default false. */
+  readonly allowJobControl?: boolean;
   /** The name of the store to show. Default `default`. */
   readonly store?: StoreName;
 }
@@ -32,6 +34,7 @@ export const DASHBOARD_RULES = {
   imports: 'any',
   store: STORE_RULE,
   allowRelease: valueRule('flag', false),
+  allowJobControl: valueRule('flag', false),
 } satisfies OptionRules<LockDashboardOptions>;
 
 export type DashboardSettings = Settings<LockDashboardOptions, typeof DASHBOARD_RULES>;

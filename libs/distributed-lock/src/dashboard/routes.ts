@@ -8,10 +8,8 @@ import { timer } from 'rxjs';
 import { map, takeUntil } from 'rxjs/operators';
 
 import {
-  didNotRun,
   findHeld,
   hasCode,
-  isConfirmable,
   isLockError,
   LockConfigInvalidError,
   LockService,
@@ -20,11 +18,12 @@ import {
   type LockLocation,
   warn,
 } from '../core/index.js';
-import { CALL_ACTIONS, errorLine, type CallAddress, type CallInspector } from '../idempotency/index.js';
-import { DecoratedProviders, escapingLogger, idempotencyOf } from '../nest/index.js';
+import { CALL_ACTIONS, type CallAddress, type CallInspector } from '../idempotency/index.js';
+import { DecoratedProviders, idempotencyOf } from '../nest/index.js';
 import { pageAssets } from './assets.js';
 import { CALLS_PER_PAGE } from './call-watch.js';
 import { LockFeed } from './feed.js';
+import { JobActions } from './job-actions.js';
 import { DASHBOARD_OPTIONS, type DashboardSettings } from './options.js';
 import { readQuery, viewOf, type About } from './view.js';
 
@@ -43,24 +42,15 @@ interface HttpResponse {
   hijack?(): void;
 }
 
-interface TickChange {
-  readonly job: string;
-  readonly plannedAt: Date;
-  readonly reason: string;
-  readonly confirmed: boolean;
-}
-
 /** Allows only the dashboard's own files. Lock keys can contain user input, which the browser must never execute. */
 const CONTENT_SECURITY_POLICY =
   "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; base-uri 'none'; " +
   "form-action 'none'; frame-ancestors 'self'";
 /** The stream ends after this time. The browser then reconnects, so the guards authorize it again. */
 const MAX_STREAM_MS = 600_000;
-/**
- * How long the `repeat` route waits for the job. A longer job continues after a 202 response, because a proxy may time
- * the request out.
- */
-const REPEAT_RESPONSE_MS = 5_000;
+const NO_REPEAT = 'This page only reads. Nothing ran.';
+const NO_JOB_CONTROL =
+  'Only a dashboard with allowJobControl may pause, resume or run a job. Nothing was changed.';
 
 /** The routes write their responses directly, so that the application's interceptors cannot change them. */
 export class DashboardRoutes {
@@ -205,88 +195,41 @@ export class DashboardRoutes {
     );
   }
 
+  /** The actions on a whole job share this path, so that a guard that forbids a repeat forbids them too. */
   @Post('repeat')
-  repeat(@Req() request: HttpRequest, @Body() given: unknown, @Res() response: HttpResponse): Promise<void> {
-    return this.#changeTick(request, given, response, async (change) =>
-      sendJson(response, ...(await this.#startRepeat(change))),
-    );
-  }
-
-  @Post('repeat/handled')
-  markHandled(
-    @Req() request: HttpRequest,
+  async repeat(
+    @Req() { headers }: HttpRequest,
     @Body() given: unknown,
     @Res() response: HttpResponse,
   ): Promise<void> {
-    const mark = async ({ job, plannedAt, reason }: TickChange): Promise<object> => {
-      await this.feed.scheduledJobs.markHandled(job, plannedAt);
-      warn('RUN_HANDLED', { job, plannedAt: plannedAt.toISOString(), reason });
-      return { state: 'marked as handled' };
-    };
-    return this.#changeTick(request, given, response, (change) =>
-      this.#respond(response, () => mark(change), 409),
-    );
-  }
-
-  async #changeTick(
-    { headers }: HttpRequest,
-    given: unknown,
-    response: HttpResponse,
-    apply: (change: TickChange) => Promise<void>,
-  ): Promise<void> {
-    if (!this.#mayChange(headers))
-      return sendJson(response, 403, { error: 'This page only reads. Nothing ran.' });
     const body = (given ?? {}) as Readonly<Record<string, unknown>>;
-    const [job, time = '', reason] = [body['name'], body['plannedAt'], body['reason']].map(textOf);
-    const plannedAt = new Date(time);
-    const reject = (error: string): void => sendJson(response, 400, { error: `${error} Nothing ran.` });
-    if (!job) return reject("The field name must be the job's name.");
-    if (Number.isNaN(plannedAt.getTime()))
-      return reject('The field plannedAt must be a string such as 2026-03-01T06:00:00Z.');
-    if (!reason?.trim()) return reject('The field reason must be a non-empty string.');
-    await apply({ job, plannedAt, reason: reason.trim(), confirmed: body['confirmed'] === true });
+    const isControl = body['action'] !== undefined;
+    if (!this.#mayChange(headers, isControl ? 'allowJobControl' : 'allowRelease'))
+      return sendJson(response, 403, { error: isControl ? NO_JOB_CONTROL : NO_REPEAT });
+    const actions = this.#jobActions;
+    sendJson(response, ...(await (isControl ? actions.control(body) : actions.repeat(body))));
   }
 
-  /**
-   * Runs a failed or missed tick again, and resolves with the status and body of the HTTP response. 202 means that the
-   * repeat was accepted and holds the tick's lock, but has not ended within {@link REPEAT_RESPONSE_MS}. 428 means
-   * that the operator has to confirm a risk first.
-   */
-  #startRepeat({ job, plannedAt, reason, confirmed }: TickChange): Promise<[number, object]> {
-    const time = plannedAt.toISOString();
-    let timer: { cancel(): void } | undefined;
-    let hasResponded = false;
-    return new Promise((resolve) => {
-      const onAccepted = (): void => {
-        if (timer) return;
-        warn('RUN_REPEAT_REQUESTED', {
-          job,
-          plannedAt: time,
-          reason: confirmed ? `${reason} (risk confirmed)` : reason,
-        });
-        timer = this.locks.clock.schedule(REPEAT_RESPONSE_MS, () => {
-          hasResponded = true;
-          resolve([202, { state: 'running' }]);
-        });
-      };
-      const onError = (error: unknown): void => {
-        if (hasResponded)
-          escapingLogger.error(`The repeat of "${job}" planned for ${time} has failed: ${errorLine(error)}`);
-        else if (isConfirmable(error)) resolve([428, { error: error.message }]);
-        else if (isLockError(error) && didNotRun(error)) resolve([409, { error: error.message }]);
-        else resolve([500, { error: `${job} has failed: ${errorLine(error)}` }]);
-      };
-      void this.feed.scheduledJobs
-        .repeatObserved(job, plannedAt, { onAccepted, confirmed })
-        .then(() => resolve([200, { state: 'done' }]), onError)
-        .finally(() => timer?.cancel());
-    });
+  @Post('repeat/handled')
+  async markHandled(
+    @Req() { headers }: HttpRequest,
+    @Body() given: unknown,
+    @Res() response: HttpResponse,
+  ): Promise<void> {
+    if (!this.#mayChange(headers)) return sendJson(response, 403, { error: NO_REPEAT });
+    const body = (given ?? {}) as Readonly<Record<string, unknown>>;
+    sendJson(response, ...(await this.#jobActions.markHandled(body)));
   }
 
-  #mayChange(headers: HttpRequest['headers']): boolean {
-    return (
-      this.options.allowRelease && /^(?:same-origin|none)$/.test(String(headers['sec-fetch-site'] ?? 'none'))
-    );
+  get #jobActions(): JobActions {
+    return new JobActions(this.feed.scheduledJobs, this.locks.clock);
+  }
+
+  #mayChange(
+    headers: HttpRequest['headers'],
+    option: 'allowRelease' | 'allowJobControl' = 'allowRelease',
+  ): boolean {
+    return this.options[option] && /^(?:same-origin|none)$/.test(String(headers['sec-fetch-site'] ?? 'none'));
   }
 
   #addressOf(given: Readonly<Record<string, unknown>>): CallAddress {
@@ -334,6 +277,7 @@ export class DashboardRoutes {
       namespace: decodeURIComponent(prefix.slice(0, -1)),
       flags: locks.inspector.flagsOf(options.store),
       mayRelease: options.allowRelease,
+      mayControlJobs: options.allowJobControl,
       store: locks.kindOf(options.store),
       nameOf: ({ qualifiedKey }: Pick<HeldLock, 'qualifiedKey'>) => qualifiedKey.slice(prefix.length),
       guardsOf: (lock) => (lock.permits === undefined ? locks.fences.guardedBy(lock) : []),

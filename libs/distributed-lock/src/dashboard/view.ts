@@ -72,7 +72,7 @@ export interface DashboardView
   extends
     Omit<RecentActivity, 'lateWrites' | 'timeouts' | 'failedRetries'>,
     Pick<Snapshot, 'only' | 'answerMs' | 'awayMs' | 'ageMs' | 'unlisted' | 'calls' | 'jobs'>,
-    Pick<About, 'namespace' | 'flags' | 'mayRelease' | 'store'> {
+    Pick<About, 'namespace' | 'flags' | 'mayRelease' | 'mayControlJobs' | 'store'> {
   readonly lateWrites: readonly ShownStaleWrite[];
   /** The number of locks that match the search, by filter. */
   readonly counts: Readonly<Record<Filter, number>>;
@@ -116,6 +116,8 @@ export interface About {
   /** The flags that the command line needs to find the stores. */
   readonly flags: CommandFlags;
   readonly mayRelease: boolean;
+  /** Releases before 0.10 send none. */
+  readonly mayControlJobs?: boolean;
   /** The kind of store. */
   readonly store: string;
   /**

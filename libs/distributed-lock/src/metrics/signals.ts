@@ -123,7 +123,7 @@ export const SIGNALS: readonly Signal[] = [
     help:
       'Scheduled runs that this replica gave up on, or found to be missed. If the dashboard shows one as missed and ' +
       'its work is still needed, repeat it there. The template is the name of the job. The reason is "no-replica" ' +
-      '(none was up), "not-started" (an error or a busy lock kept it from starting), "backlog" (100 runs were already ' +
+      '(none was up, or their timers were late), "not-started" (an error or a busy lock kept it from starting), "backlog" (100 runs were already ' +
       'queued), "expired" (it was found unfinished too late to catch up: after 50 minutes for a job that runs every ' +
       'minute, or 12 hours for an hourly or daily one) or "recovery-limit" (it was interrupted again after five ' +
       'automatic repeats).',
@@ -156,6 +156,15 @@ export const SIGNALS: readonly Signal[] = [
         value: Number(isEnabled),
         labels: { scheduled_job: name },
       })),
+  },
+  {
+    name: 'distributed_lock.job_paused',
+    kind: 'gauge',
+    labels: ['scheduled_job'],
+    help: '1 while the job is paused.',
+    joined: 'max',
+    now: async ({ jobs }) =>
+      (await jobs()).map(({ name, paused }) => ({ value: paused ? 1 : 0, labels: { scheduled_job: name } })),
   },
   {
     name: 'distributed_lock.leases_lost',

@@ -49,6 +49,7 @@ import { EventLoopPacer } from '../runtime/concurrency-limit.js';
 import { errorOfUnstartedWork, hasCode, LockConfigInvalidError } from '../errors/errors.js';
 import { LockEventHub } from '../events/events.js';
 import { newOwnerId } from '../runtime/platform.js';
+import { countingStops } from '../context/run-stops.js';
 import { convertOptions, readOptions } from '../validation/read-options.js';
 import { Strictness } from '../validation/strict.js';
 import { withinTime } from '../runtime/wait.js';
@@ -101,7 +102,7 @@ export class LockService {
    * Aborts when the grace period of a shutdown begins, and stays aborted.
    *
    * In the loop of a scheduled job, call its `throwIfAborted()` outside any `try`. The tick then stays open for another
-   * replica. A job that returns instead counts as done.
+   * replica. If the job catches that error, its tick fails. A job that only reads `aborted` and returns counts as done.
    */
   readonly shutdownSignal: AbortSignal;
   /** @internal */
@@ -130,7 +131,7 @@ export class LockService {
     const releases = (this.#releases = new Releases(clock));
     const pace = (this.#pace = new EventLoopPacer(clock));
     const lifecycle = (this.lifecycle = new Lifecycle(clock));
-    this.shutdownSignal = lifecycle.closing;
+    this.shutdownSignal = countingStops(lifecycle.closing);
     this.name = ownerName(options.name);
     const process = { ownerName: this.name, processId: newOwnerId(), space: options.namespace ?? '' };
     this.#defaults = convertOptions(options.defaults ?? {}, LOCK_DEFAULT_RULES, 'Lock defaults');

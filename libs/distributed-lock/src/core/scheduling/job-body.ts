@@ -2,6 +2,7 @@
 // `oncePerTick()` call it. See docs/adr/0045-repairing-a-failed-tick.md.
 
 import { currentExecution, type ScheduledRun } from '../context/execution.js';
+import { stopsOfCurrentRun } from '../context/run-stops.js';
 import type { Lease } from '../leases/lease.js';
 import { isLive } from '../renewal/lease-monitor.js';
 
@@ -11,8 +12,10 @@ export interface BodyProgress {
   isSkipped?: boolean;
   /** True if the latest call of the body has thrown. Its work is then neither complete nor still running. */
   hasThrown?: boolean;
-  /** Set for a catch-up until its body starts. Checks whether a newer tick has started. */
-  isSuperseded?: (() => Promise<boolean>) | undefined;
+  /** True if the body has returned although `shutdownSignal.throwIfAborted()` has thrown in it. */
+  hasCaughtShutdown?: boolean;
+  /** Set until the body starts. Checks whether the job is paused, or a newer tick has superseded a catch-up. */
+  isDropped?: ((jobLease: Lease) => Promise<boolean>) | undefined;
   /** Called if the body returns, and could not have noticed a loss of its lock. It has then done all its work. */
   onFinished?: () => void;
 }
@@ -35,9 +38,8 @@ export function skipCurrentTick(): void {
 }
 
 /**
- * Runs `body`. If the current run is catching up on a missed tick and a newer tick has already started, it runs
- * `instead`. Call it while `lease`, the job's own lock, is held, so that no newer tick can run between the check and
- * the work.
+ * Runs `body`, or `instead` if the tick is dropped. Call it while `lease`, the job's own lock, is held. The tick may have
+ * waited for that lock since before a pause, and no newer tick can run between the check and the work.
  */
 export async function runJobBody<T>(
   lease: Lease,
@@ -45,20 +47,20 @@ export async function runJobBody<T>(
   instead: () => T | Promise<T>,
 ): Promise<T> {
   const progress = currentProgress();
-  if (progress.isSuperseded) {
-    if (await progress.isSuperseded()) return instead();
-    lease.assertHeld();
-    progress.isSuperseded = undefined;
-  }
+  if (progress.isDropped && (await progress.isDropped(lease))) return instead();
+  progress.isDropped = undefined;
   const { hold, execution } = lease;
   hold.isObserved = false; // until now, only this library has used the lease
   runningBodies.add(lease);
   const stopListening = execution.onTerminate(() => runningBodies.delete(lease));
   progress.isSkipped = false;
   progress.hasThrown = false;
+  const stopsBefore = stopsOfCurrentRun();
   try {
     const value = await body();
+    progress.hasCaughtShutdown ||= stopsOfCurrentRun() > stopsBefore;
     const mayBePartial =
+      progress.hasCaughtShutdown ||
       hold.isObserved ||
       hold.together ||
       execution.hasNestedCalls ||

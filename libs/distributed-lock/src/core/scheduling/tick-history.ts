@@ -148,8 +148,9 @@ export async function recordMissedTicks(locks: LockService, past: PastTicks): Pr
   let waitMs = 0;
   try {
     for (const tick of await findUnstartedTicks(locks, past)) {
+      const markers = new TickMarkers(locks, tick);
       if (overdueAtMs(tick) > nowMs) waitMs = Math.max(waitMs, overdueAtMs(tick) - nowMs + 1_000);
-      else if (await new TickMarkers(locks, tick).markMissed()) recorded.push(tick);
+      else if (!(await markers.skipIfPaused()) && (await markers.markMissed())) recorded.push(tick);
     }
   } finally {
     const [latest, ...earlier] = recorded;
@@ -186,8 +187,13 @@ export class TickReader {
       if ((searched += 1) > MAX_LISTED || unsuccessfulTicks.length >= MAX_PASSED) break;
       const { plannedAt } = tick;
       // A run that outlasts its period is followed by skipped ticks. Read past them, to find how that run has ended.
-      const isKnownSkip: boolean = endedInARow > 0 && this.past.settled.get(this.#idOf(tick)) === 'ended';
-      const detailed: DetailedState = isKnownSkip ? 'ended' : await this.#stateOf(tick);
+      // An operator may run a tick that a pause has skipped, so the recent ones are read again.
+      const known: DetailedState | undefined =
+        endedInARow > 0 ? this.past.settled.get(this.#idOf(tick)) : undefined;
+      const detailed: DetailedState =
+        known === 'ended' || (known === 'paused' && searched > MAX_PASSED)
+          ? known
+          : await this.#stateOf(tick);
       const state: TickState = publicState(detailed);
       if (state === 'unknown' && overdueAtMs(tick) > this.#nowMs) continue;
       lastTick ??= { plannedAt, state };
@@ -232,9 +238,11 @@ export class TickReader {
   async #stateOf(tick: Tick): Promise<DetailedState> {
     const { locks, past } = this;
     const state = await new TickMarkers(locks, tick).currentState();
+    if (past.settled.get(this.#idOf(tick)) !== state) past.settled.delete(this.#idOf(tick));
     if (state !== 'unknown' || !(await this.shouldHaveResult(tick))) return state;
     this.#unstarted ??= (await findUnstartedTicks(locks, past)).map((one) => one.plannedAt.getTime());
-    return this.#unstarted.includes(tick.plannedAt.getTime()) ? 'missed' : state;
+    if (!this.#unstarted.includes(tick.plannedAt.getTime())) return state;
+    return (await tick.pauses?.wasPausedAt(tick.plannedAt)) ? 'paused' : 'missed';
   }
 
   /** A result is written just after `done`, under the tick's lock. An overdue tick that is not locked has its final state. */

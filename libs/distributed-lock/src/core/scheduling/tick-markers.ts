@@ -190,6 +190,25 @@ export class TickMarkers {
     await this.#set('handled', this.historyMs);
   }
 
+  /** Records that a pause skips the tick, so that it can be repeated. The marker `ended` must follow. */
+  async markPaused(): Promise<void> {
+    await this.#set('paused', this.historyMs);
+  }
+
+  /** Records that a skipped tick has never run, so that none of its `perTick` records can have expired. */
+  async markNeverRun(): Promise<void> {
+    await this.#set('paused kept', this.historyMs);
+  }
+
+  /** Skips a tick without its lock, if it was planned in a pause. Returns whether it did. */
+  async skipIfPaused(): Promise<boolean> {
+    const { pauses, plannedAt } = this.tick;
+    if (!(await pauses?.wasPausedAt(plannedAt)) || (await this.hasBegun())) return false;
+    await this.markPaused();
+    await this.markEnded();
+    return true;
+  }
+
   isCatchUp(): Promise<boolean> {
     return this.#has('caught up');
   }

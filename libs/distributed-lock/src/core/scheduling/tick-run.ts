@@ -7,10 +7,12 @@ import type { LockService } from '../locks/lock-service.js';
 import { Backoff, type BackoffPolicy } from '../runtime/backoff.js';
 import { didNotRun, hasCode, LockConfigInvalidError } from '../errors/errors.js';
 import { pause, Wait } from '../runtime/wait.js';
+import { warn } from '../warnings/channel.js';
 import { requireRepeatable } from './confirmation.js';
 import { trackBody, type BodyProgress } from './job-body.js';
 import { LATE_SHARE, TickMarkers } from './tick-markers.js';
 import { abandon, reportMissed, reportTick } from './tick-reports.js';
+import { publicState } from './tick-state.js';
 import type { EndedRun, Tick } from './tick.js';
 
 /** A tick whose locks this replica holds. It is passed to the tick's work, which needs it to make several attempts. */
@@ -41,6 +43,7 @@ const RUN_RETRIES: BackoffPolicy = { firstMs: 50, maxMs: 10_000 };
 /** The delays after which a standby looks whether the tick is over. Together they are shorter than any cron period. */
 const STANDBY_DELAYS_MS = [250, 500];
 const STOPPED_BY_SHUTDOWN = 'A shutdown has interrupted the run.';
+const CAUGHT_SHUTDOWN = 'The job has caught the error of a shutdown, so it may have left work undone';
 const BUSY_AT_TAKEOVER = 'An earlier run was interrupted, and onBusy has dropped the takeover.';
 
 /**
@@ -52,7 +55,11 @@ export class TickRun {
   readonly #closing: AbortSignal;
   readonly #retryUntilMs: number;
   #isUncountedRecovery: boolean;
+  #isCatchUp = false;
   #isSuperseded = false;
+  #isPaused = false;
+  /** True if `runNow()` runs a tick that has succeeded. Its markers stay as they are. */
+  #isRerun = false;
   #isMarkedDue: boolean;
   /** True while this replica holds the tick's lock, and no replica can have run the tick before. */
   #isFirstRun = false;
@@ -144,7 +151,7 @@ export class TickRun {
     // application has asked to repeat a failed or missed tick, wait only for the default `waitMs`.
     const wait = origin === 'repeat' ? {} : { waitMs: Infinity, signal };
     const leases: Lease[] = [];
-    this.#body = {};
+    this.#body = origin === 'repeat' ? {} : { isDropped: (jobLease) => this.#isDropped(leases, jobLease) };
     try {
       try {
         for (const key of this.#markers.lockKeys)
@@ -169,8 +176,10 @@ export class TickRun {
   /** From here on, the tick is listed whenever it is neither locked nor done. So no exit of a run can lose it. */
   async #markBegun(leases: readonly Lease[]): Promise<void> {
     await this.tick.log?.addStart();
+    if (this.#isRerun) return;
     const isFirst = await this.#retryCommand(leases, () => this.#markers.markBegun());
     this.#isResumed ??= !isFirst;
+    this.#isFirstRun &&= isFirst; // `runNow()` may have come before the timer, and writes no `due`
     // The earlier holder may have skipped the tick, and may yet write `done`. That must not hide this run.
     if (this.#isResumed) await this.#retryCommand(leases, () => this.#markers.markFailing());
     await this.tick.log?.addStart(); // in case the store was unavailable until now
@@ -179,15 +188,21 @@ export class TickRun {
   async #isToRun(leases: readonly Lease[]): Promise<boolean> {
     const { locks, tick } = this;
     if (tick.origin === 'repeat') {
-      requireRepeatable(tick, await this.#markers.recordedState());
+      const state = await this.#markers.recordedState();
+      requireRepeatable(tick, state);
+      this.#isRerun = publicState(state) === 'done';
+      if (publicState(state) === 'ended') this.#isResumed = true; // so that `ended` does not hide this run
       this.#restoreProof = await this.#markers.takeRetentionProof();
       return true;
     }
     if (!(await this.#isOpen(leases))) return false;
     if (this.#closing.aborted) return false;
+    // A pause neither uses up the recoveries of a tick, nor reports it as missed.
+    if (tick.origin === 'recovery' && (await this.#checkPause(leases)))
+      return !(await this.#retryCommand(leases, () => this.#markers.hasBegun()));
     if (tick.newer && (await this.#retryCommand(leases, () => this.#markers.isCatchUp()))) {
       if (await this.#dropIfSuperseded(leases)) return false;
-      this.#body.isSuperseded = () => this.#dropIfSuperseded(leases);
+      this.#isCatchUp = true;
     }
     if (!this.#isUncountedRecovery) return true;
     // This recovery began because the tick had a `due` marker. If that marker is gone now, the store has lost its data,
@@ -211,6 +226,26 @@ export class TickRun {
     if (completion === 'succeeded-without-done')
       await this.#retryCommand(leases, () => this.#markers.markDone(undefined));
     else if (tick.origin === 'timer') await failureOf(this.#markers.keepIfEnded());
+    return false;
+  }
+
+  /** Whether a pause skips the tick. While the store cannot tell, the tick waits. */
+  async #checkPause(leases: readonly Lease[]): Promise<boolean> {
+    const { pauses, plannedAt, origin } = this.tick;
+    if (!pauses || origin === 'repeat') return false;
+    return (this.#isPaused ||= await this.#retryCommand(leases, () => pauses.skips(plannedAt)));
+  }
+
+  async #isDropped(leases: readonly Lease[], jobLease: Lease): Promise<boolean> {
+    try {
+      if (await this.#checkPause(leases)) return true;
+      if (this.#isCatchUp && (await this.#dropIfSuperseded(leases))) return true;
+      jobLease.assertHeld();
+    } catch (error) {
+      this.#body.hasThrown = true; // nothing has run, so this replica may recover the tick
+      throw error;
+    }
+    if (this.#isResumed) this.tick.log?.reportTakeover();
     return false;
   }
 
@@ -268,6 +303,10 @@ export class TickRun {
     exit.wake();
     const failure = isFinished && hasCode(thrown?.error, 'LEASE_LOST') ? undefined : thrown;
     if (this.#isSuperseded) return void (await tick.log?.removeStart(true));
+    // A tick that did not get the job's lock has not looked for a pause yet.
+    const wasBusy = body.isDropped && (body.isSkipped || hasCode(failure?.error, 'LOCK_TIMEOUT'));
+    if (wasBusy) await failureOf(this.#checkPause(leases));
+    if (this.#isPaused) return void (await this.#skipPaused(leases));
     // The job may have caught the rejection and returned. The tick keeps its state all the same.
     if (records.rejection) {
       await tick.log?.addRun(endedAs('rejected', records.rejection));
@@ -286,6 +325,8 @@ export class TickRun {
       body.onFinished = () => void failureOf(this.#end(leases, records, endedAs('succeeded')));
     if (failure ? held.isInterruptedBy(failure.error) : execution.isCutShort)
       await this.#interrupt(leases, records, endedAs('interrupted', failure?.error));
+    else if (!failure && body.hasCaughtShutdown)
+      await this.#endCaughtShutdown(leases, records, endedAs('failed', new Error(CAUGHT_SHUTDOWN)));
     else if (!failure && body.isSkipped) await this.#skip(leases);
     else await this.#end(leases, records, endedAs(failure ? 'failed' : 'succeeded', failure?.error));
     return undefined;
@@ -308,6 +349,22 @@ export class TickRun {
     else if (tick.recoverHere) tick.recoverHere();
     else reportMissed(locks, tick, 'not-started', new Error(BUSY_AT_TAKEOVER));
     await tick.log?.removeStart(this.#isResumed === true);
+  }
+
+  /** A tick that an earlier run has begun may be half done, so it stays listed. */
+  async #skipPaused(leases: readonly Lease[]): Promise<void> {
+    if (this.#isResumed) return this.tick.log?.removeStart(true);
+    await this.#retryCommand(leases, () => this.#markers.markPaused());
+    await this.#skip(leases);
+    if (this.#isFirstRun && leases.every(({ state }) => isLive(state)))
+      await failureOf(this.#markers.markNeverRun()); // without it, a late repeat asks
+  }
+
+  /** The job may have finished all the same, so a takeover could repeat its work. An operator decides. */
+  async #endCaughtShutdown(leases: readonly Lease[], records: TickRecords, run: EndedRun): Promise<void> {
+    warn('JOB_SHUTDOWN_CAUGHT', { name: this.tick.name });
+    await failureOf(this.#end(leases, records, run));
+    if (this.tick.origin === 'repeat') throw run.error;
   }
 
   /** Leaves the tick open. Nobody takes over a repeat, so that throws, and the tick keeps its state. */
@@ -333,11 +390,13 @@ export class TickRun {
 
   /** Stores the result of a run that has succeeded or failed. @throws its error, or else that of the store */
   async #end(leases: readonly Lease[], records: TickRecords, run: EndedRun): Promise<void> {
-    const unmarked = await failureOf(
-      run.result === 'failed'
-        ? this.#retryCommand(leases, () => this.#markFailed(leases, records))
-        : this.#markSucceeded(leases),
-    );
+    const unmarked =
+      !this.#isRerun &&
+      (await failureOf(
+        run.result === 'failed'
+          ? this.#retryCommand(leases, () => this.#markFailed(leases, records))
+          : this.#markSucceeded(leases),
+      ));
     await this.tick.log?.addRun(run);
     if (run.result === 'failed') throw run.error;
     if (unmarked) throw unmarked.error;

@@ -8,7 +8,7 @@
  * - `done`: it has succeeded, or an operator has marked it as handled.
  * - `failed`: it has thrown, reached `maxHoldMs`, or was force-released.
  * - `missed`: no replica has completed it, and none is running it. It may have run in part.
- * - `ended`: it is over, and no result is recorded, as after `onBusy: 'skip'`.
+ * - `ended`: it is over, and no result is recorded, as after `onBusy: 'skip'` or in a pause.
  * - `unknown`: the store has no record of it, or no longer.
  */
 export type TickState = 'running' | 'done' | 'failed' | 'missed' | 'ended' | 'unknown';

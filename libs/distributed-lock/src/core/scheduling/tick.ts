@@ -46,6 +46,9 @@ export interface Tick extends LockLocation {
   readonly endsWithBody?: boolean;
   /** True in a repeat whose operator has accepted that completed work may run again. */
   readonly isConfirmed?: boolean | undefined;
+  /** True in the repeat that `runNow()` starts. With a confirmation, it accepts a tick in any state but `running`. */
+  readonly isRunNow?: boolean | undefined;
+  readonly pauses?: TickPauses | undefined;
   readonly log?: TickLog | undefined;
   /** Asks this replica to recover the tick, through the job's decorators, once the current run has ended. */
   readonly recoverHere?: (() => void) | undefined;
@@ -57,12 +60,21 @@ export interface Tick extends LockLocation {
   readonly origin?: 'timer' | 'recovery' | 'repeat' | undefined;
 }
 
+/** Reads the latest pause of a tick's job. */
+export interface TickPauses {
+  wasPausedAt(plannedAt: Date): Promise<boolean>;
+  /** True if the job was paused at the planned time, or is paused now. */
+  skips(plannedAt: Date): Promise<boolean>;
+}
+
 /** Notes the runs of one tick in the job's history. No method rejects. */
 export interface TickLog {
   /** Called before a run, because a crashed process notes nothing. It may be called again if the store was unavailable. */
   addStart(): Promise<void>;
   /** The job did not start after all. */
   removeStart(isTickOpen: boolean): Promise<void>;
+  /** The job is about to start a tick that an earlier run has begun. */
+  reportTakeover(): void;
   addRun(run: EndedRun): Promise<void>;
   /** This replica has marked the tick as missed. */
   addMissed(): Promise<void>;

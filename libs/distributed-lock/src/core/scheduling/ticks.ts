@@ -57,7 +57,10 @@ export class TickQueue {
   #lastEnded: AbortSignal | undefined;
 
   async run(locks: LockService, tick: Tick, work: Work): Promise<void> {
-    if (this.#length >= MAX_QUEUED) return abandon(locks, tick, 'backlog');
+    if (this.#length >= MAX_QUEUED) {
+      const isSkipped = await new TickMarkers(locks, tick).skipIfPaused().catch(() => false);
+      return isSkipped ? undefined : abandon(locks, tick, 'backlog');
+    }
     const previous = this.#length > 0 ? this.#lastEnded : undefined;
     const ended = new AbortController();
     this.#lastEnded = ended.signal;

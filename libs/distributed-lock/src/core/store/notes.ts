@@ -2,7 +2,7 @@
 
 import type { LockStore, ProcessRegistry } from './store.js';
 
-type Notes = Required<Pick<ProcessRegistry, 'readNote' | 'swapNote'>>;
+export type Notes = Required<Pick<ProcessRegistry, 'readNote' | 'swapNote'>>;
 
 interface NoteUpdate {
   readonly id: string;

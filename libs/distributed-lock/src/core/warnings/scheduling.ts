@@ -54,10 +54,23 @@ export const SCHEDULING_WARNINGS = {
       `${method} is scheduled and only calls ${callee}, so it runs on every replica, one after another.`,
     fix: 'To run it once per tick, add @Locked with a key of its own to the scheduled method.',
   },
+  JOB_PAUSED: {
+    message: ({ name, reason }: Values<'name' | 'reason'>) => `The job "${name}" was paused: ${reason}`,
+    fix: '',
+  },
+  JOB_RESUMED: {
+    message: ({ name }: Values<'name'>) => `The job "${name}" was resumed.`,
+    fix: '',
+  },
   JOB_RUNS_ON_INIT: {
     message: ({ name }: Values<'name'>) =>
       `"${name}" has runOnInit. That run is no tick: every replica runs it at each boot, and its perTick calls are rejected.`,
     fix: 'To make up for a missed tick, replace runOnInit with catchUpMs.',
+  },
+  JOB_SHUTDOWN_CAUGHT: {
+    message: ({ name }: Values<'name'>) =>
+      `"${name}" has caught the error of shutdownSignal.throwIfAborted(), so no replica takes over its tick.`,
+    fix: 'Call it outside the try, or rethrow its error.',
   },
   LEADER_ENDED_EARLY: {
     message: ({ role, duration }: Values<'role' | 'duration'>) =>

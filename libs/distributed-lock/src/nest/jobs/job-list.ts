@@ -1,13 +1,17 @@
-// Finds the scheduled jobs of an application by their names, for `ScheduledJobs.list()` and `repeat()`.
+// Finds the scheduled jobs of an application by their names, for the methods of `ScheduledJobs`.
 
 import type { ModulesContainer } from '@nestjs/core';
 
 import {
   hasCode,
+  KnownJobs,
   LockConfigInvalidError,
   systemClock,
+  type KnownJob,
+  type LockLocation,
   type LockService,
   type TickStatus,
+  warn,
   warnOnce,
 } from '../../core/index.js';
 import { cronJobsOf } from '../framework/nest-internals.js';
@@ -28,6 +32,8 @@ export interface JobStatus {
   readonly lastTick: TickStatus | null;
   /** The ticks since the last success that failed, were missed, or were expected and left no record. Newest first, at most ten. */
   readonly unsuccessfulTicks: readonly TickStatus[];
+  /** Present only while the job is paused. */
+  readonly paused?: { readonly since: Date; readonly reason: string };
 }
 
 /** A job, as the metrics and the dashboard of this process see it. */
@@ -68,6 +74,8 @@ export function addIntervalJob(locks: LockService, job: Job): void {
 }
 
 export class JobList {
+  readonly #announced = new WeakSet<Job>();
+
   constructor(
     private readonly locks: LockService,
     private readonly modules: ModulesContainer,
@@ -113,6 +121,41 @@ export class JobList {
   async markHandled(name: string, plannedAt: Date): Promise<void> {
     const { job, planned, cronTime } = this.#tickAt('markHandled()', name, plannedAt);
     await job.markHandled(planned, cronTime);
+  }
+
+  async runNow(name: string, request: RepeatRequest): Promise<void> {
+    const { job, cronTime } = onlyJob(name, this.#named(name));
+    await job.runNow(cronTime, request);
+  }
+
+  async pause(name: string, reason: string): Promise<void> {
+    const listed = onlyJob(name, this.#named(name));
+    if (await listed.job.pauses.pause(knownJobOf(listed).name, reason))
+      warn('JOB_PAUSED', { name: listed.name, reason });
+  }
+
+  async resume(name: string): Promise<void> {
+    const listed = onlyJob(name, this.#named(name));
+    if (await listed.job.pauses.resume()) warn('JOB_RESUMED', { name: listed.name });
+  }
+
+  /** Tells the command line of the jobs that this process has not announced yet. */
+  async announce(): Promise<void> {
+    const groups = new Map<string, { place: LockLocation; jobs: ListedJob[] }>();
+    for (const listed of this.#jobs().filter(({ job }) => !this.#announced.has(job))) {
+      const { place } = listed.job.definition;
+      const id = JSON.stringify([place.store, place.tenant]);
+      const group = groups.get(id) ?? { place, jobs: [] };
+      group.jobs.push(listed);
+      groups.set(id, group);
+    }
+    for (const { place, jobs } of groups.values()) {
+      if (this.locks.shutdownSignal.aborted) return;
+      await new KnownJobs(this.locks, place).announce(jobs.map(knownJobOf)).catch((error: unknown) => {
+        if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error; // such a store keeps no pause either
+      });
+      for (const { job } of jobs) this.#announced.add(job);
+    }
   }
 
   /** Reads one job at a time, so that a listing takes only one of the store's connections. */
@@ -186,6 +229,12 @@ export class JobList {
   }
 }
 
+/** The listed name of a dynamic job may include its tenant, which the command line takes as a flag. */
+function knownJobOf({ name, job: { definition } }: ListedJob): KnownJob {
+  const { isDynamic } = definition;
+  return { name: isDynamic ? (definition.names()[0] as string) : name, isDynamic };
+}
+
 async function statusOf(listed: ListedJob): Promise<JobStatus> {
   const { name, job, cronTime } = listed;
   const ticks = await unlessKeyIsUnknown(job.recentTicks(cronTime), {
@@ -196,7 +245,9 @@ async function statusOf(listed: ListedJob): Promise<JobStatus> {
   const { plannedAt } = firstRunAfter(listed, nowMs);
   const once = cronTime?.realDate && `once at ${plannedAt.toISOString()}`;
   const schedule = once || (cronTime ? scheduleTextOf(cronTime) : `every ${job.definition.everyMs} ms`);
-  return { name, schedule, nextTickAt: plannedAt.getTime() > nowMs ? plannedAt : null, ...ticks };
+  const pause = await job.pauses.current();
+  const paused = pause && { paused: { since: new Date(pause.sinceMs), reason: pause.reason } };
+  return { name, schedule, nextTickAt: plannedAt.getTime() > nowMs ? plannedAt : null, ...ticks, ...paused };
 }
 
 async function localStatusOf(listed: ListedJob): Promise<LocalJobStatus> {

@@ -5,6 +5,7 @@ import {
   claimCatchUp,
   findUnfinishedTicks,
   hasCode,
+  JobPauses,
   LockConfigInvalidError,
   needsConfirmation,
   pause,
@@ -20,6 +21,7 @@ import {
   waitForSlowerReplicas,
   warnOnce,
   type HeldTick,
+  type LockLocation,
   type LockService,
   type PastTicks,
   type Tick,
@@ -57,20 +59,23 @@ export interface JobHistory {
 export interface RepeatRequest {
   readonly confirmed?: boolean | undefined;
   /** Called before the job runs, once a check under the tick's lock has confirmed that the tick may be repeated. */
-  readonly onAccepted?: () => void;
+  readonly onAccepted?: (plannedAt: Date) => void;
 }
 
 export type JobIdentity = Pick<
   Tick,
   'name' | 'formerName' | 'sharesFormerName' | 'store' | 'tenant' | 'ttlMs' | 'endsWithBody'
 >;
-type PlannedTick = Tick & PlannedRun;
+type PlannedTick = Tick & PlannedRun & { readonly log: RunLog };
 type Args = readonly unknown[];
 
 /**
  * The settings and functions that a `Job` needs. Decorated methods and jobs created at run time each supply their own.
  */
 interface JobDefinition {
+  /** True for a job of `oncePerTick()`. */
+  readonly isDynamic: boolean;
+  readonly place: LockLocation;
   /** The period of an interval. Undefined for a cron job. */
   readonly everyMs: number | undefined;
   /**
@@ -95,6 +100,8 @@ interface JobDefinition {
 export interface JobTick {
   /** Identifies the tick within its store, across all tenants. */
   readonly id: string;
+  /** True if `RUN_FAILED` has reported this error. */
+  readonly hasLogged: (error: unknown) => boolean;
   /** Runs `work` if this replica gets the tick. */
   readonly run: (work: (held: HeldTick) => Promise<unknown>) => Promise<void>;
 }
@@ -127,6 +134,11 @@ export class Job {
       return fire(this, args);
     };
     this.onTick = Object.assign(onTick, { [JOB]: this });
+  }
+
+  get pauses(): JobPauses {
+    const { place, isDynamic } = this.definition;
+    return new JobPauses(this.locks, place, this.definition.names(), isDynamic);
   }
 
   /**
@@ -214,13 +226,12 @@ export class Job {
     planned: PlannedRun,
     cronTime: CronTime | undefined,
     isConfirmed = false,
-  ): Promise<Tick> {
+  ): Promise<PlannedTick> {
     const { locks } = this;
     const tick = this.#scheduledTick(planned, TIMER_ARGS, cronTime);
     const markers = new TickMarkers(locks, tick);
     const past = this.#pastTicks(cronTime);
-    if ((await markers.currentState()) === 'unknown') await recordMissedTicks(locks, past);
-    const state = await markers.currentState();
+    const state = await this.#stateOf(tick, past);
     if (state !== 'unknown' || !(await new TickReader(locks, past).shouldHaveResult(tick)))
       requireRepeatable(tick, state);
     else if (!isConfirmed) {
@@ -237,6 +248,13 @@ export class Job {
     return tick;
   }
 
+  /** The state of a tick, after the missed ticks have been recorded. */
+  async #stateOf(tick: Tick, past: PastTicks): ReturnType<TickMarkers['currentState']> {
+    const markers = new TickMarkers(this.locks, tick);
+    if ((await markers.currentState()) === 'unknown') await recordMissedTicks(this.locks, past);
+    return markers.currentState();
+  }
+
   /** Asks before the job starts if its calls would ask. Otherwise its `catch` would see each of them as a failure. */
   async #requireRecords(tick: Tick): Promise<void> {
     const retentionMs = await this.#logOf(tick, TIMER_ARGS).retentionWithoutRecords();
@@ -250,22 +268,34 @@ export class Job {
   }
 
   /** Runs a failed or missed tick again, through the same decorators as a timer does. Rejects unless the run succeeds. */
-  async repeat(
-    planned: PlannedRun,
-    cronTime: CronTime | undefined,
-    { confirmed, onAccepted }: RepeatRequest,
-  ): Promise<void> {
+  async repeat(planned: PlannedRun, cronTime: CronTime | undefined, request: RepeatRequest): Promise<void> {
+    await this.#runAgain(await this.#requireUnresolved(planned, cronTime, request.confirmed), request);
+  }
+
+  /** Runs the latest tick again. A tick of its own would give each `perTick` call a new key, and so bill twice. */
+  async runNow(cronTime: CronTime | undefined, request: RepeatRequest): Promise<void> {
+    const past = this.#pastTicks(cronTime);
+    const [latest] = past();
+    if (!latest)
+      throw new LockConfigInvalidError(
+        `"${this.definition.names()[0]}" has had no tick yet, so nothing ran.`,
+      );
+    const tick = { ...latest, isRunNow: true, isConfirmed: request.confirmed };
+    requireRepeatable(tick, await this.#stateOf(tick, past));
+    await this.#runAgain(tick, request);
+  }
+
+  async #runAgain(tick: PlannedTick, { confirmed, onAccepted }: RepeatRequest): Promise<void> {
     const { locks } = this;
-    const tick = await this.#requireUnresolved(planned, cronTime, confirmed);
     if (!confirmed) await this.#requireRecords(tick);
     // Collect the tick's own promises to learn whether it succeeded. The outer call cannot tell, because the scheduler
     // and other decorators may swallow the job's error.
     const runs: Promise<void>[] = [];
-    await this.#compete(planned, TIMER_ARGS, { origin: 'repeat' }, (one, work) => {
+    await this.#compete(tick, TIMER_ARGS, { origin: 'repeat' }, (one, work) => {
       let isAccepted = false;
-      const run = repeatTick(locks, { ...one, isConfirmed: confirmed }, (held) => {
+      const run = repeatTick(locks, { ...one, isConfirmed: confirmed, isRunNow: tick.isRunNow }, (held) => {
         isAccepted = true;
-        onAccepted?.();
+        onAccepted?.(tick.plannedAt);
         return work(held);
       });
       runs.push(run);
@@ -409,6 +439,7 @@ export class Job {
       };
       return {
         id: this.locks.qualify(`${tick.name} @ ${plannedAt.toISOString()}`, tick.tenant),
+        hasLogged: (error) => tick.log.hasLogged(error),
         run: (work) => run(tick, work),
       };
     });
@@ -416,17 +447,21 @@ export class Job {
 
   #tickOf(planned: PlannedRun, args: Args): PlannedTick {
     const { definition } = this;
-    const tick: PlannedTick = {
+    const tick = {
       ...planned,
       ...definition.identify(planned, args),
       ...timesOf(planned, definition.everyMs !== undefined),
+      pauses: this.pauses,
     };
     return { ...tick, log: this.#logOf(tick, args) };
   }
 
   /** A job's key may contain the planned time. Its ticks still share one log, which has their name at a fixed time. */
   #logOf(tick: Tick, args: Args, success?: 'handled'): RunLog {
-    return new RunLog(this.locks, tick, () => this.tickNameAt(new Date(0), args) ?? tick.name, success);
+    return new RunLog(this.locks, tick, () => this.tickNameAt(new Date(0), args) ?? tick.name, {
+      success,
+      logsStack: this.definition.isDynamic,
+    });
   }
 }
 

@@ -64,6 +64,13 @@ interface StoredLog {
   readonly open: readonly OpenTick[];
 }
 
+interface RunLogSettings {
+  /** What a successful run is noted as. Default `succeeded`. */
+  readonly success?: 'handled' | undefined;
+  /** False if the scheduler logs the error of the job too. */
+  readonly logsStack: boolean;
+}
+
 const MAX_RECENT_RUNS = 10;
 const MAX_OPEN_TICKS = 120;
 const MAX_WRITES = 10;
@@ -78,18 +85,18 @@ const NO_END_TEXT = 'The run has left no result. Its replica has exited, or coul
 export class RunLog implements TickLog {
   #started: StoredRun | undefined;
   #isStartStored = false;
+  readonly #loggedErrors = new Set<unknown>();
   /** The note after this run's last change. */
   #text: string | null | undefined;
 
   /**
    * @param nameOf identifies the note. It is the same for all ticks of a job
-   * @param success what a successful run is noted as
    */
   constructor(
     private readonly locks: LockService,
     private readonly tick: Tick,
     private readonly nameOf: () => string,
-    private readonly success: 'succeeded' | 'handled' = 'succeeded',
+    private readonly settings: RunLogSettings,
   ) {}
 
   /** @param findUnresolved gets the planned times of the ticks that may need action, and returns the ticks that do */
@@ -151,17 +158,38 @@ export class RunLog implements TickLog {
     if (isRemoved) this.#started = undefined;
   }
 
+  /** A killed replica logs nothing, so its successor does. A run that has noted its end has also logged it. */
+  reportTakeover(): void {
+    const { name, plannedAt } = this.tick;
+    const earlier = parse(this.#text).runs.find(({ plannedMs }) => plannedMs === this.#plannedMs);
+    const hasHistory = this.#text !== undefined;
+    if (hasHistory && earlier?.error !== NO_END_TEXT) return;
+    const reason = ` ${earlier?.replica ?? 'An earlier attempt'} has left no result, and this replica takes over.`;
+    warn('RUN_INTERRUPTED', { job: name, plannedAt: plannedAt.toISOString(), reason });
+  }
+
+  /** True if `RUN_FAILED` has reported this error. */
+  hasLogged(error: unknown): boolean {
+    return this.#loggedErrors.has(error);
+  }
+
   async addRun({ result, durationMs, error, retentionMs }: EndedRun): Promise<void> {
     const { locks, tick } = this;
     const isOverLimit = hasCode(error, 'LEASE_LOST') && (error as LeaseLostError).reason === 'max-hold';
     const text = isOverLimit ? MAX_HOLD_TEXT : errorLine(error);
-    if (result === 'failed')
-      warn('RUN_FAILED', { job: tick.name, plannedAt: tick.plannedAt.toISOString(), reason: text });
+    if (result === 'failed') {
+      this.#loggedErrors.add(error);
+      warn(
+        'RUN_FAILED',
+        { job: tick.name, plannedAt: tick.plannedAt.toISOString(), reason: text },
+        this.settings.logsStack ? error : undefined,
+      );
+    }
     const isSecret = !isOverLimit && idempotencyOf(locks)?.service.isEncrypted;
     const isSuccess = result === 'succeeded';
     const run = {
       ...this.#storedRun(
-        isSuccess ? this.success : result,
+        isSuccess ? (this.settings.success ?? result) : result,
         durationMs,
         error === undefined || isSecret ? null : text,
       ),

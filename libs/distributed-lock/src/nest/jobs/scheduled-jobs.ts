@@ -27,9 +27,10 @@ import { errorLine } from '../../idempotency/index.js';
 import { AUDIT } from '../diagnostics/audit.js';
 import { withCode } from '../errors/error-log.js';
 import { logger } from '../framework/loggers.js';
-import { cronJobsOf } from '../framework/nest-internals.js';
+import { cronJobsOf, onCronJobAdded } from '../framework/nest-internals.js';
 import { CATCH_UP_RULE, type LockedMethod } from '../locked/locked-call.js';
 import type { CronJob } from './cron-job.js';
+import { JobAnnouncer } from './job-announcer.js';
 import {
   addIntervalJob,
   JobList,
@@ -38,7 +39,7 @@ import {
   type LocalJobStatus,
 } from './job-list.js';
 import { JobRecovery } from './job-recovery.js';
-import { Job, type JobHistory, type RepeatRequest } from './job.js';
+import { Job, type JobHistory, type JobTick, type RepeatRequest } from './job.js';
 import { warnOfDynamicJob } from './schedules.js';
 
 /** Options of {@link ScheduledJobs.oncePerTick}. */
@@ -66,7 +67,7 @@ const RULES = {
 } satisfies OptionRules<ScheduledJobOptions>;
 
 /**
- * Lists the scheduled jobs, and repeats their failed or missed ticks. It also runs jobs that are created at run time once
+ * Lists and pauses the scheduled jobs, and repeats their failed or missed ticks. It also runs jobs that are created at run time once
  * per tick across all replicas, as `@Cron` with `@Locked` does. Inject it.
  *
  * @example
@@ -77,6 +78,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
   private readonly recovery: JobRecovery;
   private readonly sharedNames: SharedNames;
   private readonly jobs: JobList;
+  private readonly announcer: JobAnnouncer;
 
   constructor(
     @Inject(LockService) private readonly locks: LockService,
@@ -89,12 +91,16 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     );
     this.sharedNames = new SharedNames(this.locks);
     this.jobs = new JobList(this.locks, modules);
+    this.announcer = new JobAnnouncer(this.locks, this.jobs);
     locks.events.subscribeToRare((event) => logTick(event, locks.shutdownSignal.aborted));
   }
 
   /** @internal */
   onApplicationBootstrap(): void {
     this.recovery.start();
+    if (!cronJobsOf(this.modules)) return;
+    onCronJobAdded(this.modules, () => this.announcer.plan());
+    this.announcer.plan();
   }
 
   /**
@@ -140,7 +146,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
 
   /**
    * Runs a failed or missed tick again, in this process, and resolves when it has succeeded. Its completed `perTick` calls are
-   * replayed.
+   * replayed. It also accepts a tick that a pause has skipped.
    *
    * @param name the name of the `@Cron`, the key of its `@Locked`, `Class.method`, the name given to {@link oncePerTick}, or
    * the name in a log line
@@ -157,6 +163,52 @@ export class ScheduledJobs implements OnApplicationBootstrap {
   /** @internal As {@link repeat}, for the dashboard. */
   repeatObserved(name: string, plannedAt: Date, request: RepeatRequest): Promise<void> {
     return runOutside(() => this.jobs.repeat(name, plannedAt, request));
+  }
+
+  /**
+   * Runs the job's latest tick in this process, even during a pause. The job gets that tick's planned time. Its completed
+   * `perTick` calls are replayed, and everything else runs again.
+   *
+   * @param name as for {@link repeat}
+   * @param options `confirmed: true` is needed unless the tick has failed, was missed, or was skipped by a pause
+   * @throws the error of the job. A tick that had succeeded stays `done`
+   * @throws {LockConfigInvalidError} there is no such job, or the tick is running or needs a confirmation. Nothing ran
+   */
+  async runNow(name: string, options: { readonly confirmed?: boolean } = {}): Promise<void> {
+    const { confirmed } = readOptions('runNow()', options, { confirmed: 'flag' });
+    await this.runNowObserved(name, { confirmed: confirmed === true });
+  }
+
+  /** @internal As {@link runNow}, for the dashboard. */
+  runNowObserved(name: string, request: RepeatRequest): Promise<void> {
+    return runOutside(() => this.jobs.runNow(name, request));
+  }
+
+  /**
+   * Makes all replicas skip the job's ticks until {@link resume}. A run that has started goes on. {@link repeat},
+   * {@link runNow} and direct calls still work. Pausing a paused job changes nothing.
+   *
+   * Replicas before 0.10 ignore a pause. It ends if the store loses its data, or if the job is renamed.
+   *
+   * @param name as for {@link repeat}
+   * @param options `reason` is logged and listed. It has at most 200 characters
+   * @throws {LockConfigInvalidError} there is no such job, or its store is Redlock, etcd, Consul or ZooKeeper
+   * @throws {StoreUnavailableError} it is unknown whether the job is paused
+   */
+  async pause(name: string, options: { readonly reason?: string } = {}): Promise<void> {
+    if (typeof options !== 'object' || options === null)
+      throw new LockConfigInvalidError('Write pause(name, { reason }). Nothing was paused.');
+    const { reason = 'no reason given' } = readOptions('pause()', options, { reason: 'any' });
+    await runOutside(() => this.jobs.pause(name, reason));
+  }
+
+  /**
+   * Ends the job's pause, if it has one. Skipped ticks do not run by themselves, but {@link repeat} accepts them.
+   *
+   * @throws as {@link pause}
+   */
+  resume(name: string): Promise<void> {
+    return runOutside(() => this.jobs.resume(name));
   }
 
   /**
@@ -212,17 +264,19 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     };
     // Runs the job in an empty async context, and logs its error. A timer inherits the async context of the call that
     // created it, and that call may hold locks.
-    const logged = (start: () => Promise<void>): Promise<void> =>
+    const logged = (start: () => Promise<void>, isLogged?: (error: unknown) => boolean): Promise<void> =>
       runOutside(start)
         .catch((error: unknown) => {
           const cronJob = job.cronJob ?? registeredCronJob();
-          if (!cronJob?.errorHandler) throw error;
-          cronJob.errorHandler(error);
+          if (cronJob?.errorHandler) cronJob.errorHandler(error);
+          else if (!isLogged?.(error)) throw error;
         })
         .catch((error: unknown) =>
           isLockError(error) ? logger.error(withCode(error), error.stack) : logger.error(error),
         );
     const job: Job = new Job(locks, {
+      isDynamic: true,
+      place: lock,
       registeredCronJob,
       everyMs,
       catchUpMs,
@@ -237,14 +291,18 @@ export class ScheduledJobs implements OnApplicationBootstrap {
       }),
       hasFixedKey: () => true,
       runDirectly: () => logged(() => run(new Date(locks.clock.wallMs()))),
-      runPlanned: ({ plannedAt }, args, tickOf) =>
-        logged(async () => {
-          const tick = tickOf(args);
+      runPlanned: ({ plannedAt }, args, tickOf) => {
+        let tick: JobTick | undefined;
+        const start = async (): Promise<void> => {
+          tick = tickOf(args);
           this.sharedNames.check(name, `${lock.store ?? DEFAULT_STORE} ${tick.id}`, run, everyMs);
           await tick.run(() => run(plannedAt, true));
-        }),
+        };
+        return logged(start, (error) => tick?.hasLogged(error) === true);
+      },
     });
     addIntervalJob(locks, job);
+    if (everyMs !== undefined) this.announcer.plan();
     return job.onTick;
   }
 }
@@ -280,7 +338,7 @@ const WHY_MISSED = {
   'not-started': 'It could not start on this replica.',
   backlog: 'Too many earlier runs are waiting: the job takes longer than its period, or its lock is busy.',
   expired: 'No replica finished it, and it is now too old to start.',
-  'no-replica': 'No replica was up.',
+  'no-replica': 'No replica was up, or their timers fired so late that they skipped it.',
   'recovery-limit': 'Several replicas in a row stopped before they finished it.',
 } as const;
 

@@ -31,7 +31,7 @@ import { storedNameOf } from '../methods/provider-identity.js';
 import { ScheduledCall, type PlannedRun } from '../methods/scheduled-call.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
-import { Job, type JobIdentity } from './job.js';
+import { Job, type JobIdentity, type JobTick } from './job.js';
 import { addIntervalJob } from './job-list.js';
 import { warnIfDateIsNotPassed, withDate } from './date-parameter.js';
 import { WrappedRun } from './tick-attempts.js';
@@ -82,6 +82,8 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
   let isDeferred = false;
   const endsWithBody = target === method.wrapper && decoratedMethodsOf(place.owner, place.name).length === 1;
   const job = new Job(locks, {
+    isDynamic: false,
+    place: method.options,
     everyMs: intervalMsOf(method),
     catchUpMs: decoratedMethodsOf(place.owner, place.name)
       .filter(isLocked)
@@ -99,10 +101,12 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
       scheduled(...withDate(method, { plannedAt: new Date(locks.clock.wallMs()) }, args)),
     async runPlanned(planned, args, tickOf) {
       const run = new WrappedRun(locks.clock, method.options.maxHoldMs);
+      const ticks: JobTick[] = [];
       const call = new ScheduledCall(
         async (given, proceed) => {
           isDeferred ||= run.hasSettled;
           const tick = tickOf(given);
+          ticks.push(tick);
           const all = withDate(method, planned, given);
           return await run.attempt(tick.id, tick.run, given, (beforeBody) => proceed(all, beforeBody));
         },
@@ -111,9 +115,10 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
       await call.track(async () => {
         await scheduled(...args, call);
         if (!call.hasArrived && !isDeferred) warn('JOB_ARGUMENTS_DROPPED', { method: method.label });
-        await run
-          .ended()
-          .catch((error: unknown) => logger.error(isLockError(error) ? withCode(error) : error));
+        await run.ended().catch((error: unknown) => {
+          if (!ticks.some((tick) => tick.hasLogged(error)))
+            logger.error(isLockError(error) ? withCode(error) : error);
+        });
       });
     },
   });

@@ -195,7 +195,10 @@ export async function underLock<T>(
       return runJobBody(
         lease,
         () => work(lease),
-        () => resultOf(undefined),
+        () => {
+          onBusy?.(); // an `@Idempotent` on the job must not store a dropped tick as its result
+          return resultOf(undefined);
+        },
       );
     });
   } catch (error) {
