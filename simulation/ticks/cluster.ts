@@ -15,6 +15,10 @@ export class Replica extends SimulatedProcess {
   application: INestApplicationContext | undefined;
   jobs: ScheduledJobs | undefined;
   isClosing = false;
+
+  get obeysPauses(): boolean {
+    return this.jobs !== undefined && 'pause' in this.jobs;
+  }
 }
 
 export type Releases = readonly [LoadedRelease, ...LoadedRelease[]];
@@ -187,6 +191,8 @@ export class Cluster {
     const isMarked = command === 'mark' && (response as boolean[])[0];
     if (!isGranted && !isMarked) return;
     this.ledger.log(`${replica.name} writes ${key}`);
+    const skippedAt = / @ (\S+) paused$/.exec(key)?.[1];
+    if (skippedAt) this.ledger.skipped.add(Date.parse(skippedAt));
     this.#writes += 1;
     for (const fault of this.#faults)
       if ('write' in fault.at && fault.at.write === this.#writes) this.#strike(fault, replica);

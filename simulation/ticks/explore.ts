@@ -11,6 +11,8 @@ export interface ExploredTicks {
   completedCalls: number;
   /** The number of ticks that ran more than once. */
   resumedTicks: number;
+  /** The number of ticks that a pause has skipped. */
+  skippedTicks: number;
 }
 
 export async function exploreTicks(
@@ -19,10 +21,11 @@ export async function exploreTicks(
   firstSeed: number,
   stories: number,
 ): Promise<ExploredTicks> {
-  const explored: ExploredTicks = { broken: {}, completedCalls: 0, resumedTicks: 0 };
+  const explored: ExploredTicks = { broken: {}, completedCalls: 0, resumedTicks: 0, skippedTicks: 0 };
   for (let seed = firstSeed; seed < firstSeed + stories; seed += 1) {
-    const { broken, completed, runs } = await play(time, releases, tickStoryOf(seed));
+    const { broken, completed, runs, skipped } = await play(time, releases, tickStoryOf(seed));
     for (const invariant of broken) (explored.broken[invariant] ??= []).push(seed);
+    explored.skippedTicks += skipped.size;
     explored.completedCalls += completed.size;
     explored.resumedTicks += [...runs.values()].filter((count) => count > 1).length;
   }
@@ -37,14 +40,19 @@ export async function printTickStories(
 ): Promise<boolean> {
   const time = new VirtualTime();
   const releases = [await loadRelease(time)] as const;
-  const { broken, completedCalls, resumedTicks } = await exploreTicks(time, releases, firstSeed, stories);
+  const { broken, completedCalls, resumedTicks, skippedTicks } = await exploreTicks(
+    time,
+    releases,
+    firstSeed,
+    stories,
+  );
   const [seed] = Object.values(broken).flat();
   if (seed !== undefined) {
     const story = tickStoryOf(seed);
     print([JSON.stringify(story), ...(await play(time, releases, story)).timeline].join('\n'));
   }
   print(
-    `${stories} stories from seed ${firstSeed}, ${completedCalls} completed calls, ${resumedTicks} resumed ticks.`,
+    `${stories} stories from seed ${firstSeed}, ${completedCalls} completed calls, ${resumedTicks} resumed and ${skippedTicks} skipped ticks.`,
   );
   for (const [invariant, seeds] of Object.entries(broken))
     print(`Violated: ${invariant}. Seeds: ${seeds.join(', ')}`);

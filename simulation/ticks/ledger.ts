@@ -11,8 +11,11 @@ export class Ledger implements Outside {
   readonly runs = new Map<number, number>();
   /** The calls whose result has reached the store. */
   readonly completed = new Set<string>();
+  /** The planned times of the ticks that have the marker `paused`. */
+  readonly skipped = new Set<number>();
   readonly #charged = new Set<string>();
   runner: SimulatedProcess | undefined;
+  beforeRun: ((tickMs: number) => void) | undefined;
 
   constructor(
     private readonly time: VirtualTime,
@@ -30,6 +33,7 @@ export class Ledger implements Outside {
   }
 
   onRun(tickMs: number): void {
+    this.beforeRun?.(tickMs);
     this.runner = this.time.current;
     this.runs.set(tickMs, (this.runs.get(tickMs) ?? 0) + 1);
     this.log(`runs the tick of ${new Date(tickMs).toISOString()}`);

@@ -3,6 +3,7 @@ import type { JobHistory, ScheduledJobs } from 'nestjs-distributed-lock';
 
 import { Cluster, type Releases, type Replica } from './cluster.js';
 import { Ledger } from './ledger.js';
+import { PausingOperator } from './pauses.js';
 import { billingTicksOf, FIRST_TICK_MS, HOUR_MS, MINUTE_MS, PERIOD_MS, type TickStory } from './story.js';
 import type { VirtualTime } from './time.js';
 
@@ -17,13 +18,17 @@ export async function play(time: VirtualTime, releases: Releases, story: TickSto
   for (let index = 0; index < story.replicas; index += 1) cluster.boot(index * 2_000);
   await time.advance(10_000);
   if (cluster.up.length === 0) throw new Error(`No replica has booted.\n${ledger.timeline.join('\n')}`);
+  const pauses = new PausingOperator(time, cluster, story, ledger);
+  if (story.hasPauses) pauses.plan();
   await cluster.suffer(story.faults, QUIET_MS);
+  ledger.beforeRun = undefined;
 
   // A script, so that looking at a tick does not recover it.
   const script = cluster.boot(0, true);
   await time.advance(1_000);
   const operator = new Operator(time, script, story, ledger);
   ledger.failsAt = null;
+  await operator.repeatSkipped(pauses.skippedTicks());
   if ((await operator.audit()).length === 0) return ledger;
   if (story.isRepairLate) {
     // The markers of a daily tick expire, and a frequent tick is no longer among the latest ten.
@@ -95,14 +100,22 @@ class Operator {
   }
 
   async repairAll(): Promise<void> {
-    for (const tickMs of await this.audit()) {
-      const attempt = (): Promise<string | void> => this.#ask((jobs) => repeat(jobs, tickMs)).catch(String);
-      let error = await attempt();
-      if (error?.includes('Try again later')) error = await this.time.advance(1_000).then(attempt);
-      if (error) this.ledger.log(error);
-      this.ledger.expect(!error && this.ledger.isBilled(tickMs), 'a listed tick can be repeated');
-    }
+    for (const tickMs of await this.audit()) await this.#repair(tickMs, 'a listed tick can be repeated');
     this.ledger.expect((await this.audit()).length === 0, 'a repeated tick leaves the list');
+  }
+
+  /** A skipped tick that has run since is left to {@link audit}. */
+  async repeatSkipped(ticks: readonly number[]): Promise<void> {
+    for (const tickMs of ticks.filter((ms) => !this.ledger.runs.has(ms)))
+      await this.#repair(tickMs, 'a skipped tick can be repeated');
+  }
+
+  async #repair(tickMs: number, invariant: string): Promise<void> {
+    const attempt = (): Promise<string | void> => this.#ask((jobs) => repeat(jobs, tickMs)).catch(String);
+    let error = await attempt();
+    if (error?.includes('Try again later')) error = await this.time.advance(1_000).then(attempt);
+    if (error) this.ledger.log(error);
+    this.ledger.expect(!error && this.ledger.isBilled(tickMs), invariant);
   }
 
   async #ask<T>(question: (jobs: ScheduledJobs) => Promise<T>): Promise<T> {

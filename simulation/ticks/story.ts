@@ -37,6 +37,8 @@ export interface TickStory {
   readonly retryMs: number | null;
   /** Whether the store has `mark()` and `areTaken()`. */
   readonly batchesMarkers: boolean;
+  /** Whether an operator pauses the job, runs it by hand, and resumes it. */
+  readonly hasPauses: boolean;
 }
 
 export function tickStoryOf(seed: number): TickStory {
@@ -64,6 +66,7 @@ export function tickStoryOf(seed: number): TickStory {
     repairFaults: faults(dice.below(2)),
     retryMs: dice.pick([null, null, 1_000, PERIOD_MS - 2_000]),
     batchesMarkers: dice.chance(0.7),
+    hasPauses: dice.chance(0.4),
   };
 }
 

@@ -1,8 +1,15 @@
-import { Module, type INestApplication } from '@nestjs/common';
+import { Module, type ExecutionContext, type INestApplication, type Type } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
-import { Cron, ScheduleModule } from '@nestjs/schedule';
-import { DistributedLockModule, Locked, ScheduledJobs } from 'nestjs-distributed-lock';
-import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
+import { Cron, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
+import { CronTime } from 'cron';
+import {
+  DistributedLockModule,
+  Idempotent,
+  Locked,
+  LockService,
+  ScheduledJobs,
+} from 'nestjs-distributed-lock';
+import { LockDashboardModule, type LockDashboardOptions } from 'nestjs-distributed-lock/dashboard';
 import type { Browser } from 'playwright-core';
 
 import { eventually } from '../../support/eventually.js';
@@ -11,6 +18,12 @@ import { describeWithServers, startRedis, type RedisServer } from '../../support
 
 const SLOW_MS = 240_000;
 const NAME = 'report <img src=x>';
+const dailyAt = (at: Date) => `${at.getUTCSeconds()} ${at.getUTCMinutes()} ${at.getUTCHours()} * * *`;
+
+const post = async (base: string, body: object, site = 'same-origin') => {
+  const headers = { 'content-type': 'application/json', 'sec-fetch-site': site };
+  return (await fetch(`${base}/repeat`, { method: 'POST', headers, body: JSON.stringify(body) })).status;
+};
 
 describeWithServers(['redis', 'chromium'], 'Scheduled jobs in the dashboard', () => {
   let browser: Browser;
@@ -31,7 +44,7 @@ describeWithServers(['redis', 'chromium'], 'Scheduled jobs in the dashboard', ()
 
   async function boot(at: Date, allowRelease: boolean) {
     class Reports {
-      @Cron(`${at.getUTCSeconds()} ${at.getUTCMinutes()} ${at.getUTCHours()} * * *`, {
+      @Cron(dailyAt(at), {
         name: NAME,
         timeZone: 'UTC',
       })
@@ -42,13 +55,21 @@ describeWithServers(['redis', 'chromium'], 'Scheduled jobs in the dashboard', ()
         if (isFailing) throw new Error('no paper');
       }
     }
+    return serve(Reports, { allowRelease });
+  }
+
+  async function serve(job: Type, dashboard: LockDashboardOptions) {
     @Module({
       imports: [
         ScheduleModule.forRoot(),
-        DistributedLockModule.forRoot({ store: redis.url, namespace: 'shop' }),
-        LockDashboardModule.forRoot({ allowRelease }),
+        DistributedLockModule.forRoot({
+          store: redis.url,
+          namespace: 'shop',
+          idempotency: { store: redis.url },
+        }),
+        LockDashboardModule.forRoot(dashboard),
       ],
-      providers: [Reports],
+      providers: [job],
     })
     class App {}
     const logger = { log() {}, error() {}, warn: (text: string) => log.push(text) };
@@ -72,11 +93,6 @@ describeWithServers(['redis', 'chromium'], 'Scheduled jobs in the dashboard', ()
         await page.getByRole('button', { name: `Repeat ${NAME}` }).click();
         await page.getByLabel('Reason').fill('Paper refilled');
         await page.getByRole('button', { name: 'Repeat the tick' }).click();
-      };
-      const post = async (base: string, body: object, site = 'same-origin') => {
-        const headers = { 'content-type': 'application/json', 'sec-fetch-site': site };
-        return (await fetch(`${base}/repeat`, { method: 'POST', headers, body: JSON.stringify(body) }))
-          .status;
       };
 
       await page.goto(readOnlyUrl);
@@ -104,6 +120,89 @@ describeWithServers(['redis', 'chromium'], 'Scheduled jobs in the dashboard', ()
       expect([runs, errors]).toEqual([[at, at, at], []]);
       expect(log).toContainEqual(expect.stringMatching(/RUN_REPEAT_REQUESTED.*Paper refilled/));
       expect(await apps[1]!.get(ScheduledJobs).list()).toMatchObject([{ lastTick: { state: 'done' } }]);
+    },
+    SLOW_MS,
+  );
+
+  it(
+    'pauses a billing, runs it by hand twice, and resumes it, and bills each customer once',
+    async () => {
+      const at = new Date();
+      const [customers, bills]: [string[], string[]] = [['a', 'b'], []];
+      class Billing {
+        @Cron(dailyAt(at), { name: 'billing', timeZone: 'UTC', disabled: true })
+        @Locked('billing')
+        async billAll() {
+          for (const id of customers) await this.bill(id);
+        }
+
+        @Idempotent('bill:<id>', { perTick: true })
+        async bill(id: string) {
+          bills.push(id);
+        }
+      }
+      const forbidsRepeats = {
+        canActivate: (context: ExecutionContext) =>
+          context.switchToHttp().getRequest().url !== '/locks/repeat',
+      };
+      const guardedUrl = await serve(Billing, { allowJobControl: true, guards: [forbidsRepeats] });
+      const releasingUrl = await serve(Billing, { allowRelease: true });
+      const url = await serve(Billing, { allowJobControl: true });
+      const app = apps.at(-1)!;
+      const page = await browser.newPage({ locale: 'en-GB', viewport: { width: 360, height: 740 } });
+      const shows = (selector: string, text: RegExp) =>
+        eventually(async () => expect(await page.locator(selector).innerText()).toMatch(text), SLOW_MS / 4);
+      const press = (name: string) => page.getByRole('button', { name }).click();
+      const act = async (button: string, submit: string) => {
+        await press(button);
+        await page.getByLabel('Reason').fill('Bank <img src=x> is down');
+        await press(submit);
+      };
+
+      for (const action of ['pause', 'resume', 'run']) {
+        const request = { action, name: 'billing', reason: 'test', confirmed: true };
+        expect([
+          await post(guardedUrl, request),
+          await post(releasingUrl, request),
+          await post(url, request, 'cross-site'),
+        ]).toEqual([403, 403, 403]);
+      }
+      expect([
+        await post(url, { action: 'stop', name: 'billing', reason: 'test' }),
+        await post(url, { action: 'pause', name: 'billing' }),
+        await post(url, { action: 'pause', name: 'typo', reason: 'test' }),
+        await post(url, { name: 'billing', plannedAt: at, reason: 'test' }),
+      ]).toEqual([400, 400, 409, 403]);
+      await page.goto(releasingUrl);
+      await shows('#jobs', /billing/);
+      expect(await page.locator('#jobs button').count()).toBe(0);
+
+      await page.goto(url);
+      await act('Pause billing', 'Pause the job');
+      await shows('h1', /^billing is paused\.$/);
+      // The timer starts only now, so that a slow browser cannot miss the tick.
+      const timer = app.get(SchedulerRegistry).getCronJob('billing');
+      timer.setTime(new CronTime(dailyAt(new Date(Date.now() + 3_000)), 'UTC'));
+      timer.start();
+      const permit = await app.get(LockService).acquire('bank', { permits: 3 });
+      await shows('#jobs', /Skipped[^]*Paused since .*: Bank <img src=x> is down/);
+      await shows('#rows', /1 of 3 permits/);
+      expect([bills, await page.locator('img').count()]).toEqual([[], 0]);
+      expect(await page.evaluate('document.documentElement.scrollWidth')).toBe(360);
+      await permit.release();
+
+      await act('Run now: billing', 'Run the job');
+      await shows('#jobs', /Done/);
+      customers.push('c');
+      await act('Run now: billing', 'Run the job');
+      await shows('#jobs dialog', /has succeeded.*everything outside perTick calls runs again/);
+      expect(bills).toEqual(['a', 'b']);
+      await page.getByLabel('I accept').check();
+      await press('Run the job');
+      await press('Resume billing');
+      await press('Resume the job');
+      await shows('h1', /Nothing is stuck/);
+      expect(bills).toEqual(['a', 'b', 'c']);
     },
     SLOW_MS,
   );

@@ -39,20 +39,31 @@ describe('the stories of jobs', () => {
 
   let old: LoadedRelease | undefined;
 
-  it.each([0, 25, 50, 75])(
-    'run no completed call again beside replicas of 0.8 (from story %i)',
-    async (offset) => {
-      old ??= await loadRelease(time, { root: sourcesOf('0.8') });
-      const { broken, completedCalls } = await exploreTicks(
-        time,
-        [present, old],
-        SEED + offset,
-        STORIES_PER_TEST,
-      );
-      expect(broken['no completed call runs again']).toBeUndefined();
-      expect(completedCalls).toBeGreaterThan(STORIES_PER_TEST);
-    },
-  );
+  it.each([0, 25])('run no completed call again beside replicas of 0.8 (from story %i)', async (offset) => {
+    old ??= await loadRelease(time, { root: sourcesOf('0.8') });
+    const { broken, completedCalls } = await exploreTicks(
+      time,
+      [present, old],
+      SEED + offset,
+      STORIES_PER_TEST,
+    );
+    expect(broken['no completed call runs again']).toBeUndefined();
+    expect(completedCalls).toBeGreaterThan(STORIES_PER_TEST);
+  });
+
+  let previous: LoadedRelease | undefined;
+
+  it.each([50, 75])('keep all invariants beside replicas of 0.9 (from story %i)', async (offset) => {
+    previous ??= await loadRelease(time, { root: sourcesOf('0.9') });
+    const { broken, completedCalls } = await exploreTicks(
+      time,
+      [present, previous],
+      SEED + offset,
+      STORIES_PER_TEST,
+    );
+    expect(broken).toEqual({});
+    expect(completedCalls).toBeGreaterThan(STORIES_PER_TEST);
+  });
 
   it.each([
     [9_000, 2],
@@ -69,6 +80,7 @@ describe('the stories of jobs', () => {
         failsAt: null,
         skewMs: 0,
         retryMs: null,
+        hasPauses: false,
         lock: { ttlMs },
         faults: [{ kind: 'pause', at: { ms }, forMs: 8_000, hitsRunner: true }],
       });
@@ -100,6 +112,24 @@ describe('the stories of jobs', () => {
       invariant: 'no completed call runs again',
       file: 'idempotency/attempts/scheduled-calls.ts',
       instead: ' retentionMs: Math.max(options.retentionMs, leastMs),',
+      write: '',
+    },
+    {
+      invariant: 'no tick starts in a pause',
+      file: 'core/scheduling/tick-run.ts',
+      instead: 'if (await this.#checkPause(leases)) return true;',
+      write: '',
+    },
+    {
+      invariant: 'no tick of a pause runs after it',
+      file: 'core/scheduling/job-pauses.ts',
+      instead: ' || this.#covers(pause, plannedAt)',
+      write: '',
+    },
+    {
+      invariant: 'a skipped tick can be repeated',
+      file: 'core/scheduling/confirmation.ts',
+      instead: " || state === 'paused'",
       write: '',
     },
   ])('detect a change that breaks the rule that $invariant', async ({ invariant, ...change }) => {

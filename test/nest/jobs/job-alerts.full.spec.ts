@@ -251,6 +251,14 @@ describeWithServers(['prometheus'], 'A job', () => {
     240_000,
   );
 
+  it('that is paused fires only JobStillPaused, after a day', async () => {
+    await (await boot(report(DAILY))).jobs.pause('report');
+    await scrapeFor(23 * 60);
+    expectAlerts([]);
+    await scrapeFor(2 * 60);
+    expectAlerts(['JobStillPaused']);
+  }, 240_000);
+
   it.each([
     ['JOB_INTERVAL_LONG', () => boot(interval(6 * HOUR))],
     ['JOB_INTERVAL_LONG', () => boot(interval(7 * 24 * HOUR))],

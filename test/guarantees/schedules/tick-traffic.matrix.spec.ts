@@ -1,0 +1,69 @@
+import { Inject, type Type } from '@nestjs/common';
+import { Cron, ScheduleModule } from '@nestjs/schedule';
+import { Test } from '@nestjs/testing';
+import { DistributedLockModule, Locked, LockService } from 'nestjs-distributed-lock';
+
+import { eventually } from '../../support/eventually.js';
+import { describeWithServers, startRedis } from '../../support/servers/index.js';
+import { startProxy } from '../../support/servers/tcp-proxy.js';
+
+const SLOW_MS = 120_000;
+const currentSecond = () => Math.floor(Date.now() / 1_000);
+let runs: number[];
+
+class LockedJob {
+  @Cron('* * * * * *')
+  @Locked('sweep', { onBusy: 'skip' })
+  async sweep() {
+    runs.push(currentSecond());
+  }
+}
+
+class Poller {
+  constructor(@Inject(LockService) private readonly locks: LockService) {}
+
+  @Cron('* * * * * *')
+  async poll() {
+    await this.locks.withLock('outbox', { onBusy: 'skip', minHoldMs: 500 }, () => runs.push(currentSecond()));
+  }
+}
+
+describeWithServers(['redis'], 'A short tick on two replicas', () => {
+  it.each<[string, number, Type]>([
+    ['a locked job', 19, LockedJob],
+    ['a poller', 4, Poller],
+  ])(
+    'of %s takes at most %i requests',
+    async (_, limit, job) => {
+      runs = [];
+      const requests: number[] = [];
+      const redis = await startRedis();
+      const proxy = await startProxy(redis.port, (chunk) =>
+        requests.push(...Array.from(String(chunk).matchAll(/\*\d+\r\n\$/g), currentSecond)),
+      );
+      const boot = () =>
+        Test.createTestingModule({
+          imports: [
+            ScheduleModule.forRoot(),
+            DistributedLockModule.forRoot({ store: `redis://127.0.0.1:${proxy.port}`, namespace: 'shop' }),
+          ],
+          providers: [job],
+        }).compile();
+      const apps = [await boot(), await boot()];
+      try {
+        for (const app of apps) await app.init();
+        await eventually(() => expect(runs.length).toBeGreaterThan(8), SLOW_MS / 2);
+      } finally {
+        for (const app of apps) await app.close();
+        await proxy.stop();
+        await redis.stop();
+      }
+      // The first ticks share their seconds with the boot's search for missed ticks.
+      const counts = runs.slice(3, 8).map((second) => requests.filter((one) => one === second).length);
+      const median = counts.sort((a, b) => a - b)[2];
+      expect(median).toBeGreaterThan(1);
+      expect(median).toBeLessThanOrEqual(limit);
+    },
+    SLOW_MS,
+  );
+});
