@@ -8,6 +8,8 @@ import { createConnection } from 'mysql2/promise';
 
 import { run } from '../../../libs/distributed-lock/src/cli/run.js';
 import { describeOnDatabases } from '../../support/databases.js';
+import { locate } from '../../support/servers/binaries.mjs';
+import { describeWithServers } from '../../support/servers/index.js';
 import { Bank } from '../bank.js';
 import { drizzle } from '../libraries.js';
 import { outcomeOf } from './outcome.js';
@@ -39,13 +41,13 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the printed trigger', (_s
   const program = dialect === 'postgres' ? 'psql' : 'mariadb';
   let migrations = 0;
 
-  function throughClient(input: string): void {
+  function throughClient(input: string, file: string = program, flags: readonly string[] = []): void {
     const { hostname, port, username, pathname } = new URL(bank.url);
     const args =
       dialect === 'postgres'
         ? ['-X', '-1', '-v', 'ON_ERROR_STOP=1', bank.url]
-        : ['--no-defaults', '-h', hostname, '-P', port, '-u', username, pathname.slice(1)];
-    execFileSync(program, args, { input, stdio: 'pipe' });
+        : ['--no-defaults', ...flags, '-h', hostname, '-P', port, '-u', username, pathname.slice(1)];
+    execFileSync(file, args, { input, stdio: 'pipe' });
   }
 
   async function asOneQuery(script: string): Promise<unknown> {
@@ -68,14 +70,14 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the printed trigger', (_s
   }
 
   async function expectApplied(apply: (script: string, db: unknown) => unknown): Promise<void> {
-    const prefix = "it's; \\d $lock$ */:";
+    const prefix = `it's"; \\d $lock$ */:`;
     const { locks, db, client } = await bank.replica({ keys: [`${prefix}<id>`] });
     const { id } = await bank.account();
     const print = async (...more: string[]) =>
       (await cli('schema', dialect, '--trigger', 'account', ...more)).text;
     await apply(await print('--key', `${prefix}<id>`, '--inserts', '--columns', 'balance'), client.main);
     const mistyped = await print('--key', `${prefix}<id>`, '--columns', 'balanse');
-    await expect(async () => apply(mistyped, client.main)).rejects.toThrow();
+    await expect(async () => apply(mistyped, client.main)).rejects.toThrow(/balanse|ColumnNotFound/);
     await locks.withLock(prefix + id, () => db.transaction((tx) => client.write(tx, id, 1)));
     expect(await outcomeOf(client.write(client.main, id, 2))).toBe('rejected');
     expect(await outcomeOf(bank.account())).toBe('rejected');
@@ -89,7 +91,17 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the printed trigger', (_s
   }
 
   const withClient = spawnSync(program, ['--version']).error ? it.skip : it;
-  withClient(`runs through ${program}, where that is installed`, () => expectApplied(throughClient));
+  withClient(`runs through ${program}, where that is installed`, () =>
+    expectApplied((script) => throughClient(script)),
+  );
+  if (kind === 'mysql')
+    describeWithServers(['mysql-client'], "with MySQL's own client", () => {
+      it.each(['--comments', '--skip-comments', '--binary-mode'])('runs with %s', (flag) =>
+        expectApplied((script) =>
+          throughClient(script, join(locate('mysql-client')!.folder, 'mysql'), [flag]),
+        ),
+      );
+    });
   if (dialect === 'postgres')
     it("runs through Prisma's driver adapter, which splits at each semicolon", async () => {
       const { PrismaPg } = await import('@prisma/adapter-pg');

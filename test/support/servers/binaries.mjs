@@ -6,7 +6,7 @@ import { cacheFolder } from './cache-folder.mjs';
 /**
  * Chromium is no server, and is found and fetched like one.
  *
- * @typedef {'redis' | 'valkey' | 'netty' | 'postgres' | 'mariadb' | 'mysql' | 'mongodb' | 'etcd' | 'zookeeper' | 'consul' | 'rabbitmq' | 'chromium' | 'prometheus' | 'pgbouncer' | 'nats' | 'kcat'} ServerKind
+ * @typedef {'redis' | 'valkey' | 'netty' | 'postgres' | 'mariadb' | 'mysql' | 'mysql-client' | 'mongodb' | 'etcd' | 'zookeeper' | 'consul' | 'rabbitmq' | 'chromium' | 'prometheus' | 'pgbouncer' | 'nats' | 'kcat'} ServerKind
  */
 
 /**
@@ -28,6 +28,7 @@ export const SERVER_KINDS = [
   'postgres',
   'mariadb',
   'mysql',
+  'mysql-client',
   'mongodb',
   'etcd',
   'zookeeper',
@@ -111,9 +112,17 @@ const SERVERS = {
     imposter: 'mariadbd',
     advice: 'no mysqld of MySQL was found: install MySQL 8.0 or later (Debian unstable: mysql-server-core)',
   },
+  'mysql-client': {
+    programs: ['mysql'],
+    packages: ['mysql-client=9.7.1'],
+    fromCondaForge: true,
+    imposter: 'mariadb',
+    advice:
+      'no client of MySQL was found: install it, or install micromamba, with which npm run test:matrix fetches it from conda-forge',
+  },
   mongodb: {
     programs: ['mongod'],
-    packages: ['mongodb'],
+    packages: ['mongodb=8.3.7'],
     fromCondaForge: true,
     advice:
       'no mongod was found: install MongoDB, or install micromamba, with which npm run test:full fetches it from conda-forge',
