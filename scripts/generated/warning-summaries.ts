@@ -131,6 +131,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   STALE_WRITE_PASSED: 'Observing mode let a stale write pass',
   TRANSACTION_UNPROTECTED: 'A call ended inside `@Transactional()`, which lacks its setup for this library',
   TRANSACTION_UNTRACKED: 'A call began inside a transaction whose COMMIT the library cannot see',
+  TRIGGER_WITHOUT_FENCED_BY: 'A table has the write trigger, but no `@FencedBy`',
   TYPEORM_HOOK_MISSING: 'This version of TypeORM does not call a hook of the guard',
   VIEW_UNCHECKED: 'The guard cannot verify that a view would reject a stale write',
   WRITE_IN_OUTER_TRANSACTION:
@@ -138,7 +139,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   WRITE_IN_WRONG_TRANSACTION:
     'A write to a fenced entity ran in a transaction that its lock does not protect',
   WRITE_UNGUARDABLE: 'A write to a fenced entity, such as raw SQL, could not be checked',
-  WRITE_WITHOUT_LOCK: 'A write to a fenced entity did not hold its lock',
+  WRITE_WITHOUT_LOCK: 'A write to a fenced entity or document did not hold its lock',
   WRITE_WITHOUT_TX: 'A write during a fenced transaction did not use its `tx`, so it is not fenced',
 
   // Scheduled jobs and leaders

@@ -185,7 +185,10 @@ describeWithServers(['redis', 'postgres'], 'The command line, with locks on Redi
           expect.stringMatching(/does not write locks to disk .* Set appendonly yes/),
           expect.stringMatching(/has no table lock_fence .* createLockTables/),
         ],
-        notes: [expect.stringMatching(/has a connection limit of \d+/)],
+        notes: [
+          expect.stringMatching(/has a connection limit of \d+/),
+          expect.stringContaining('no table with the write trigger'),
+        ],
       });
       await empty.stop();
     },

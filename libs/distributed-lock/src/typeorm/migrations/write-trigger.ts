@@ -28,7 +28,7 @@ import { runStatements, tableOf } from './token-column.js';
  * or drop the trigger. docs/fencing/write-trigger.md says what the trigger of each database cannot see.
  *
  * @example
- * await installWriteTrigger(runner, 'invoice');
+ * await installWriteTrigger(runner, 'invoice', { key: 'invoice:<id>' });
  *
  * @param table e.g. `invoice` or `billing.invoice`
  * @throws {LockConfigInvalidError} the database is not supported, or a name or an option is not usable

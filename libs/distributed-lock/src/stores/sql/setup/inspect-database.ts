@@ -17,6 +17,7 @@ import {
 import { DEFAULT_IDEMPOTENCY_TABLE, journalTableOf } from '../idempotency-table/index.js';
 import { PROCESS_TABLE } from '../lease-table/index.js';
 import { connectionBudget } from './connection-budget.js';
+import { triggerNote } from './trigger-note.js';
 
 const QUERY_TIMEOUT_MS = 5_000;
 
@@ -94,6 +95,7 @@ async function inspect(
   const notes = note ? [`${address} ${note}`] : [];
   const budget = connections && (await connectionBudget(session, database, keeps, connections));
   if (budget) (budget.isExceeded ? findings : notes).push(`${address} ${budget.text}`);
+  if (connections?.hasFence) notes.push(`${address} ${await triggerNote(session, dialect)}`);
   return { address, findings, clockAheadMs, ...(notes.length > 0 && { notes }) };
 }
 

@@ -172,7 +172,7 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
   async proveAtBoot(): Promise<void> {
     const { dataSource, entities } = this.options;
     const [entity] = entities;
-    if (!entity) return;
+    if (!entity) return this.#selfTest.passed();
     const { synchronize } = dataSource.options;
     // Ignore a failure: the table may already exist, and the self-test below reports a missing one.
     if (synchronize) await createOnce(this.database, fenceTableSql(this.database)).catch(() => undefined);

@@ -22,6 +22,7 @@ import type { IdleLimits } from '../transactions/idle-transactions.js';
 import type { Transaction, Transactions } from '../transactions/transactions.js';
 import { missingHooks } from './hook-test.js';
 import { unmetRequirements } from './table-requirements.js';
+import { warnOfUnfencedTriggers } from './unfenced-triggers.js';
 
 interface SelfTestOptions {
   readonly dataSource: DataSource;
@@ -65,6 +66,7 @@ export class SelfTest {
 
   async #run(): Promise<void> {
     const { dataSource, dialect, entities, idleLimits, transactions } = this.options;
+    await warnOfUnfencedTriggers(dataSource, dialect, entities);
     if (entities.length === 0) return;
     const unmet = await unmetRequirements(dataSource, dialect, entities);
     for (const { problem, isFatal } of unmet) if (isFatal) reject(problem);
