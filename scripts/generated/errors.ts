@@ -47,7 +47,7 @@ const ADVICE: Readonly<Record<Code, string>> = {
     "the database's clock. Check the sender and the clocks.",
   UNFENCED_WRITE:
     'A write of a fenced row was rejected: it had no lock, followed a stale read, or was raw SQL. [Lock, then read ' +
-    'and write through TypeORM](../fencing/typeorm.md#which-writes-are-guarded).',
+    'and write through TypeORM](../fencing/typeorm.md#which-writes-are-guarded), or with [the session](../fencing/mongoose.md#the-plugin).',
   LOCK_INSIDE_TRANSACTION:
     'A transaction began before the lock. Either it is [untracked](../fencing/transactions.md#untracked-transactions), or its ' +
     'snapshot may have old data. Take the lock before you begin the transaction. For an old snapshot, you can ' +

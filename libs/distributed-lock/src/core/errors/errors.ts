@@ -307,7 +307,8 @@ export class FencedOutError extends LockError {
 }
 
 /**
- * An entity with `@FencedBy` was written without its lock, or in a way that cannot be guarded. The write was not sent.
+ * An entity with `@FencedBy`, or a document with `fencedBy()`, was written without its lock, or in a way that cannot be
+ * guarded. The write was not sent.
  *
  * @example
  * await invoices.save(invoice); // throws it, because no lock is held
