@@ -1,4 +1,4 @@
-// Makes the table in docs/reference/errors.md. Codes, statuses and outcomes come from the exported error classes.
+// Makes the table in docs/reference/errors.md. Codes, names, statuses and outcomes come from the exported error classes.
 import * as library from '../../libs/distributed-lock/src/index.js';
 
 type Code = Exclude<library.LockErrorCode, 'SELF_DEADLOCK' | 'IDEMPOTENCY_REENTRANT'>;
@@ -71,9 +71,11 @@ export function errorRows(): string[][] {
     )
     .map((Class) => new Class('', {}));
   const rows = Object.entries(ADVICE).map(([code, advice]) => {
-    const error = errors.find((one) => one.code === code);
+    const sameCode = errors.filter((one) => one.code === code);
+    // A subclass inherits the code. The table names the class that catches all of them.
+    const error = sameCode.find((one) => sameCode.every((other) => other instanceof one.constructor));
     if (!error) throw new Error(`No exported class has the code ${code}.`);
-    return [`\`${code}\``, String(error.statusCode), `\`${error.outcome}\``, advice];
+    return [`\`${code}\``, `\`${error.name}\``, String(error.statusCode), `\`${error.outcome}\``, advice];
   });
-  return [['Code', 'Status', 'Usual outcome', 'Meaning'], ...rows];
+  return [['Code', 'Class', 'Status', 'Usual outcome', 'Meaning'], ...rows];
 }

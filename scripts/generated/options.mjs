@@ -85,8 +85,7 @@ const SHOWN_WHOLE = [
   'idleLimitMs',
   'findLegacyRecords',
   'name',
-  'onUnavailable',
-  'preparedStatements',
+
   'required',
   'transactional',
 ];
@@ -200,12 +199,15 @@ function optionsOf(checker, symbol, name) {
 const partsOf = (docstring) =>
   docstring.split(/\n\s*\n|\n(?=\s*- )/).map((part) => part.trim().replace(/\s+/g, ' '));
 
-/** @param {string[]} parts @returns {string[]} the first paragraph, the list of values, and the default */
+/** @param {string} part @returns {boolean} whether it is a list item that describes one value of the option */
+const isValue = (part) => /^- (?:`(?:'|true|false)|A function|Unset)/.test(part);
+
+/** @param {string[]} parts @returns {string[]} the first paragraph, the list of values with its introduction, and the default */
 function summaryOf([first = '', ...details]) {
-  const kept = details.flatMap((part) => {
-    const isValue = /^- (?:`(?:'|true|false)|A function|Unset)/.test(part);
+  const kept = details.flatMap((part, i) => {
+    const introducesValues = part.endsWith(':') && isValue(details[i + 1] ?? '');
     const continuesFirst = first.endsWith(':') && part.startsWith('- ');
-    if (isValue || continuesFirst) return [part];
+    if (isValue(part) || introducesValues || continuesFirst) return [part];
     // The sentences after a default may limit it, so they stay.
     return /(?<=^|^- |\. )(?:Default|By default|The default is)\b.*/.exec(part)?.[0] ?? [];
   });

@@ -94,10 +94,10 @@ export interface DatabaseTransactionOptions {
   readonly independent?: boolean;
   /**
    * By default (`true`), `transaction()` throws unless the call holds a lock that matches `keys`. Set `false` if the
-   * transaction must begin before its locks, and also set `isolation: 'READ COMMITTED'`.
+   * transaction must begin before its locks, and also set `isolation: 'READ COMMITTED'`. Then pass `tx` as an argument
+   * to each locked or idempotent method that you call inside.
    *
-   * - Pass `tx` as an argument to each locked or idempotent method that you call inside. Its lock then stays held, and
-   *   its idempotency record stays in progress, until the transaction ends.
+   * - That method's lock stays held, and its idempotency record stays in progress, until the transaction ends.
    * - A lock that is already held when the transaction begins also stays held until the transaction ends.
    */
   readonly requireLock?: boolean;

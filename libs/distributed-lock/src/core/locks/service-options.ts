@@ -64,12 +64,11 @@ export interface WithLockOptions extends LockOptions {
    */
   readonly lease?: Lease | undefined;
   /**
-   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses.
+   * The `EntityManager` or `QueryRunner` of the open transaction that the work uses. Pass it in each such call, so that
+   * a second call for the same key reuses the lock.
    *
-   * If you take a lock inside a transaction, and the work uses that transaction, the lock stays held until COMMIT or
-   * ROLLBACK. Pass this option in each such call, so that a second call for the same key reuses the lock. Without it,
-   * the second call may wait for its own transaction, and fail with `LOCK_TIMEOUT`. With `@Locked`, pass the manager as
-   * an argument of the method instead.
+   * The lock stays held until COMMIT or ROLLBACK. Without this option, the second call may wait for its own transaction,
+   * and fail with `LOCK_TIMEOUT`. With `@Locked`, pass the manager as an argument of the method instead.
    */
   readonly transaction?: object | undefined;
 }

@@ -26,7 +26,7 @@ export interface IdempotentRoutesOptions {
   readonly header?: string;
   /**
    * With `'run'`, a request runs unprotected if the record store is unavailable before its start. Retries and duplicates
-   * then run again. A changed password or a full Redis counts as an outage. Default `'throw'`.
+   * then run again. Default `'throw'`.
    *
    * A `@Locked` route still fails if its lock store is unavailable, and the boot still needs the store.
    */

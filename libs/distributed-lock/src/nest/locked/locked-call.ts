@@ -57,7 +57,9 @@ export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOp
   /**
    * What the method returns, so that the lock lasts until a stream has ended. Usually this is detected.
    *
-   * Without detection, the call fails, and its error names this option. Set it in two cases:
+   * Without detection, the call fails, and its error names this option.
+   *
+   * Set it in two cases:
    *
    * - `'observable'`: the method returns an Observable, but does not declare that return type, or imports `Observable`
    *   with `import type`.

@@ -216,11 +216,11 @@ export interface IdempotencyModuleOptions {
    */
   readonly defaults?: IdempotencyDefaults;
   /**
-   * Encrypts stored results with your functions `{ encrypt, decrypt }`.
+   * Encrypts stored results with your functions `{ encrypt, decrypt }`. Each gets `(text, recordId)`, and returns a
+   * string or a promise of one.
    *
-   * Each gets `(text, recordId)`, and returns a string or a promise of one. `encrypt` must return text without NUL
-   * characters, such as base64. Use `recordId` as additional authenticated data, as the example in
-   * docs/idempotency/methods.md does.
+   * `encrypt` must return text without NUL characters, such as base64. Use `recordId` as additional authenticated data,
+   * as the example in docs/idempotency/methods.md does.
    */
   readonly encryption?: ResultEncryption;
   /**
@@ -233,9 +233,10 @@ export interface IdempotencyModuleOptions {
   readonly caller?: CallerFunction | 'anybody';
   /**
    * Restores the tenant of a recovered call. `@Idempotent({ recover: true })` needs it in an application with tenants.
+   * Call `run` as this tenant, and return its result. With an `AsyncLocalStorage`:
+   * `(tenant, run) => storage.run(tenant, run)`.
    *
-   * Call `run` in a context where `forRoot({ tenant })` returns this tenant, and return the result of `run`. With an
-   * `AsyncLocalStorage`: `(tenant, run) => storage.run(tenant, run)`.
+   * Inside `run`, `forRoot({ tenant })` must return this tenant.
    */
   readonly enterTenant?: (tenant: string, run: () => unknown) => unknown;
   /**
