@@ -43,8 +43,6 @@ export interface FailedAttempt {
 
 /** The minimum timeout of an acquire attempt. It applies when almost nothing is left of `waitMs`. */
 const MIN_ATTEMPT_TIMEOUT_MS = 250;
-/** The timeout of the only attempt when `waitMs` is 0. */
-const SINGLE_ATTEMPT_TIMEOUT_MS = 1_000;
 /**
  * The longest timeout of one attempt. By then a new attempt, perhaps on a new connection, is more likely to succeed.
  */
@@ -85,7 +83,7 @@ export class AcquirePolicy {
   get attemptTimeoutMs(): number {
     const { waitMs, ttlMs } = this.request.timing;
     const budgetMs =
-      waitMs === 0 ? SINGLE_ATTEMPT_TIMEOUT_MS : Math.max(this.remainingMs, MIN_ATTEMPT_TIMEOUT_MS);
+      waitMs === 0 ? MAX_ATTEMPT_TIMEOUT_MS : Math.max(this.remainingMs, MIN_ATTEMPT_TIMEOUT_MS);
     return Math.min(budgetMs * this.commandsPerAttempt, ttlMs / 2, MAX_ATTEMPT_TIMEOUT_MS);
   }
 

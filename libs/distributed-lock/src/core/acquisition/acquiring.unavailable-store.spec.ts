@@ -55,8 +55,8 @@ describe('a store that is unavailable', () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = noResponse;
     const call = outcomeOf(locks.tryAcquire(KEY));
-    await clock.advance(1_000);
-    expect(await call).toMatchObject({ code: 'STORE_UNAVAILABLE' });
+    await clock.advance(2_000);
+    expect(await call).toMatchObject({ code: 'STORE_UNAVAILABLE', waitedMs: 2_000 });
   });
 
   it('and recovers within waitMs only delays the call', async () => {
@@ -104,4 +104,23 @@ describe('a store that is unavailable', () => {
     expect(work).not.toHaveBeenCalled();
     expect(store.releases[0]).toMatchObject({ ownerId: store.acquires[0]?.ownerId });
   });
+});
+
+describe('a store that responds 1.5 seconds late', () => {
+  it.each([{}, { waitMs: 0 }, { onBusy: 'skip' }, { onBusy: 'skip', minHoldMs: 2_000 }] as const)(
+    'grants the lock to a call with %j',
+    async (options) => {
+      const { clock, store, locks } = lockBench();
+      const tryAcquire = store.tryAcquire.bind(store);
+      store.tryAcquire = async (...args) => {
+        await new Promise<void>((resolve) => clock.schedule(1_500, resolve));
+        return tryAcquire(...args);
+      };
+      const work = jest.fn();
+      const call = outcomeOf(locks.withLock(KEY, { ttlMs: 30_000, ...options }, work));
+      await clock.advance(1_500);
+      await call;
+      expect(work).toHaveBeenCalledTimes(1);
+    },
+  );
 });
