@@ -285,7 +285,8 @@ export class ChainWarnings {
   }
 
   #ownChain(request: HoldOptions, advice: string): string {
-    this.#once(request, `${request.template}\n${advice}`, { type: 'own-chain-wait', advice });
+    if (request.timing.waitMs > 0)
+      this.#once(request, `${request.template}\n${advice}`, { type: 'own-chain-wait', advice });
     return advice;
   }
 

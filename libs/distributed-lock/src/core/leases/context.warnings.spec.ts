@@ -99,6 +99,21 @@ describe('a call that waits for its own chain', () => {
     expect(bench.locks.busy).toBe(false);
   });
 
+  it('causes no warning if it does not wait, and keeps the advice in its error', async () => {
+    const bench = lockBench();
+    const { locks } = bench;
+    const calls = locks.withLock(KEY, () =>
+      Promise.all([
+        locks.withLock(KEY, { onBusy: 'skip' }, () => 'ran'),
+        locks.tryAcquire(KEY),
+        locks.withLock(KEY, { waitMs: 0 }, () => 'ran').catch(String),
+      ]),
+    );
+    await bench.clock.advance(1);
+    expect(await calls).toEqual([undefined, null, expect.stringContaining('Pass the lease on')]);
+    expect(warnings(bench)).toEqual([]);
+  });
+
   it('gets the lock like any other call when the enclosing hold ends first', async () => {
     const { store, locks } = lockBench();
     let inner!: Promise<string>;
@@ -164,7 +179,7 @@ describe('a call that waits for its own chain', () => {
     const nested = (key: string): Promise<unknown> =>
       bench.locks.withLock(key, (lease) =>
         Promise.all([
-          outcomeOf(bench.locks.withLock(key, { waitMs: 0 }, () => undefined)),
+          outcomeOf(bench.locks.withLock(key, { waitMs: 1 }, () => undefined)),
           bench.locks.withLock(key, { lease }, () => undefined),
         ]),
       );
