@@ -1,7 +1,25 @@
-import { type ArgumentsHost, Catch, Controller, HttpException, Post, UseFilters } from '@nestjs/common';
+import {
+  type ArgumentsHost,
+  type CallHandler,
+  Catch,
+  Controller,
+  HttpException,
+  type INestApplication,
+  Post,
+  Scope,
+  UseFilters,
+  UseInterceptors,
+} from '@nestjs/common';
 import { APP_FILTER, BaseExceptionFilter } from '@nestjs/core';
-import { Idempotent, Locked, LockExceptionFilter } from 'nestjs-distributed-lock';
+import {
+  Idempotent,
+  Locked,
+  LockExceptionFilter,
+  LockInterceptor,
+  LockTimeoutError,
+} from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
+import { catchError, of, tap } from 'rxjs';
 
 import type { HttpApp } from '../idempotent/http-adapters.js';
 import { Applications, OF_ANN } from './applications.js';
@@ -37,6 +55,27 @@ class FilteredShop extends Shop {}
 @Controller()
 @UseFilters(LockExceptionFilter)
 class ProblemShop extends Shop {}
+
+@Controller({ scope: Scope.REQUEST })
+class ScopedShop extends Shop {}
+
+@Controller()
+@UseInterceptors(LockInterceptor.for(() => 'outer', { waitMs: 0 }))
+class EnclosedShop extends Shop {}
+
+/** Records errors as an audit log does. */
+class Audit {
+  readonly #errors: unknown[] = [];
+  readonly configure = (nest: INestApplication) => void nest.useGlobalInterceptors(this);
+
+  get statuses() {
+    return this.#errors.map((error) => (error instanceof HttpException ? error.getStatus() : 'fault'));
+  }
+
+  intercept(_context: unknown, next: CallHandler) {
+    return next.handle().pipe(tap({ error: (error) => this.#errors.push(error) }));
+  }
+}
 
 async function failuresOf(app: HttpApp) {
   await app.send('/once', OF_ANN);
@@ -82,6 +121,40 @@ describe.each(['Express', 'Fastify'] as const)('httpExceptions, on %s', (adapter
       [423, true, 'LOCK_TIMEOUT'],
     ]);
     expect(JSON.stringify(failures)).not.toContain('secret-key');
+  });
+
+  it.each([Shop, ScopedShop])('shows the status of a 4xx error to the interceptors of %p', async (shop) => {
+    const [audit, otherAudit] = [new Audit(), new Audit()];
+    const failures = await failuresOf(await apps.start([shop], { options, configure: audit.configure }));
+    expect(audit.statuses).toEqual([400, 422, 'fault', 'fault', 423]);
+
+    const withoutOption = await apps.start([shop], { configure: otherAudit.configure });
+    expect(await failuresOf(withoutOption)).toEqual(failures);
+    expect(otherAudit.statuses).toEqual(Array(5).fill('fault'));
+  });
+
+  it.each([
+    { busy: 'outer', seen: 423, status: 423, outcome: 'not-started' },
+    { busy: 'secret-key', seen: 'fault', status: 503, outcome: 'unknown' },
+  ])('reports $outcome through a LockInterceptor if $busy is busy', async ({ busy, seen, ...problem }) => {
+    const audit = new Audit();
+    const app = await apps.start([EnclosedShop], { options, configure: audit.configure });
+    await LockTesting.holdElsewhere(busy);
+    expect(JSON.parse((await app.send('/locked')).text)).toMatchObject(problem);
+    expect(audit.statuses).toEqual([seen]);
+  });
+
+  it('lets an interceptor recover from an error of our class, and then sends no Retry-After', async () => {
+    const intercept = (_context: unknown, next: CallHandler) =>
+      next.handle().pipe(catchError((error) => of(error instanceof LockTimeoutError && error.key)));
+    const app = await apps.start([Shop], {
+      options,
+      configure: (nest) => nest.useGlobalInterceptors({ intercept }),
+    });
+    await LockTesting.holdElsewhere('secret-key');
+    const response = await app.send('/locked');
+    expect(response).toMatchObject({ status: 201, text: 'secret-key' });
+    expect(response.headers).not.toHaveProperty('retry-after');
   });
 
   it('keeps the default body where no filter of the application sends one, and in other applications', async () => {

@@ -152,6 +152,8 @@ export interface StaticLockOptions {
    * `HttpException` with our status and `code`, and `Retry-After` is already set. In `forRootAsync()`, it goes beside
    * `useFactory`. Default false.
    *
+   * Your interceptors get the 4xx errors in the same form, and server faults as plain errors.
+   *
    * An error tracker that ignores every `HttpException` then misses an outage of the store, which is still logged. If
    * none of your filters catches the exception, the response is the same as without this option. It overrides
    * `convertErrors`.

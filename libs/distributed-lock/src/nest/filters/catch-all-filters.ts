@@ -3,21 +3,29 @@
 //
 // The error is converted after Nest has chosen the filter. So the choice, the interceptors and the idempotency record
 // see the original. With `httpExceptions: true`, all our errors are converted, and before Nest chooses the filter.
+// Interceptors then get them converted too, except server faults.
 
 import {
   HttpException,
   Inject,
   type ArgumentsHost,
   type HttpServer,
+  type NestInterceptor,
   type OnModuleInit,
 } from '@nestjs/common';
-import { BaseExceptionFilter, HttpAdapterHost } from '@nestjs/core';
+import { BaseExceptionFilter, HttpAdapterHost, ModulesContainer } from '@nestjs/core';
+import { catchError } from 'rxjs/operators';
 
 import { isLockError, type LockError } from '../../core/index.js';
 import { logFault } from '../errors/error-log.js';
 import { isServerFault, LockHttpException, toHttpException } from '../errors/lock-problem.js';
 import { redacted, unredacted } from '../errors/redacted-error.js';
-import { beforeHttpFilters, wrapBaseFilter, wrapHttpFilters } from '../framework/nest-patches.js';
+import {
+  beforeHttpFilters,
+  wrapBaseFilter,
+  wrapHttpFilters,
+  wrapInterceptors,
+} from '../framework/nest-patches.js';
 import { transportOf } from '../transports/select-transport.js';
 
 /**
@@ -42,12 +50,19 @@ export class UnconvertedErrors implements OnModuleInit {
   }
 }
 
-/** Marks the HTTP adapter of an application with `httpExceptions: true`, and the exceptions for its filters. */
+/** Marks the modules and HTTP adapter of an application with `httpExceptions: true`, and the exceptions for its filters. */
 const FOR_APPLICATION = Symbol.for('nestjs-distributed-lock/http-exceptions');
 
 /** Implements `httpExceptions: true`, for one application, as {@link UnconvertedErrors} does for its option. */
 export class HttpExceptions implements OnModuleInit {
-  constructor(@Inject(HttpAdapterHost) private readonly adapterHost: HttpAdapterHost) {}
+  constructor(
+    @Inject(HttpAdapterHost) private readonly adapterHost: HttpAdapterHost,
+    @Inject(ModulesContainer) modules: ModulesContainer,
+  ) {
+    // Nest collects the interceptors of its routes before any hook runs.
+    hide(modules, FOR_APPLICATION, true);
+    wrapInterceptors(withConvertedErrors);
+  }
 
   onModuleInit(): void {
     hide(Object(this.adapterHost.httpAdapter) as object, FOR_APPLICATION, true);
@@ -61,6 +76,35 @@ function forApplication(error: unknown, host: ArgumentsHost, adapter: object | u
   const exception = asHttpException(error, host);
   hide(exception, FOR_APPLICATION, true);
   return exception;
+}
+
+/** Each interceptor is wrapped, because an inner one, such as `LockInterceptor`, can throw our errors too. */
+function withConvertedErrors(interceptor: NestInterceptor, modules: ModulesContainer): NestInterceptor {
+  if (!isForApplication(modules)) return interceptor;
+  const intercept: NestInterceptor['intercept'] = (context, next) => {
+    if (context.getType() !== 'http') return interceptor.intercept(context, next);
+    return interceptor.intercept(context, {
+      handle: () => next.handle().pipe(catchError(throwForInterceptor)),
+    });
+  };
+  return Object.create(interceptor, {
+    intercept: { value: intercept, writable: true, configurable: true },
+  }) as NestInterceptor;
+}
+
+/**
+ * It logs nothing and sets no header, because the interceptor may recover. A server fault stays a plain error, because
+ * an interceptor that reports errors may ignore every `HttpException`.
+ */
+function throwForInterceptor(error: unknown): never {
+  if (!isLockError(error)) throw error;
+  const original = unredacted(error);
+  if (isServerFault(original)) throw original;
+  // A lock that the interceptor holds corrects the outcome. The response is made from the original.
+  throw Object.defineProperty(asHttpException(original), 'outcome', {
+    get: () => original.outcome,
+    set: (outcome: unknown) => Object.assign(original, { outcome }),
+  });
 }
 
 /** True for an exception that `httpExceptions: true` has converted and logged. */
@@ -108,9 +152,10 @@ export function errorForFilter(
   return asHttpException(error, host);
 }
 
-function asHttpException(error: LockError, host: ArgumentsHost): HttpException {
+/** @param host if given, its response gets the `Retry-After` header */
+function asHttpException(error: LockError, host?: ArgumentsHost): HttpException {
   const { problem, headers } = toHttpException(error) as LockHttpException;
-  const response = host.switchToHttp().getResponse<HttpResponse | undefined>();
+  const response = host?.switchToHttp().getResponse<HttpResponse | undefined>();
   const retryAfter = headers['Retry-After'];
   if (retryAfter && !response?.headersSent && !response?.sent) response?.header?.('Retry-After', retryAfter);
   // Filters written for Nest's exceptions read `statusCode` and `message`.

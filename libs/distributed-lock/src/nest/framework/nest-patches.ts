@@ -1,11 +1,12 @@
 // Wraps methods of Nest's container, injector and exception handling where Nest has no hook, each once per process.
 // Versions 10 to 12 have all of them. The callers, injection/ and catch-all-filters.ts, decide what the wrappers do.
 
-import type { ArgumentsHost, HttpServer, InjectionToken, Provider } from '@nestjs/common';
+import type { ArgumentsHost, HttpServer, InjectionToken, NestInterceptor, Provider } from '@nestjs/common';
 import { BaseExceptionFilter, NestContainer, type ModulesContainer } from '@nestjs/core';
 import { ExceptionsHandler } from '@nestjs/core/exceptions/exceptions-handler.js';
 import { Injector } from '@nestjs/core/injector/injector.js';
 import { InstanceWrapper } from '@nestjs/core/injector/instance-wrapper.js';
+import { InterceptorsContextCreator } from '@nestjs/core/interceptors/interceptors-context-creator.js';
 
 /** Marks a wrapped method. Two copies of this package share it. */
 const PATCHED = Symbol.for('nestjs-distributed-lock/patched');
@@ -110,6 +111,21 @@ export function beforeHttpFilters(
       function (this: ExceptionsHandler, error, host): void {
         const adapter = Reflect.get(this, 'applicationRef') as HttpServer | undefined;
         return next.call(this, convert(error, host, adapter) as Error, host);
+      },
+  );
+}
+
+/** `wrap` may replace each interceptor of a handler. `modules` are those of the handler's application. */
+export function wrapInterceptors(
+  wrap: (interceptor: NestInterceptor, modules: ModulesContainer) => NestInterceptor,
+): void {
+  patch(
+    InterceptorsContextCreator.prototype,
+    'create',
+    (create) =>
+      function (this: InterceptorsContextCreator, ...args) {
+        const modules = (Reflect.get(this, 'container') as NestContainer).getModules();
+        return create.apply(this, args).map((interceptor) => wrap(interceptor, modules));
       },
   );
 }
