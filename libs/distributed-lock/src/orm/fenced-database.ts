@@ -15,6 +15,7 @@ import {
   runOutside,
   sanitizedError,
   valueRule,
+  keepingCallers,
 } from '../core/index.js';
 import {
   flushedAfter,
@@ -239,7 +240,7 @@ export class FencedDatabase<Tx> {
     const outer = independent ? undefined : this.#transactions.nesting.toJoin(held.owners, isolation);
     if (outer) return outer.scope.run(() => flushedAfter(outer.tx, work(outer.tx)));
     const request = { ...held, isolation, isOuter: !requireLock, opened: this.open() };
-    return this.#transactions.run(request, ({ tx }) => work(tx));
+    return keepingCallers(work, (traced) => this.#transactions.run(request, ({ tx }) => traced(tx)));
   }
 
   /**
@@ -309,10 +310,12 @@ export class FencedDatabase<Tx> {
     // which may be released at any time, for example when this call is an event listener and the emitter returns.
     const { owners } = ownersInContext(this.#fence);
     await this.open();
-    return this.#transactions.run(
-      { owners, outer: owners, isolation, idleLimitMs, hasRecord: true },
-      ({ tx, session, scope }) =>
-        work({ manager: tx, session, oneSnapshot: scope.oneSnapshot, progress: scope }),
+    return keepingCallers(work, (traced) =>
+      this.#transactions.run(
+        { owners, outer: owners, isolation, idleLimitMs, hasRecord: true },
+        ({ tx, session, scope }) =>
+          traced({ manager: tx, session, oneSnapshot: scope.oneSnapshot, progress: scope }),
+      ),
     );
   };
 

@@ -15,6 +15,8 @@ import {
 import { isCommitRejection, isServerRejection, type SessionEndedError } from './errors.js';
 import { TransactionEnd } from './transaction-end.js';
 
+const ABANDONED = Symbol('abandoned');
+
 export type TransactionState = 'beginning' | 'open' | 'committing' | 'rolling-back' | TransactionOutcome;
 
 /**
@@ -203,12 +205,13 @@ export class Transaction {
    * @throws {SessionEndedError}
    */
   async unlessSessionEnds<T>(work: Promise<T>): Promise<T> {
-    const result = await new Promise<{ readonly value: T } | undefined>((resolve, reject) => {
-      if (this.#isAbandoned) setImmediate(() => resolve(undefined));
-      else (this.#onAbandon ??= []).push(() => resolve(undefined));
-      work.then((value) => resolve({ value }), reject);
+    const result = await new Promise<T | typeof ABANDONED>((resolve, reject) => {
+      if (this.#isAbandoned) setImmediate(() => resolve(ABANDONED));
+      else (this.#onAbandon ??= []).push(() => resolve(ABANDONED));
+      // A stack trace continues only through `resolve` itself: see core/runtime/stack-traces.ts.
+      work.then(resolve, reject);
     });
-    if (result && !this.#hasTerminatedCall) return result.value;
+    if (result !== ABANDONED && !this.#hasTerminatedCall) return result;
     throw markOutcomeUnknown(this.sessionError as SessionEndedError);
   }
 

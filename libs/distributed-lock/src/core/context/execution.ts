@@ -4,6 +4,7 @@
 import type { Clock } from '../runtime/clock.js';
 import type { LeaseLostError } from '../errors/errors.js';
 import { nextTurn } from '../runtime/platform.js';
+import { continueTrace } from '../runtime/stack-traces.js';
 import { promiseOf } from '../runtime/wait.js';
 import { contextChain } from './async-context.js';
 import { Job } from './job.js';
@@ -166,7 +167,7 @@ export class Execution {
           unsubscribe();
           settle(value);
         };
-      work.then(settleWith(resolve), settleWith(reject));
+      continueTrace(work.then(settleWith(resolve), settleWith(reject)), resolve);
     });
   }
 

@@ -1,6 +1,6 @@
 // What one run of the method has done so far. It is never stored. A retry decorator can cause several runs in one attempt.
 
-import { nextTurn, type Clock } from '../../core/index.js';
+import { nextTurn, type Clock, observed } from '../../core/index.js';
 import type { Operation } from '../journal/saved-call.js';
 import type { FailedRun } from './endings.js';
 import { PlainWrites } from './plain-writes.js';
@@ -103,14 +103,12 @@ export class Run {
       this.failures.delete(name);
       this.runningTransactions.add(name);
     }
-    const result = this.plainWrites.startOperation(begin);
-    this.pending.add(result);
-    this.#changed();
     const end = (): void => {
       this.pending.delete(result);
       if (kind === 'transaction') this.runningTransactions.delete(name);
     };
-    result.then(
+    const result = observed(
+      this.plainWrites.startOperation(begin),
       () => {
         end();
         if (kind === 'step' && this.refusal?.step === name) this.refusal = undefined;
@@ -125,6 +123,8 @@ export class Run {
         this.#changed();
       },
     );
+    this.pending.add(result);
+    this.#changed();
     return result;
   }
 

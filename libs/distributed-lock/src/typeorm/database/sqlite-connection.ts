@@ -5,7 +5,7 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 
 import type { DataSource } from 'typeorm';
 
-import { TransientSet } from '../../core/index.js';
+import { TransientSet, whenSettled } from '../../core/index.js';
 import { type ClassifiedSql, driverCode, isTransient, retryTransient } from '../../sql/index.js';
 import { settleStatements, type SqliteHandle } from '../../sql/drivers/index.js';
 
@@ -71,9 +71,7 @@ export class SqliteConnection {
       return Promise.allSettled(this.#inFlight).then(statement);
     const response = statement();
     this.#inFlight.add(response);
-    const onSettled = (): unknown => this.#inFlight.delete(response);
-    response.then(onSettled, onSettled);
-    return response;
+    return whenSettled(response, () => this.#inFlight.delete(response));
   }
 }
 

@@ -4,7 +4,7 @@
 import { channel } from 'node:diagnostics_channel';
 import type { ServerResponse } from 'node:http';
 
-import { currentJob, currentRequest, type Lease } from '../../../core/index.js';
+import { currentJob, currentRequest, type Lease, whenSettled } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { CallSite } from '../../../transaction/index.js';
 import { ContextSlot } from '../hooks/context-slot.js';
@@ -177,10 +177,7 @@ export function trackQuery<T>(entity: string, query: () => Promise<T>): Promise<
     contexts.enterWith({ http, queries });
   }
   const context: ReadContext = { http, queries, site: new CallSite({ operation: 'read', entity }) };
-  const result = contexts.run(context, query);
-  const end = (): void => (context.site = undefined);
-  result.then(end, end);
-  return result;
+  return whenSettled(contexts.run(context, query), () => (context.site = undefined));
 }
 
 /**

@@ -12,7 +12,7 @@ import type {
   ObjectLiteral,
 } from 'typeorm';
 
-import { contextLeases, type Lease } from '../../../core/index.js';
+import { contextLeases, type Lease, whenSettled } from '../../../core/index.js';
 import type { Dialect } from '../../../sql/index.js';
 import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
 import { isUnfenced } from '../calls/call-context.js';
@@ -94,10 +94,8 @@ export class SingleSaves {
     const [lease] = this.#entities.size > 0 ? contextLeases() : [];
     if (!lease) return read;
     const count = (step: number): void => void this.#reads.set(lease, (this.#reads.get(lease) ?? 0) + step);
-    const end = (): void => count(-1);
     count(1);
-    read.then(end, end);
-    return read;
+    return whenSettled(read, () => count(-1));
   }
 
   #entityOf(target: unknown): FencedEntity | undefined {
