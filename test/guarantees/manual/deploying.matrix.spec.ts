@@ -1,0 +1,62 @@
+// Runs the code and the command of docs/production/deploying.md.
+
+import { IdempotencyService } from 'nestjs-distributed-lock';
+
+import { Opened } from '../../support/opened.js';
+import { runCommand, runSuggested } from '../../support/processes/command-line.js';
+import { describeWithServers, startRedis } from '../../support/servers/index.js';
+import { idempotencyStoreAt } from '../../support/store-places.js';
+import { codeBelow, runCode } from './section-code.js';
+
+const PAGE = 'docs/production/deploying.md';
+
+function namespaceIn(env: Record<string, string>): string {
+  const forRoot = jest.fn();
+  runCode(codeBelow(PAGE, 'Environments'), { process: { env }, DistributedLockModule: { forRoot } });
+  return forRoot.mock.calls[0][0].namespace;
+}
+
+describe('the namespace of an environment', () => {
+  it('has the name of the environment', () => {
+    expect(namespaceIn({ APP_ENV: 'staging' })).toBe('shop-staging');
+  });
+
+  it.each<Record<string, string>>([{}, { APP_ENV: '' }])('stops the boot with %j', (env) => {
+    expect(() => namespaceIn(env)).toThrow('Set APP_ENV');
+  });
+});
+
+describeWithServers(['redis'], 'the check before a method is deleted', () => {
+  const opened = new Opened();
+  afterEach(() => jest.restoreAllMocks());
+
+  function check(env: Record<string, string>) {
+    jest.replaceProperty(process, 'env', { ...process.env, ...env });
+    return runSuggested(codeBelow(PAGE, 'Unfinished calls'));
+  }
+
+  it.each(['the lock store', 'another store'])('lists a call in %s until it has finished', async (where) => {
+    const start = async () => opened.server(await startRedis()).url;
+    const LOCK_STORE = await start();
+    const RECORD_STORE = where === 'the lock store' ? LOCK_STORE : await start();
+    const namespace = namespaceIn({ APP_ENV: 'production' });
+    const service = new IdempotencyService({ store: idempotencyStoreAt(RECORD_STORE), namespace });
+    opened.atEnd(() => service.close());
+    const pay = (charge: () => Promise<string>) =>
+      service.runOnce('payment:42', {}, (attempt) =>
+        attempt.step('charge', {}, charge, { onUnknown: 'rerun' }),
+      );
+    await expect(pay(() => Promise.reject(new Error('timeout')))).rejects.toMatchObject({
+      outcome: 'unknown',
+    });
+
+    expect((await check({ LOCK_STORE, RECORD_STORE })).said).toContain('payment:42');
+    expect(await check({ LOCK_STORE, RECORD_STORE: '' })).toMatchObject({ code: 2, said: '' });
+    expect((await runCommand(['calls'], LOCK_STORE)).said).toContain(
+      `Looked at ${LOCK_STORE}, without a namespace. Add --namespace and --idempotency-store`,
+    );
+
+    await pay(async () => 'ch_1');
+    expect((await check({ LOCK_STORE, RECORD_STORE })).said).toContain('No call with steps is unfinished.');
+  });
+});
