@@ -69,5 +69,7 @@ module.exports = {
     ...entryPoints,
     '^better-sqlite3$': 'libsql', // has its interface, and comes compiled
   },
-  modulePathIgnorePatterns: ['<rootDir>/dist/', '<rootDir>/libs/[^/]+/dist/'],
+  // Otherwise Jest runs `find`, which also walks through the ignored folders.
+  haste: { forceNodeFilesystemAPI: true },
+  modulePathIgnorePatterns: ['<rootDir>/.cache/', '<rootDir>/dist/', '<rootDir>/libs/[^/]+/dist/'],
 };

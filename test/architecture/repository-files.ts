@@ -20,6 +20,7 @@ export function pathsBelow(folder: string): string[] {
 export const documents: readonly string[] = [
   'README.md',
   'CONTRIBUTING.md',
+  'SECURITY.md',
   'CHANGELOG.md',
   ...readdirSync(join(REPOSITORY, 'apps')).map((app) => `apps/${app}/README.md`),
   ...pathsBelow('docs').filter((path) => path.endsWith('.md')),

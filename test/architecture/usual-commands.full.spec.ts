@@ -31,8 +31,9 @@ beforeAll(() => {
 afterAll(() => rmSync(root, { recursive: true }));
 
 function outputOf(spec: string, suite = '') {
-  writeFileSync(join(root, 'test/example.spec.ts'), spec);
-  const { stdout, stderr } = spawnSync(process.execPath, ['node_modules/jest/bin/jest.js', 'test/example'], {
+  const file = suite ? 'test/example.both.spec.ts' : 'test/example.spec.ts';
+  writeFileSync(join(root, file), spec);
+  const { stdout, stderr } = spawnSync(process.execPath, ['node_modules/jest/bin/jest.js', file], {
     cwd: root,
     env: { ...process.env, TEST_SUITE: suite },
     encoding: 'utf8',

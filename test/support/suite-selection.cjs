@@ -23,7 +23,7 @@ function selectTests(suite, file, root, shares) {
   const needed = found.length > 1 ? 'both' : (found[0] ?? named);
   if (needed !== named)
     throw new Error(`This file's name does not fit the suites of its tests. End it with ${ENDINGS[needed]}.`);
-  if (suite === undefined) return;
+  if (!suite) return;
   for (const { test, share } of tests) {
     if (share === suite || share === 'both') continue;
     test.mode = 'skip';

@@ -12,6 +12,7 @@ import {
   utimesSync,
   writeFileSync,
 } from 'node:fs';
+import module from 'node:module';
 import { dirname, join, relative, resolve } from 'node:path';
 import { pathToFileURL } from 'node:url';
 
@@ -127,6 +128,7 @@ function digestOf(settings) {
 
 const load = async (source) => import(pathToFileURL(await compileAll(source)).href);
 
+module.enableCompileCache?.(join(FOLDER, 'bytecode')); // Node 20 has none
 const { PROCESS_SEED } = process.env;
 if (PROCESS_SEED) {
   Math.random = (await load(join(ROOT, 'test/support/seed.ts'))).seededRandom(PROCESS_SEED);
@@ -134,3 +136,4 @@ if (PROCESS_SEED) {
 }
 const [script = ''] = process.argv.splice(2, 1);
 await load(resolve(script));
+module.flushCompileCache?.(); // most of these processes are killed
