@@ -5,10 +5,13 @@ import { createHash } from 'node:crypto';
 export const ALWAYS = [
   'test/architecture',
   'test/compatibility',
+  'test/guarantees/idempotency/transactional-crashes.full.spec.ts',
+  'test/guarantees/messages/bullmq.full.spec.ts',
   'test/newest',
   'test/orm',
   'test/packaging/nest-versions.full.spec.ts',
   'test/packaging/nest-versions.routes.full.spec.ts',
+  'test/packaging/package.full.spec.ts',
   'test/packaging/tracing-agents.full.spec.ts',
   'test/stores/mongodb',
   'test/typeorm/typeorm-0.3.full.spec.ts',
@@ -26,7 +29,6 @@ export const TOO_LONG = [
   'test/guarantees/schedules/catch-up.full.spec.ts',
   'test/packaging/guide.full.spec.ts',
   'test/packaging/orm-recipes.full.spec.ts',
-  'test/packaging/package.full.spec.ts',
   'test/soak',
 ];
 

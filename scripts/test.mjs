@@ -8,6 +8,7 @@ import { becomeNode } from './pass-through.mjs';
 import { REPOSITORY, requireNode, say } from './clone.mjs';
 import { installDependencies } from './dependencies.mjs';
 import { SHORT_SERVERS } from './suites.cjs';
+import { VERSIONS } from './versions.mjs';
 
 const PLENTY_BYTES = 8 * 1024 ** 3;
 /** Tests leave much garbage that lives for a short time. With room for it, they need a tenth less of the processor. Jest's workers get it, too. */
@@ -30,6 +31,7 @@ say('Running the tests. A line of progress follows each 20 files.');
 process.chdir(REPOSITORY);
 becomeNode([...LESS_GARBAGE, join(REPOSITORY, 'node_modules/jest/bin/jest.js'), ...options], {
   TMPDIR: folderInMemory(),
+  npm_config_before: VERSIONS['PACKAGES_BEFORE'],
   ...process.env,
   TEST_SUITE: suite,
 });

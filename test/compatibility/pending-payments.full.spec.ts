@@ -5,12 +5,11 @@ import { exportsOf, poll } from '../guarantees/payments/recipe-files.js';
 import { DAY, MINUTE, page, start } from '../guarantees/payments/withdrawals.js';
 import { type DatabaseKind, describeOnEachDialect } from '../support/databases.js';
 import { seededRandom } from '../support/seed.js';
-import { REPOSITORY } from './releases.js';
+import { COMMITS, type Release, releasesSince, REPOSITORY } from './releases.js';
 
 const FLOW = 'apps/demo-billing/src/pending-payments/payment-flow.ts';
-const COMMITS = { '0.6': '570b068d', '0.7': 'b1f9b0bf', '0.8': '6475e2a3' };
 
-async function deploy(release: keyof typeof COMMITS = '0.6', kind?: DatabaseKind) {
+async function deploy(release: Release = '0.6', kind?: DatabaseKind) {
   const source = execFileSync('git', ['show', `${COMMITS[release]}:${FLOW}`], {
     cwd: REPOSITORY,
     encoding: 'utf8',
@@ -75,7 +74,7 @@ it('lists a paid row that 0.6 has released for an unknown status', async () => {
 
 const bug = () => Promise.reject(new Error('a bug'));
 
-it.each(['0.6', '0.7', '0.8'] as const)(
+it.each(releasesSince('0.6'))(
   'lets %s list, protect and book a row whose booking has failed',
   async (release) => {
     const { old, flow, withdraw, transfers, problems } = await deploy(release);

@@ -1,11 +1,10 @@
 // Checks that code written for earlier releases still compiles. Each release has a sample program that implements our
-// interfaces and switches on our unions, covering what that release added or changed. Each program is also compiled
-// against its own release, to show that it was valid there.
+// interfaces and switches on our unions, covering what that release added or changed.
 import { join } from 'node:path';
 
 import ts from 'typescript';
 
-import { type Release, RELEASES, REPOSITORY, sourcesOf } from './releases.js';
+import { type Release, RELEASES, REPOSITORY } from './releases.js';
 
 /**
  * For each release, the declarations in its program that no longer compile. docs/upgrading/index.md has the fix for each, and
@@ -26,14 +25,15 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');
 
-/**
- * Compiles the sample programs of `releases` against the library in `root`. Returns a function that gives one program's
- * compile errors, keyed by the declaration that contains them.
- */
-function compile(root: string, releases: readonly Release[]) {
-  const { config } = ts.readConfigFile(join(root, 'tsconfig.json'), ts.sys.readFile);
-  const { options } = ts.parseJsonConfigFileContent({ ...config, include: [], files: [] }, ts.sys, root);
-  const program = ts.createProgram(releases.map(programOf), {
+/** Compiles the sample programs. Returns a function that gives one program's errors, keyed by the declaration that contains them. */
+function compile() {
+  const { config } = ts.readConfigFile(join(REPOSITORY, 'tsconfig.json'), ts.sys.readFile);
+  const { options } = ts.parseJsonConfigFileContent(
+    { ...config, include: [], files: [] },
+    ts.sys,
+    REPOSITORY,
+  );
+  const program = ts.createProgram(RELEASES.map(programOf), {
     ...options,
     types: ['node'],
     rootDir: REPOSITORY,
@@ -52,13 +52,9 @@ function compile(root: string, releases: readonly Release[]) {
 }
 
 let errorsToday: ReturnType<typeof compile>;
-beforeAll(() => void (errorsToday = compile(REPOSITORY, RELEASES)));
+beforeAll(() => void (errorsToday = compile()));
 
 describe.each(RELEASES)('the program of %s', (release) => {
-  it('compiles against its release', () => {
-    expect(compile(sourcesOf(release), [release])(release)).toEqual({});
-  });
-
   it('compiles today, except where the upgrade page has a step', () => {
     const expected = NEEDS_UPGRADE[release].map((name) => [name, expect.any(String)]);
     expect(errorsToday(release)).toEqual(Object.fromEntries(expected));

@@ -3,9 +3,10 @@ import { once } from 'node:events';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join, posix } from 'node:path';
 
+import { inRotation } from '../support/rotation.js';
 import type { Commands as SharedCommands } from './replica-process.js';
 
-const COMMITS = {
+export const COMMITS = {
   '0.1': '0b14c72',
   '0.2': '6c55342',
   '0.3': 'a37ae7cb',
@@ -18,6 +19,15 @@ const COMMITS = {
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];
+export const LAST_RELEASE = RELEASES.at(-1)!;
+
+export const releasesSince = (oldest: Release) => RELEASES.slice(RELEASES.indexOf(oldest));
+
+/** The releases that run beside this version: the last one always, and the older ones in rotation. */
+export const neighboursSince = (oldest: Release) => [
+  ...inRotation(releasesSince(oldest).slice(0, -1)),
+  LAST_RELEASE,
+];
 
 export const REPOSITORY = join(import.meta.dirname, '../..');
 const APPLICATION = 'test/compatibility/replica-process.ts';

@@ -4,15 +4,18 @@ import { redisCommand } from '../support/servers/redis-command.js';
 import { lockServers, sessionLocks } from '../support/stores.js';
 import { CALLS, deploy, describeOnEachStore, KEYED_CALLS, type Deployment } from './deployment.js';
 import { printed, TICK_YEAR } from './fixtures.js';
-import { RELEASES, Replica, type Release } from './releases.js';
+import { neighboursSince, Replica, type Release } from './releases.js';
 
+const NEIGHBOURS = neighboursSince('0.1');
 const replicas = {} as Record<Release | 'present', Replica>;
 beforeAll(() => {
-  for (const version of [...RELEASES, 'present'] as const) replicas[version] = new Replica(version);
+  // 0.2 creates the tables, and 0.3 is the first release that takes turns.
+  for (const version of new Set(['0.2', '0.3', ...NEIGHBOURS, 'present'] as const))
+    replicas[version] = new Replica(version);
 });
 afterAll(() => Promise.all(Object.values(replicas).map((replica) => replica.kill())));
 
-const DIRECTIONS = RELEASES.flatMap((release) => [
+const DIRECTIONS = NEIGHBOURS.flatMap((release) => [
   [release, 'present'] as const,
   ['present', release] as const,
 ]);

@@ -3,14 +3,15 @@ import { createLockTablesSql } from 'nestjs-distributed-lock/typeorm';
 import { ProviderServer } from '../guarantees/steps/replicas/provider-server.js';
 import { eventually } from '../support/eventually.js';
 import { deploy, type Deployment, describeOnEachStore } from './deployment.js';
-import { Replica } from './releases.js';
+import { neighboursSince, releasesSince, Replica } from './releases.js';
 import type { Commands, Flow } from './steps-process.js';
 
 const APPLICATION = 'test/compatibility/steps-process.ts';
 const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
 const LIMIT_MS = 120_000;
 
-const EARLIER = ['0.5', '0.6', '0.7', '0.8'] as const;
+const EARLIER = releasesSince('0.5');
+const NEIGHBOURS = neighboursSince('0.5');
 type Version = (typeof EARLIER)[number] | 'present';
 const replicas = {} as Record<Version, Replica<Commands>>;
 beforeAll(() => {
@@ -105,34 +106,35 @@ describeOnEachStore('calls with steps', (store) => {
     ]);
   }
 
-  describe.each(EARLIER.flatMap(directionsWith))(
-    'that %s began are recovered by %s after a deploy',
-    (from, to) => {
-      const ids = new Map<Case, string>();
-      beforeAll(async () => {
-        await replicas[from].do('open', places, true);
-        for (const [, one] of CASES) ids.set(one, await begin(replicas[from], one));
-        await replicas[from].do('close');
-        await replicas[to].do('open', places, true);
-      }, LIMIT_MS);
-      afterAll(() => replicas[to].do('close'));
-
-      it.each(CASES)(
-        'with %s',
-        async (_, one) => {
-          const id = ids.get(one)!;
-          await eventually(async () => {
-            const listed = (await replicas[to].do('unfinished')).filter(({ key }) => key === `payment:${id}`);
-            expect(listed.map(({ state }) => state)).toEqual(one.flow === 'set up first' ? ['refused'] : []);
-          }, LIMIT_MS);
-          const told = one.needsClient ? await replicas[to].do('pay', id, one.flow, 'good') : 'paid';
-          expect(told).toBe('paid');
-          await expectPaidOnce(id, one);
-        },
-        2 * LIMIT_MS,
-      );
-    },
+  // A journal is stored data, so this version recovers those of every release in each run.
+  const deploys = EARLIER.flatMap(directionsWith).filter(
+    ([, to]) => to === 'present' || NEIGHBOURS.includes(to),
   );
+  describe.each(deploys)('that %s began are recovered by %s after a deploy', (from, to) => {
+    const ids = new Map<Case, string>();
+    beforeAll(async () => {
+      await replicas[from].do('open', places, true);
+      for (const [, one] of CASES) ids.set(one, await begin(replicas[from], one));
+      await replicas[from].do('close');
+      await replicas[to].do('open', places, true);
+    }, LIMIT_MS);
+    afterAll(() => replicas[to].do('close'));
+
+    it.each(CASES)(
+      'with %s',
+      async (_, one) => {
+        const id = ids.get(one)!;
+        await eventually(async () => {
+          const listed = (await replicas[to].do('unfinished')).filter(({ key }) => key === `payment:${id}`);
+          expect(listed.map(({ state }) => state)).toEqual(one.flow === 'set up first' ? ['refused'] : []);
+        }, LIMIT_MS);
+        const told = one.needsClient ? await replicas[to].do('pay', id, one.flow, 'good') : 'paid';
+        expect(told).toBe('paid');
+        await expectPaidOnce(id, one);
+      },
+      2 * LIMIT_MS,
+    );
+  });
 
   it(
     'keep a caught error from a replica of 0.6, which would book the refunded payment',
@@ -163,7 +165,7 @@ describeOnEachStore('calls with steps', (store) => {
     3 * LIMIT_MS,
   );
 
-  describe.each(EARLIER)('beside a replica of %s', (earlier) => {
+  describe.each(NEIGHBOURS)('beside a replica of %s', (earlier) => {
     const both = () => [replicas[earlier], replicas.present];
     beforeAll(() => Promise.all(both().map((replica) => replica.do('open', places, false))));
     afterAll(() => Promise.all(both().map((replica) => replica.do('close'))));

@@ -1,17 +1,17 @@
 // npm run test:mistakes [-- WORD…]: plants each mistake whose name has one of the words, and expects its test to fail.
-// With --rotated COMMIT, it plants a sample that the commit chooses.
+// CI plants a sample that its commit chooses.
 import { spawnSync } from 'node:child_process';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
-import { ROTATED_MISTAKES, sampleFor } from '../../scripts/ci-plan.mjs';
+import { ROTATED_MISTAKES } from '../../scripts/ci-plan.mjs';
+import { suiteOf } from '../../scripts/suites.cjs';
+import { inRotation } from '../support/rotation.js';
 import { PLANTED_MISTAKES, type PlantedMistake } from './mistakes.js';
 
-const given = process.argv.slice(2);
-const names = PLANTED_MISTAKES.map(({ name }) => name);
-const words = given[0] === '--rotated' ? sampleFor(given[1] ?? '', names, ROTATED_MISTAKES) : given;
-const selected = PLANTED_MISTAKES.filter(
+const words = process.argv.slice(2);
+const selected = inRotation(PLANTED_MISTAKES, ROTATED_MISTAKES).filter(
   ({ name }) => words.length === 0 || words.some((word) => name.includes(word)),
 );
 if (selected.length === 0)
@@ -24,7 +24,8 @@ console.log(`Planting ${selected.length} mistakes, one at a time`);
 const found: Record<Suite, PlantedMistake[]> = { short: [], matrix: [] };
 for (const mistake of selected) {
   const suite = (['short', 'matrix'] as const).find(
-    (one) => runTestsOf(one, [mistake], mistake).numFailedTests > 0,
+    (one) =>
+      [one, 'both'].includes(suiteOf(mistake.spec)) && runTestsOf(one, [mistake], mistake).numFailedTests > 0,
   );
   if (suite) found[suite].push(mistake);
   console.log(`${suite ? `found by ${SUITES[suite]}` : 'MISSED'}: ${mistake.name}`);
@@ -62,6 +63,7 @@ function runTestsOf(suite: Suite, mistakes: readonly PlantedMistake[], planted?:
         encoding: 'utf8',
         env: {
           ...process.env,
+          ROTATION: '', // the test that finds a mistake must not be left out
           TEST_SUITE: suite,
           TEST_ON: mistakes.map(({ on }) => on).join(),
           PLANTED_MISTAKE: JSON.stringify(planted),

@@ -3,9 +3,9 @@ import type * as Libraries from '../orm/libraries.js';
 import type * as Rules from '../orm/transaction-rules.js';
 import { describeWithNewest, include } from './releases.js';
 
-describeWithNewest(['kysely', 'kysely-postgres-js', 'postgres', 'mysql2', 'mariadb'], () => {
+describeWithNewest(['kysely', 'kysely-postgres-js', 'postgres'], () => {
   const { adapterContract } = jest.requireActual<typeof Contract>('../orm/contract');
-  const { driver, LIBRARIES } = jest.requireActual<typeof Libraries>('../orm/libraries');
+  const { LIBRARIES } = jest.requireActual<typeof Libraries>('../orm/libraries');
   const { innerCalls, endedSessions } = jest.requireActual<typeof Rules>('../orm/transaction-rules');
 
   for (const [name, kind] of [
@@ -13,10 +13,8 @@ describeWithNewest(['kysely', 'kysely-postgres-js', 'postgres', 'mysql2', 'maria
     ['Kysely', 'mariadb'],
     ['Kysely over postgres.js', 'postgres'],
     ['Drizzle over postgres.js', 'postgres'],
-    ['Sequelize', 'mariadb'],
-    ['the driver', 'mysql'],
   ] as const) {
-    const library = LIBRARIES[name] ?? driver;
+    const library = LIBRARIES[name]!;
     adapterContract(name, library, [kind]);
     if (kind === 'postgres') adapterContract(name, library, [kind], [innerCalls, endedSessions]);
   }

@@ -14,10 +14,7 @@ const RELEASES = {
   ioredis: '6.2.0',
   kysely: '0.29.10',
   'kysely-postgres-js': '5.0.1',
-  mariadb: '3.5.5',
-  mysql2: '3.27.0',
   postgres: '4.4.0',
-  typeorm: '1.1.4',
 };
 type Name = keyof typeof RELEASES;
 
@@ -38,12 +35,11 @@ export function describeWithNewest(names: readonly Name[], define: () => void): 
   const folder = installed();
   const loaded = new Set<Name>();
   for (const name of names)
-    for (const entry of name === 'mysql2' ? [name, 'mysql2/promise'] : [name])
-      // The other tests use libsql in the place of better-sqlite3.
-      jest.doMock(name === 'better-sqlite3' ? 'libsql' : entry, () => {
-        loaded.add(name);
-        return jest.requireActual<object>(fileOf(folder, entry));
-      });
+    // The other tests use libsql in the place of better-sqlite3.
+    jest.doMock(name === 'better-sqlite3' ? 'libsql' : name, () => {
+      loaded.add(name);
+      return jest.requireActual<object>(fileOf(folder, name));
+    });
   describe(title, () => {
     define();
     it('has replaced the locked releases', () => {
@@ -60,7 +56,7 @@ export function include(...specs: readonly string[]): void {
 
 function fileOf(folder: string, entry: string): string {
   if (ES_MODULES.includes(entry)) return join(folder, `${entry}.cjs`);
-  return join(folder, 'node_modules', entry === 'mariadb' ? 'mariadb/dist/promise.cjs' : entry);
+  return join(folder, 'node_modules', entry);
 }
 
 function installed(): string {

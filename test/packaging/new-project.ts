@@ -1,8 +1,8 @@
-import { spawnSync } from 'node:child_process';
 import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { CodeBlock } from '../architecture/document-code.js';
 import { REPOSITORY } from '../architecture/repository-files.js';
+import { nodeIn } from './nodes.js';
 import { npm, run } from './packed-library.js';
 
 export const NODES = [20, 22, 24] as const;
@@ -17,39 +17,16 @@ export interface Versions {
 /** What of `nest new` compiles and tests. The rest, such as linters, takes most of the time to install. */
 const NEEDED = /^(@nestjs\/testing|@types\/.+|typescript|jest|ts-jest|vitest|vite-tsconfig-paths)$/;
 
-/** Installs the versions of Node, and the templates of Nest, that new projects are made with. */
+/** Installs the templates of Nest that new projects are made with. */
 export function installTools(folder: string): void {
   mkdirSync(join(folder, 'better-sqlite3'), { recursive: true });
   writeFileSync(join(folder, 'package.json'), '{}');
   const templates = [10, 11, 12].map((version) => `nest-${version}@npm:@nestjs/schematics@${version}`);
   npm(['install', '--no-bin-links', ...templates, '@arethetypeswrong/core@0.18'], folder);
-  installNodes(folder);
   // better-sqlite3 is compiled for a minute. libsql has its interface, and comes compiled.
   const driver = { name: 'better-sqlite3', version: '12.0.0', dependencies: { libsql: '^0.5.0' } };
   writeFileSync(join(folder, 'better-sqlite3/package.json'), JSON.stringify(driver));
   writeFileSync(join(folder, 'better-sqlite3/index.js'), `module.exports = require('libsql');`);
-}
-
-/** From conda-forge. Where micromamba is missing, npm has a copy that a third party has packed. */
-function installNodes(folder: string): void {
-  if (spawnSync('micromamba', ['--version']).status === 0) {
-    for (const version of NODES) {
-      const at = nodeFolder(folder, version);
-      run(
-        'micromamba',
-        ['create', '--yes', '--prefix', at, '-c', 'conda-forge', `nodejs=${version}`],
-        folder,
-      );
-    }
-  } else {
-    const program = `node-${process.platform}-${process.arch}`;
-    const nodes = NODES.map((version) => `node-${version}@npm:${program}@${version}`);
-    npm(['install', '--no-bin-links', ...nodes], folder); // or each project would run the last of them
-  }
-}
-
-function nodeFolder(tools: string, version: NodeVersion): string {
-  return join(tools, `node_modules/node-${version}`);
 }
 
 /** What `nest new` makes. */
@@ -131,6 +108,6 @@ export class NewProject {
   }
 
   #node(version = this.#versions.node): string {
-    return join(nodeFolder(this.#tools, version), 'bin/node');
+    return nodeIn(this.#tools, version);
   }
 }

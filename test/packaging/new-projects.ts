@@ -4,6 +4,7 @@ import { pathToFileURL } from 'node:url';
 
 import { stepsOf } from '../architecture/document-code.js';
 import { REPOSITORY } from '../architecture/repository-files.js';
+import { inRotation } from '../support/rotation.js';
 import { describeWithServers, startRedis, type RedisServer } from '../support/servers/index.js';
 import { NewProject, NODES } from './new-project.js';
 
@@ -130,121 +131,124 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
     .flat()
     .filter(({ name }) => name === 'src/stale-write.spec.ts');
 
-  describe.each(PROJECTS)('from $from, with Nest $nest, TypeORM $typeorm, ioredis $ioredis', (versions) => {
-    const { nest, typeorm, ioredis, from } = versions;
-    let project: NewProject;
+  describe.each(inRotation(PROJECTS))(
+    'from $from, with Nest $nest, TypeORM $typeorm, ioredis $ioredis',
+    (versions) => {
+      const { nest, typeorm, ioredis, from } = versions;
+      let project: NewProject;
 
-    beforeAll(() => {
-      project = new NewProject(made().tools, versions);
-      project.install([
-        from === 'git' ? `git+${pathToFileURL(REPOSITORY).href}` : made().tarball,
-        `@nestjs/schedule@${nest === 12 ? 12 : 6}`,
-      ]);
-      addToModule(project, IMPORTS.join('\n'), 'imports', FOR_ROOT.join('\n'));
-      addMember(project, 'src/app.service.ts', `import { Locked } from 'nestjs-distributed-lock';`, LOCKED);
-    });
-
-    it("runs the README's locked method after one install and two edits, without a warning", () => {
-      project.write([LOCK]);
-      project.compile();
-      expect(project.run('dist/lock.js')).toEqual({
-        results: ['settled 42', 'LOCK_TIMEOUT', 'settled 43'],
-        warnings: [],
-      });
-    });
-
-    describe('and with the rest of the README', () => {
       beforeAll(() => {
+        project = new NewProject(made().tools, versions);
         project.install([
-          `@nestjs/typeorm@${nest}`,
-          `typeorm@${typeorm}`,
-          'better-sqlite3',
-          `ioredis@${ioredis}`,
+          from === 'git' ? `git+${pathToFileURL(REPOSITORY).href}` : made().tarball,
+          `@nestjs/schedule@${nest === 12 ? 12 : 6}`,
         ]);
-        addMember(project, 'src/app.service.ts', `import { Cron } from '@nestjs/schedule';`, SCHEDULED);
-        addMember(
-          project,
-          'src/app.controller.ts',
-          `import { Body, Post } from '@nestjs/common'; import { Idempotent } from 'nestjs-distributed-lock';`,
-          IDEMPOTENT,
-        );
-        addToModule(
-          project,
-          `import { TypeOrmModule } from '@nestjs/typeorm';
-           import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
-           import { Invoice } from './invoice.entity.js';`,
-          'imports',
-          `TypeOrmModule.forRoot({ type: 'better-sqlite3', database: 'app.db', entities: [Invoice], synchronize: true }),
-           DistributedLockTypeOrmModule.forRoot(),`,
-        );
-        addToModule(
-          project,
-          `import { InvoicesService } from './invoices.service.js';`,
-          'providers',
-          'InvoicesService,',
-        );
-        project.change('src/app.module.ts', `'memory:'`, `process.env.LOCK_STORE ?? 'memory:'`);
-        project.write([...readme, JOB, ORDERS, FENCE]);
-        project.compile();
+        addToModule(project, IMPORTS.join('\n'), 'imports', FOR_ROOT.join('\n'));
+        addMember(project, 'src/app.service.ts', `import { Locked } from 'nestjs-distributed-lock';`, LOCKED);
       });
-      afterEach(() => project.remove('app.db'));
 
-      it('runs the job under its lock', () => {
-        expect(project.run('dist/job.js')).toEqual({
-          log: [['sending reminders', 'daily reminders']],
+      it("runs the README's locked method after one install and two edits, without a warning", () => {
+        project.write([LOCK]);
+        project.compile();
+        expect(project.run('dist/lock.js')).toEqual({
+          results: ['settled 42', 'LOCK_TIMEOUT', 'settled 43'],
           warnings: [],
         });
       });
 
-      it('replays an order, and rejects its key with other data', () => {
-        const printed = project.run('dist/orders.js');
-        expect(printed).toEqual(orderedAs(idOf(printed)));
-      });
-
-      it('accepts only the newest expectedLockToken', () => {
-        expect(project.run('dist/fence.js')).toMatchObject({
-          stale: ['FENCED_OUT', 'APPROVED'],
-          current: 'SENT',
-        });
-        expect(project.audit('dist/app.module.js', {})).toContainEqual(
-          expect.objectContaining({ method: 'InvoicesService.approve', warnings: [] }),
-        );
-      });
-
-      // This test does not start the guide's application, because guide.full.spec.ts does.
-      it("compiles the payment guide's files, and passes its unit tests", () => {
-        project.write(guide);
-        expect(() => project.compile()).not.toThrow();
-        expect(() => project.test('billing.service')).not.toThrow();
-      });
-
-      it('passes the test of a stale write, which fails without the guard', () => {
-        project.write(staleWriteSpec);
-        project.test('stale-write');
-        project.remove('app.db');
-        const module = project.read('src/app.module.ts');
-        try {
-          project.change(module.name, /^.*LockTypeOrmModule\.forRoot\(\),.*\n/m, '');
-          project.change(module.name, /strict: '[\d.]+',/, ''); // it would reject the lock
-          expect(() => project.test('stale-write')).toThrow(
-            /expected 1 to be \+?0|Expected: 0\s+Received: 1/,
+      describe('and with the rest of the README', () => {
+        beforeAll(() => {
+          project.install([
+            `@nestjs/typeorm@${nest}`,
+            `typeorm@${typeorm}`,
+            'better-sqlite3',
+            `ioredis@${ioredis}`,
+          ]);
+          addMember(project, 'src/app.service.ts', `import { Cron } from '@nestjs/schedule';`, SCHEDULED);
+          addMember(
+            project,
+            'src/app.controller.ts',
+            `import { Body, Post } from '@nestjs/common'; import { Idempotent } from 'nestjs-distributed-lock';`,
+            IDEMPOTENT,
           );
-        } finally {
-          project.write([module]);
-        }
-      });
+          addToModule(
+            project,
+            `import { TypeOrmModule } from '@nestjs/typeorm';
+           import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
+           import { Invoice } from './invoice.entity.js';`,
+            'imports',
+            `TypeOrmModule.forRoot({ type: 'better-sqlite3', database: 'app.db', entities: [Invoice], synchronize: true }),
+           DistributedLockTypeOrmModule.forRoot(),`,
+          );
+          addToModule(
+            project,
+            `import { InvoicesService } from './invoices.service.js';`,
+            'providers',
+            'InvoicesService,',
+          );
+          project.change('src/app.module.ts', `'memory:'`, `process.env.LOCK_STORE ?? 'memory:'`);
+          project.write([...readme, JOB, ORDERS, FENCE]);
+          project.compile();
+        });
+        afterEach(() => project.remove('app.db'));
 
-      describeWithServers(['redis'], 'and with its locks in Redis', () => {
-        let redis: RedisServer;
+        it('runs the job under its lock', () => {
+          expect(project.run('dist/job.js')).toEqual({
+            log: [['sending reminders', 'daily reminders']],
+            warnings: [],
+          });
+        });
 
-        beforeAll(async () => void (redis = await startRedis()));
-        afterAll(() => redis.stop());
+        it('replays an order, and rejects its key with other data', () => {
+          const printed = project.run('dist/orders.js');
+          expect(printed).toEqual(orderedAs(idOf(printed)));
+        });
 
-        it(`replays an order across restarts, on Node ${NODES.join(', ')}`, () => {
-          const runs = NODES.map((node) => project.run('dist/orders.js', { LOCK_STORE: redis.url }, node));
-          expect(runs).toEqual(NODES.map(() => orderedAs(idOf(runs[0]))));
+        it('accepts only the newest expectedLockToken', () => {
+          expect(project.run('dist/fence.js')).toMatchObject({
+            stale: ['FENCED_OUT', 'APPROVED'],
+            current: 'SENT',
+          });
+          expect(project.audit('dist/app.module.js', {})).toContainEqual(
+            expect.objectContaining({ method: 'InvoicesService.approve', warnings: [] }),
+          );
+        });
+
+        // This test does not start the guide's application, because guide.full.spec.ts does.
+        it("compiles the payment guide's files, and passes its unit tests", () => {
+          project.write(guide);
+          expect(() => project.compile()).not.toThrow();
+          expect(() => project.test('billing.service')).not.toThrow();
+        });
+
+        it('passes the test of a stale write, which fails without the guard', () => {
+          project.write(staleWriteSpec);
+          project.test('stale-write');
+          project.remove('app.db');
+          const module = project.read('src/app.module.ts');
+          try {
+            project.change(module.name, /^.*LockTypeOrmModule\.forRoot\(\),.*\n/m, '');
+            project.change(module.name, /strict: '[\d.]+',/, ''); // it would reject the lock
+            expect(() => project.test('stale-write')).toThrow(
+              /expected 1 to be \+?0|Expected: 0\s+Received: 1/,
+            );
+          } finally {
+            project.write([module]);
+          }
+        });
+
+        describeWithServers(['redis'], 'and with its locks in Redis', () => {
+          let redis: RedisServer;
+
+          beforeAll(async () => void (redis = await startRedis()));
+          afterAll(() => redis.stop());
+
+          it(`replays an order across restarts, on Node ${NODES.join(', ')}`, () => {
+            const runs = NODES.map((node) => project.run('dist/orders.js', { LOCK_STORE: redis.url }, node));
+            expect(runs).toEqual(NODES.map(() => orderedAs(idOf(runs[0]))));
+          });
         });
       });
-    });
-  });
+    },
+  );
 }

@@ -118,7 +118,7 @@ export async function payWith(
   peers: object,
   { folder, tarball }: PackedLibrary,
   opened: Opened,
-  npmFlags: readonly string[] = [],
+  { npmFlags = [] as string[], node = process.execPath } = {},
 ) {
   const project = mkdtempSync(join(folder, 'peers-'));
   writeFileSync(join(project, 'package.json'), '{}');
@@ -129,7 +129,7 @@ export async function payWith(
     REDIS: opened.server(await startRedis()).url,
     DATABASE: opened.server(await startPostgres()).url,
   };
-  return JSON.parse(run(process.execPath, ['main.mjs'], project, urls));
+  return JSON.parse(run(node, ['main.mjs'], project, urls));
 }
 
 export function describePeerRanges(packed: () => PackedLibrary): void {
@@ -138,7 +138,9 @@ export function describePeerRanges(packed: () => PackedLibrary): void {
 
     it.each(['lowest', 'newest'] as const)('works with the %s version of each peer', async (end) => {
       // At these ends, the peers rule out each other, through optional peers that are not used here.
-      expect(await payWith(peersAt(end, packed()), packed(), opened, ['--legacy-peer-deps'])).toEqual({
+      expect(
+        await payWith(peersAt(end, packed()), packed(), opened, { npmFlags: ['--legacy-peer-deps'] }),
+      ).toEqual({
         ...PAID_ONCE,
         warnsOfReplicas: end === 'lowest',
       });

@@ -141,3 +141,17 @@ describe('invalid input', () => {
     },
   );
 });
+
+describeOnDatabases(['mariadb', 'mysql'], 'a pool with noBackslashEscapes', (start) => {
+  it('keeps backslashes on our connections, which have their own sql_mode', async () => {
+    const database = opened.server(await start());
+    const pool = createPool(`${database.place.replace('mariadb:', 'mysql:')}?noBackslashEscapes=true`);
+    opened.atEnd(() => pool.promise().end());
+    const store = opened.store(sqlStore({ database: sqlDatabase(pool, { createTables: true }) }));
+    await store.open?.();
+    const kinds: string[] = [];
+    for (const key of ['path:ac', 'path:a\\c', 'path:a\\'])
+      kinds.push((await store.tryAcquire({ ...claim, key, ownerId: key }, TIMEOUT_MS)).kind);
+    expect(kinds).toEqual(['granted', 'granted', 'granted']);
+  });
+});
