@@ -3,7 +3,7 @@ import { defineConfig, type MarkdownRenderer } from 'vitepress';
 /** The URL under which the repository's files can be browsed. Without it, links to them become plain text. */
 const SOURCE_URL = process.env.DOCS_SOURCE_URL?.replace(/\/$/, '');
 const SOURCE_FILE =
-  /^(?:(?:apps|libs|test|scripts|simulation|bench)\/|(?:CONTRIBUTING|CHANGELOG)\.md|LICENSE|\.dependency|docs\/[\w-]+\.txt$)/;
+  /^(?:(?:apps|libs|test|scripts|simulation|bench)\/|(?:CONTRIBUTING|SECURITY|CHANGELOG)\.md|LICENSE|\.dependency|docs\/[\w-]+\.txt$)/;
 
 function linkSourceFiles(md: MarkdownRenderer): void {
   md.core.ruler.push('source_files', ({ tokens }) => {
