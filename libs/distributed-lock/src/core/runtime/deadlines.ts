@@ -1,6 +1,7 @@
 // One Node timer for all deadlines: the timeouts of commands, and the next renewal. Nearly all of them are cancelled,
 // and creating and clearing a timer for each is a large part of the cost of a short lock.
 
+import { captureContext } from './captured-context.js';
 import { type Clock, MAX_NODE_DELAY_MS, systemClock, type Timer } from './clock.js';
 import { AsyncResource } from './platform.js';
 import { TransientSet } from './transient-collections.js';
@@ -64,7 +65,7 @@ class SharedTimer {
    * An async context that belongs to no call, in which the timer is set. The timer outlives the call that sets it, and
    * would otherwise keep that call's async context in memory.
    */
-  readonly #outsideCalls = new AsyncResource('Deadlines').emitDestroy();
+  readonly #outsideCalls = captureContext('Deadlines');
   #timeout: NodeJS.Timeout | undefined;
   #armedForMs = Infinity;
   #keepingAlive = 0;

@@ -1,10 +1,9 @@
 // Identifies the sender of a request on any transport, so that one user never gets another's stored result. The files
 // in idempotent/ call it.
 
-import { AsyncResource } from 'node:async_hooks';
 import { types } from 'node:util';
 
-import { callUserFunction, LockConfigInvalidError } from '../../core/index.js';
+import { callUserFunction, captureContext, LockConfigInvalidError } from '../../core/index.js';
 import type { AppIdempotency, CallerOfRequest } from '../methods/app-services.js';
 import type { CallerRequest } from '../transports/transport.js';
 import type { IdempotentMethod } from './idempotent-method.js';
@@ -24,11 +23,8 @@ export function senderOf({ caller }: AppIdempotency, request: CallerRequest): st
     : name;
 }
 
-/**
- * An empty async context. `emitDestroy()` keeps Jest from reporting it as an open handle, and it stays usable
- * afterwards.
- */
-const outsideRequests = new AsyncResource('anonymous-caller').emitDestroy();
+/** An empty async context. */
+const outsideRequests = captureContext('anonymous-caller');
 
 function tryCaller(caller: CallerOfRequest, request: CallerRequest): string | undefined {
   try {

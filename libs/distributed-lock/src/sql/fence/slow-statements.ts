@@ -1,8 +1,6 @@
 // Repeats a check while a statement is slow. `StaleSessions` uses it to look for the sessions that block a statement.
 
-import { AsyncResource } from 'node:async_hooks';
-
-import { TransientSet } from '../../core/index.js';
+import { captureContext, TransientSet } from '../../core/index.js';
 
 /** The check that is repeated for a slow statement. `isRunning` returns false once the statement has ended. */
 type Check = (isRunning: () => boolean) => Promise<void>;
@@ -22,7 +20,7 @@ export class SlowStatements {
    * Used to start the shared timer outside any call's async context, which the timer would otherwise keep alive after
    * the call has ended.
    */
-  readonly #outsideCalls = new AsyncResource('SlowStatements').emitDestroy();
+  readonly #outsideCalls = captureContext('SlowStatements');
   #timer: NodeJS.Timeout | undefined;
 
   constructor(private readonly intervalMs: number) {}
