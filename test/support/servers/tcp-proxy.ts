@@ -20,6 +20,8 @@ export interface TcpProxy {
    * that lost one stays muted from then on (a stream has no holes) until the client ends it, or {@link heal} does.
    */
   dropReplies(count: number, passing?: number): void;
+  /** Closes the muted connections in an orderly way, where {@link heal} would reset them. */
+  closeMuted(): void;
   /** False once all that were to be dropped have been. */
   readonly dropsReplies: boolean;
   /** Responses arrive this much later, in order, from now on. 0 ends the delay. */
@@ -88,6 +90,10 @@ class Proxy implements TcpProxy {
   dropReplies(count: number, passing = 0): void {
     this.#repliesToDrop = count;
     this.#repliesToPass = passing;
+  }
+
+  closeMuted(): void {
+    for (const link of this.#links) if (link.muted) link.end();
   }
 
   get dropsReplies(): boolean {
@@ -180,6 +186,10 @@ class Link {
     this.client.resume();
     this.server.resume();
     this.#deliverDue();
+  }
+
+  end(): void {
+    this.client.end();
   }
 
   destroy(): void {

@@ -17,3 +17,4 @@ export { withoutPassword } from './url-text.js';
 export { missingPackageError } from './missing-package.js';
 export { OLDEST_PEERS, warnOfOldPeer } from './peer-versions.js';
 export { urlFlag, urlOf, withUrl } from './command-flags.js';
+export { recordsOf, withRecords } from './offered-records.js';

@@ -260,6 +260,9 @@ export function checkOptions(given: DistributedLockOptions = {}): DistributedLoc
   if (options.namespace === '') throw invalidOption('namespace is empty. Omit it or give it a name');
   if (options.bootWaitMs != null) MODULE_RULES.bootWaitMs.check(options.bootWaitMs);
   if (options.shutdownGraceMs != null) MODULE_RULES.shutdownGraceMs.check(options.shutdownGraceMs);
+  // readOptions() has dropped a blank URL from its copy. `redisStore()` replaces only a store that was never mentioned.
+  if (typeof given.idempotency?.store === 'string' && options.idempotency?.store === undefined)
+    return { ...options, idempotency: { ...options.idempotency, store: undefined } };
   return options;
 }
 

@@ -11,6 +11,7 @@ import {
 
 import { LockConfigInvalidError, LockService, readStrict, type Strictness } from '../core/index.js';
 import { Campaigns } from './boot/campaigns.js';
+import { hasIdempotentClass } from './boot/idempotent-classes.js';
 import { DecoratedProviders } from './boot/providers.js';
 import { ScheduledJobs } from './jobs/scheduled-jobs.js';
 import { AUDIT } from './diagnostics/audit.js';
@@ -114,7 +115,10 @@ function registration(
           requireOneRegistration(modules);
           rejectModuleOverride(loader);
           warnOfDefaults(given);
-          const locks = await openLocks(given);
+          const locks = await openLocks(
+            given,
+            () => Boolean(idempotentRoutes) || hasIdempotentClass(modules),
+          );
           // Set it before any provider gets the service, because a constructor may start an election.
           locks.lifecycle.isScript = given.script ?? false;
           return locks;

@@ -1,7 +1,7 @@
 // Creates and opens the lock stores and the idempotency store that the module's options name. The `LockService` factory
 // in module.ts calls it at boot.
 
-import { urlFlag, urlOf, type StoresAt, type StoreUrl } from '../addresses/index.js';
+import { recordsOf, urlFlag, urlOf, type StoresAt, type StoreUrl } from '../addresses/index.js';
 import {
   LockService,
   ownStore,
@@ -24,8 +24,15 @@ import {
   type StoreSource,
 } from './module-options.js';
 
-/** Creates the `LockService`, and opens its stores. */
-export async function openLocks(options: DistributedLockOptions): Promise<LockService> {
+/**
+ * Creates the `LockService`, and opens its stores.
+ *
+ * @param needsRecords whether the application has idempotent methods or routes
+ */
+export async function openLocks(
+  options: DistributedLockOptions,
+  needsRecords: () => boolean,
+): Promise<LockService> {
   const { idempotency } = options;
   const source = configuredSource(options.store);
   const main = await storesFrom('default', source ?? 'memory:');
@@ -38,7 +45,8 @@ export async function openLocks(options: DistributedLockOptions): Promise<LockSe
   const locks = new LockService({ ...options, stores, flags: flagsOf(sources, stores, ownRecords) });
   try {
     if (source === undefined) checkMissingStore(locks.strict);
-    const records = (await recordsFrom(ownRecords)) ?? main.records;
+    const usesMain = main.records && recordsFollowLocks(options, needsRecords);
+    const records = (await recordsFrom(ownRecords)) ?? (usesMain ? main.records : undefined);
     const patiently = waitingForStores(options.bootWaitMs ?? MODULE_RULES.bootWaitMs.default);
     await patiently(() => locks.open());
     const isWanted = records !== undefined || idempotency !== undefined;
@@ -62,6 +70,19 @@ export async function openLocks(options: DistributedLockOptions): Promise<LockSe
     await locks.close(0);
     throw error;
   }
+}
+
+/**
+ * Whether the server of the locks is the default for records. A factory's server is that only where records are needed,
+ * because the client of an application that only locks may lack their permissions. It does not replace
+ * `idempotency: { store: undefined }` either: an unset variable would silently move the records.
+ */
+function recordsFollowLocks(
+  { store, idempotency }: DistributedLockOptions,
+  needsRecords: () => boolean,
+): boolean {
+  if (store === undefined || isUrl(store)) return true;
+  return idempotency ? !('store' in idempotency) : needsRecords();
 }
 
 /** For each lock store, the command-line flags that point the CLI at that store and at the idempotency store. */
@@ -111,7 +132,7 @@ async function storesFrom(name: string, source: StoreSource): Promise<StoresAt> 
   if (isUrl(source)) return storesAtUrl(source);
   const store: unknown = typeof source === 'function' ? source() : source;
   if (typeof store === 'object' && store !== null && 'tryAcquire' in store)
-    return { locks: ownStore(store as LockStore), records: undefined };
+    return { locks: ownStore(store as LockStore), records: recordsOf(store) };
   throw invalidOption(
     `store "${name}" is no lock store. Write an address such as 'redis://localhost:6379', or redisStore({ url })`,
   );

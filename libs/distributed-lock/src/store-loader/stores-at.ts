@@ -5,6 +5,7 @@ import {
   mergeTls,
   missingPackageError,
   parseStoreAddress,
+  recordsOf,
   type StoreAddress,
   type StoresAt,
   type StoresAtOptions,
@@ -61,13 +62,10 @@ async function createStores(target: StoreAddress, options: StoresAtOptions): Pro
       return { locks: memoryStore(), records: () => memoryIdempotencyStore() };
     }
     case 'redis': {
-      const { inspectRedis, redisIdempotencyStore, redisStore } = await import('../stores/redis/index.js');
+      const { inspectRedis, redisStore } = await import('../stores/redis/index.js');
       const server = { ...target.place, tls, allowEviction };
-      return {
-        locks: redisStore({ ...server, keyPrefix, minReplicas }),
-        records: () => redisIdempotencyStore({ ...server, keyPrefix: `${keyPrefix ?? ''}idempotency:` }),
-        inspect: (terms) => inspectRedis(server, terms),
-      };
+      const locks = redisStore({ ...server, keyPrefix, minReplicas });
+      return { locks, records: recordsOf(locks), inspect: (terms) => inspectRedis(server, terms) };
     }
     case 'redlock': {
       const { inspectRedis, redlockStore } = await import('../stores/redis/index.js');

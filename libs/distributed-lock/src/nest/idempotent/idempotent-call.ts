@@ -310,7 +310,7 @@ export function notConfigured({ label }: IdempotentMethod): LockConfigInvalidErr
   return new LockConfigInvalidError(
     `${label} has @Idempotent, and the application has no store for its results. Set the URL of Redis or of a database, ` +
       "DistributedLockModule.forRoot({ store: 'redis://localhost:6379' }), or name a store for them beside that of the locks: " +
-      'idempotency: { store: redisIdempotencyStore({ url }) }.',
+      'idempotency: { store: redisIdempotencyStore({ url }) }. With redisStore(), idempotency: {} is enough.',
   );
 }
 

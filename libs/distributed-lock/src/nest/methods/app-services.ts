@@ -206,8 +206,9 @@ export const STRICTNESS = Symbol.for('nestjs-distributed-lock/strictness');
 /** Options of `forRoot({ idempotency })`. */
 export interface IdempotencyModuleOptions {
   /**
-   * A URL, an object `{ url, ...options }`, or a store such as `redisIdempotencyStore({ client })`. Default: the URL of
-   * the lock store. Redlock, etcd, ZooKeeper and Consul store no records, so `@Idempotent` needs this option with them.
+   * A URL, an object `{ url, ...options }`, or a store such as `redisIdempotencyStore({ client })`. Default: the URL or
+   * the `redisStore()` of the locks. Redlock, etcd, ZooKeeper and Consul store no records, so `@Idempotent` needs this
+   * option with them.
    */
   readonly store?: string | StoreUrl | IdempotencyStore | (() => IdempotencyStore) | undefined;
   /**

@@ -29,7 +29,6 @@ import { LossDetector } from './loss-detector.js';
 import { pairableLockStores, RedisPairedStores, serverOf } from './paired-scripts.js';
 import { scanRecords } from './record-scan.js';
 import { RedisJournal } from './redis-journal.js';
-import type { RedisStoreOptions } from './redis-store.js';
 import {
   ALLOW_EVICTION_RULE,
   PLACE_RULES,
@@ -44,7 +43,9 @@ import {
   wholeMs,
   type RedisConnection,
   type RedisScript,
+  type RedisTarget,
 } from './server/index.js';
+import type { RedisStoreOptions, WithAnyClient } from './store-options.js';
 
 interface RecordKeyPrefix {
   /**
@@ -89,16 +90,24 @@ const MIN_LEASE_MS = 20;
  *
  * @throws {LockConfigInvalidError} not exactly one of `url`, `client`, `sentinels` and `cluster`
  */
-export function redisIdempotencyStore(given: RedisIdempotencyStoreOptions): IdempotencyStore {
-  const options = readSettings('redisIdempotencyStore()', given, RULES);
-  const { keyPrefix, allowEviction } = options;
+export function redisIdempotencyStore(given: WithAnyClient<RedisIdempotencyStoreOptions>): IdempotencyStore {
+  const options = readSettings('redisIdempotencyStore()', given as RedisIdempotencyStoreOptions, RULES);
+  return recordStoreOn(options, options.keyPrefix, options.allowEviction);
+}
+
+/** Creates the store from options that a factory has checked. */
+export function recordStoreOn(
+  target: RedisTarget,
+  keyPrefix: string,
+  allowEviction: boolean,
+): IdempotencyStore {
   return storeFromFactory(
     () =>
       new RedisIdempotencyStore(
-        connectTo(options, 'redisIdempotencyStore'),
+        connectTo(target, 'redisIdempotencyStore'),
         keyPrefix,
         allowEviction,
-        serverOf(options),
+        serverOf(target),
       ),
   );
 }

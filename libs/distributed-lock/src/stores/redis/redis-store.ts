@@ -3,6 +3,7 @@
 
 import { inspect } from 'node:util';
 
+import { withRecords } from '../../addresses/index.js';
 import {
   heldSince,
   LockConfigInvalidError,
@@ -27,6 +28,7 @@ import {
 import { pairableLockStores, serverOf } from './paired-scripts.js';
 import { permitHolders, RedisPermits } from './permits.js';
 import { RedisMarkers } from './markers.js';
+import { recordStoreOn } from './redis-idempotency-store.js';
 import {
   ALLOW_EVICTION_RULE,
   keyPrefixRule,
@@ -34,6 +36,7 @@ import {
   responsesIn,
   checkServer,
   connectTo,
+  isNodeRedis,
   RedisProcessRegistry,
   redisKeys,
   releaseChannel,
@@ -46,33 +49,10 @@ import {
   touchKey,
   wholeMs,
   type RedisConnection,
-  type RedisTarget,
   type RedisScript,
 } from './server/index.js';
+import type { RedisStoreOptions, RedisStoreSettings, WithAnyClient } from './store-options.js';
 import { queueBeside, queueInMessage, updateWaitQueue } from './wait-queue.js';
-
-interface RedisStoreSettings {
-  /**
-   * The prefix of the store's Redis keys.
-   *
-   * If your `client` has a `keyPrefix` too, that one comes first. Default `lock:`.
-   */
-  readonly keyPrefix?: string;
-  /**
-   * Accepts a server that may evict keys under memory pressure. An evicted lock is lost, and an evicted idempotency
-   * record lets work run twice. By default such a server fails the boot: give it `maxmemory-policy noeviction`.
-   */
-  readonly allowEviction?: boolean;
-  /**
-   * How many replicas of the Redis server must acknowledge each acquisition and renewal. If fewer acknowledge an
-   * acquisition, the lock is released and the call throws `STORE_UNAVAILABLE`. A renewal is retried until the lease
-   * expires. A failover to a replica that has not acknowledged can still lose the lock. Default 0.
-   */
-  readonly minReplicas?: number;
-}
-
-/** Options of `redisStore()`. Set one of `url`, `client`, `sentinels` and `cluster`. */
-export type RedisStoreOptions = RedisStoreSettings & RedisTarget;
 
 const RULES = {
   ...PLACE_RULES,
@@ -91,7 +71,8 @@ const MAX_CLOCK_SKEW_MS = 5_000;
 
 /**
  * Stores locks on one Redis server (5 or newer), on a Sentinel master, or on a Redis Cluster. It takes one
- * round trip to acquire a lock, and one to release it.
+ * round trip to acquire a lock, and one to release it. As the module's `store`, it also stores the idempotency records,
+ * unless `idempotency.store` is set.
  *
  * Tokens rise while Redis keeps its data. If it loses the data, new tokens come from its clock. They are
  * still higher, unless that clock was set back by more than the time since the last grant. A failover to a
@@ -103,14 +84,19 @@ const MAX_CLOCK_SKEW_MS = 5_000;
  * @throws {LockConfigInvalidError} not exactly one of `url`, `client`, `sentinels` and `cluster`, a prefix with braces, or `minReplicas`
  *   with a client that has no pipelines
  */
-export function redisStore(given: RedisStoreOptions): LockStore {
-  const options = readSettings('redisStore()', given, RULES);
+export function redisStore(given: WithAnyClient<RedisStoreOptions>): LockStore {
+  const options = readSettings('redisStore()', given as RedisStoreOptions, RULES);
   const { keyPrefix, allowEviction, minReplicas, client } = options;
-  if (minReplicas > 0 && client && typeof client.pipeline !== 'function')
-    throw new LockConfigInvalidError('minReplicas needs a client with pipelines. Pass an ioredis instance.');
+  if (minReplicas > 0 && client && typeof client.pipeline !== 'function' && !isNodeRedis(client))
+    throw new LockConfigInvalidError(
+      'minReplicas needs a client with pipelines. Pass one of ioredis or node-redis.',
+    );
   const settings = { keyPrefix, allowEviction, minReplicas };
-  return storeFromFactory(
+  const store = storeFromFactory(
     () => new RedisStore(connectTo(options, 'redisStore'), settings, serverOf(options)),
+  );
+  return withRecords(store, () =>
+    recordStoreOn(options, `${given.keyPrefix ?? ''}idempotency:`, allowEviction),
   );
 }
 

@@ -24,6 +24,8 @@ export async function checkServers(nodes: readonly RedlockNode[], allowEviction:
   for (const [i, node] of nodes.entries()) {
     const result = results[i];
     if (result?.status === 'fulfilled') infos.set(node, result.value);
+    else if (result?.reason instanceof LockConfigInvalidError)
+      faults.push(`${node.name}: ${result.reason.message}`);
     else unavailable.push(`${node.name}: ${rootCauseMessage(result?.reason)}`);
   }
   for (const [node, info] of infos) faults.push(...faultsOf(node, info, allowEviction));

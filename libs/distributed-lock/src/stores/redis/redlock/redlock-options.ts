@@ -7,6 +7,7 @@ import {
   ALLOW_EVICTION_RULE,
   connectToServer,
   keyPrefixRule,
+  type NodeRedisClient,
   type RedisClient,
   type RedisConnection,
 } from '../server/index.js';
@@ -37,11 +38,17 @@ export type RedlockStoreOptions = RedlockSettings &
         readonly clients?: undefined;
       }
     | {
-        /** One ioredis client per server. The store neither configures nor closes them. */
+        /** One ioredis or node-redis client per server. The store neither configures nor closes them. */
         readonly clients: readonly RedisClient[];
         readonly urls?: undefined;
       }
   );
+
+/** What `redlockStore()` takes besides. The exported type stays narrow for code that reads it. */
+export type RedlockOnAnyClients = RedlockSettings & {
+  readonly clients: readonly (RedisClient | NodeRedisClient)[];
+  readonly urls?: undefined;
+};
 
 export const REDLOCK_RULES = {
   urls: 'any',

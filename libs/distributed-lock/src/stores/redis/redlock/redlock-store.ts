@@ -36,6 +36,7 @@ import {
 import {
   linksOf,
   REDLOCK_RULES,
+  type RedlockOnAnyClients,
   type RedlockStoreOptions,
   type RedlockStoreSettings,
 } from './redlock-options.js';
@@ -65,8 +66,8 @@ const CLOSE_TIMEOUT_MS = 500;
  *
  * @throws {LockConfigInvalidError} an even number of servers, one of them twice, or a prefix with braces
  */
-export function redlockStore(given: RedlockStoreOptions): LockStore {
-  const options = readSettings('redlockStore()', given, REDLOCK_RULES);
+export function redlockStore(given: RedlockStoreOptions | RedlockOnAnyClients): LockStore {
+  const options = readSettings('redlockStore()', given as RedlockStoreOptions, REDLOCK_RULES);
   return storeFromFactory(() => new RedlockStore(options));
 }
 

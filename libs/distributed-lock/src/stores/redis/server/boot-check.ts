@@ -177,10 +177,14 @@ function evicts({ maxmemory_policy: policy = '', maxmemory }: ServerInfo): boole
   return policy.startsWith('allkeys-') || (policy.startsWith('volatile-') && maxmemory !== '0');
 }
 
-/** @throws {StoreUnavailableError} the server does not respond */
+/**
+ * @throws {StoreUnavailableError} the server does not respond
+ * @throws {LockConfigInvalidError} the application's client cannot work
+ */
 export async function readInfo(
-  link: Pick<RedisConnection, 'address' | 'send' | 'seeds'>,
+  link: Pick<RedisConnection, 'address' | 'send' | 'seeds' | 'checkClient'>,
 ): Promise<ServerInfo> {
+  link.checkClient?.();
   try {
     const info = await fetchInfo(link);
     const lines = info

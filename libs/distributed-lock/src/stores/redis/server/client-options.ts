@@ -1,4 +1,4 @@
-// Translates a Redis URL, login and TLS settings into ioredis options, for connection.ts. Also has the rules by which
+// Translates a Redis URL, login and TLS settings into ioredis options, for connect.ts. Also has the rules by which
 // both Redis stores validate their connection options.
 
 import { isIP } from 'node:net';

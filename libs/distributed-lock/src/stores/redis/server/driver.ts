@@ -1,4 +1,4 @@
-// Gives connection.ts the classes of ioredis, which only the store's own connections need, and recognises their mock.
+// Gives connect.ts the classes of ioredis, which only the store's own connections need, and recognises their mock.
 
 import ioredis, { Cluster, type Redis } from 'ioredis';
 

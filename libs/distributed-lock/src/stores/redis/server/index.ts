@@ -13,14 +13,12 @@ export { keyPrefixRule, redisKeys, releaseChannel, spreadTags, tagBeside } from 
 export {
   connectToServer,
   connectTo,
-  messageOf,
   type RedisAccess,
   type RedisAddress,
-  type RedisClient,
-  type RedisConnection,
-  type RedisPipeline,
   type RedisTarget,
-} from './connection.js';
+} from './connect.js';
+export { messageOf, type RedisClient, type RedisConnection, type RedisPipeline } from './connection.js';
+export { isNodeRedis, type NodeRedisClient } from './node-redis.js';
 export { ReleaseWatch } from './release-watch.js';
 export { script, responsesIn, ScriptBatches, ScriptRunner, wholeMs, type RedisScript } from './scripts.js';
 export { ALLOW_EVICTION_RULE, PLACE_RULES } from './client-options.js';

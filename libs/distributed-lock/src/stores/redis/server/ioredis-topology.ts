@@ -1,0 +1,50 @@
+// Finds the servers behind a client of ioredis, ours or the application's, and opens pub/sub connections to them.
+
+import type { ClusterMaster, RedisClient, RedisSubscriber } from './connection.js';
+
+/** What an ioredis `Redis` has beyond the commands. */
+interface SingleClient extends RedisClient {
+  readonly options: { readonly host?: string; readonly port?: number };
+  duplicate(overrides: object): RedisSubscriber;
+}
+
+/** What an ioredis `Cluster` has beyond the commands. */
+interface ClusterClient extends RedisClient {
+  readonly isCluster: boolean;
+  nodes(role: 'master'): SingleClient[];
+}
+
+export function isCluster(client: RedisClient): client is ClusterClient {
+  return 'isCluster' in client && client.isCluster === true;
+}
+
+export function mastersOf(cluster: ClusterClient): readonly ClusterMaster[] {
+  return cluster.nodes('master').map((client) => {
+    const { host = '', port = '' } = client.options;
+    return { client, address: `${host}:${port}` };
+  });
+}
+
+/**
+ * Options for a pub/sub connection. It does not reconnect automatically: the code that opened it picks the current
+ * server and subscribes again.
+ */
+const SUBSCRIBER = {
+  lazyConnect: true,
+  enableOfflineQueue: true,
+  maxRetriesPerRequest: 0,
+  retryStrategy: null,
+  connectTimeout: 2_000,
+};
+
+/** Duplicates the client, with its credentials, on a separate connection. */
+export function subscriberOf(client: RedisClient): RedisSubscriber | undefined {
+  if (!('duplicate' in client) || typeof client.duplicate !== 'function') return undefined;
+  return (client as SingleClient).duplicate(SUBSCRIBER);
+}
+
+/** Opens a pub/sub connection to any one node, since a cluster forwards messages to all of its nodes. */
+export function subscriberOfCluster(cluster: ClusterClient): RedisSubscriber | undefined {
+  const nodes = cluster.nodes('master');
+  return nodes[Math.floor(Math.random() * nodes.length)]?.duplicate(SUBSCRIBER);
+}
