@@ -1,6 +1,6 @@
 // Repeats a check while a statement is slow. `StaleSessions` uses it to look for the sessions that block a statement.
 
-import { captureContext, TransientSet } from '../../core/index.js';
+import { captureContext, TransientSet, whenSettled } from '../../core/index.js';
 
 /** The check that is repeated for a slow statement. `isRunning` returns false once the statement has ended. */
 type Check = (isRunning: () => boolean) => Promise<void>;
@@ -25,7 +25,7 @@ export class SlowStatements {
 
   constructor(private readonly intervalMs: number) {}
 
-  /** Runs `check` at each interval until `statement` settles, also after a check has failed. Returns `statement`. */
+  /** Runs `check` at each interval until `statement` settles, also after a check has failed. Await the result instead. */
   watch<T>(statement: Promise<T>, check: Check): Promise<T> {
     const watched = { check, ticksLeft: TICKS };
     const end = (): void => void this.#running.delete(watched);
@@ -33,8 +33,7 @@ export class SlowStatements {
     this.#timer ??= this.#outsideCalls.runInAsyncScope(() =>
       setTimeout(() => this.#tick(), this.intervalMs / TICKS).unref(),
     );
-    statement.then(end, end);
-    return statement;
+    return whenSettled(statement, end);
   }
 
   #tick(): void {
