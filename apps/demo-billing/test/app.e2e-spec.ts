@@ -5,6 +5,7 @@ import { join } from 'node:path';
 
 import type { INestApplication } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
+import { LockEvents } from 'nestjs-distributed-lock';
 import request from 'supertest';
 
 import { AppModule } from '../src/app.module.js';
@@ -16,10 +17,19 @@ import {
 } from '../src/gateway/payment-gateway.js';
 
 const TENANT = { 'X-Tenant': 'Gulf Trading Co.' };
+/** Warnings of mistakes that `strict` does not reject. */
+const MISTAKES = [
+  'CALLER_GUESSED',
+  'ERROR_STORED',
+  'HANDLER_RETURNS_WORK',
+  'TRANSACTION_UNTRACKED',
+  'WRITE_BEFORE_STEP',
+];
 
 describe('AppModule (e2e)', () => {
   const folder = mkdtempSync(join(tmpdir(), 'billing-'));
   const gateway = { charge: jest.fn(), refund: jest.fn() };
+  const warnings: string[] = [];
   let app: INestApplication<Server>;
 
   async function boot() {
@@ -28,6 +38,7 @@ describe('AppModule (e2e)', () => {
       .useValue(gateway)
       .compile();
     app = module.createNestApplication();
+    app.get(LockEvents).subscribe((event) => void (event.type === 'warning' && warnings.push(event.code)));
     await app.listen(0, '127.0.0.1');
   }
 
@@ -65,6 +76,7 @@ describe('AppModule (e2e)', () => {
     });
     await boot();
   });
+  afterEach(() => expect(warnings.splice(0).filter((code) => MISTAKES.includes(code))).toEqual([]));
   beforeEach(() => {
     gateway.charge.mockReset().mockResolvedValue({ chargeId: 'ch_1' });
     gateway.refund.mockReset();
