@@ -1,9 +1,9 @@
 import type { IncomingMessage } from 'node:http';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
-import { ConsoleLogger, Controller, Headers, Inject, type ModuleMetadata } from '@nestjs/common';
+import { ConsoleLogger, Controller, Headers, Inject, type ModuleMetadata, Req } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
-import { DistributedLockModule, Locked, SkipIdempotency } from 'nestjs-distributed-lock';
+import { DistributedLockModule, Idempotent, Locked, SkipIdempotency } from 'nestjs-distributed-lock';
 
 import { exportsOf } from '../../guarantees/payments/recipe-files.js';
 import { Opened } from '../../support/opened.js';
@@ -118,6 +118,30 @@ describe.each(STYLES)('a handler in the style %s', (style, route, resultOf) => {
       }
     }
     await expectProtectedService({ controllers: [Api] });
+  });
+
+  it('hides the user from a service without a key, as the manual says', async () => {
+    class Reports {
+      runs = 0;
+
+      @Idempotent()
+      async create(month: string) {
+        return { month, run: (this.runs += 1) };
+      }
+    }
+    @Controller()
+    class Api {
+      @Inject(Reports) reports!: Reports;
+
+      @route
+      async handle(@Req() request: IncomingMessage) {
+        Object.assign(request, { user: { id: request.headers['x-user'] } });
+        return resultOf(() => this.reports.create('May'));
+      }
+    }
+    const { app, post } = await start({ controllers: [Api], providers: [Reports] });
+    for (const user of ['ann', 'bob']) expect(await post({ 'x-user': user })).toBe(200);
+    expect(app.get(Reports).runs).toBe(1);
   });
 });
 

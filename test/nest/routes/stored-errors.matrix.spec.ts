@@ -11,7 +11,6 @@ function fail(status: number, cause?: unknown): never {
 
 describe('an error of onBusy', () => {
   const apps = new Applications('Express');
-  let lastId = 0;
 
   type Work = (locks: LockService, stock: Stock, status: number) => Promise<unknown>;
   class Stock {
@@ -28,7 +27,7 @@ describe('an error of onBusy', () => {
 
   /** Sends two keys while the lock is busy, and retries the first when it is free. */
   async function outcomeOf(work: Work, status: number, decorator: MethodDecorator = () => undefined) {
-    const path = `/orders${(lastId += 1)}`;
+    const path = '/orders';
     @Controller()
     class Orders {
       @Inject(LockService) locks!: LockService;

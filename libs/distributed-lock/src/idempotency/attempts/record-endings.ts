@@ -62,7 +62,7 @@ export async function failedWith<T>(
   if (description === undefined) return notDone(call, attempt, { countsAttempt: true });
   const { result } = await encodeResult(call.identity.id, 'error', description, call);
   if (result.outcome === 'omitted') return notDone(call, attempt, { countsAttempt: true });
-  warnOfStoredContention(call.identity.label, error);
+  warnOfStoredContention(call.store, call.identity.label, error);
   return { kind: 'done', result, keepMs: call.options.retentionMs };
 }
 

@@ -17,11 +17,16 @@ export function isCausedByContention(error: unknown): boolean {
   return false;
 }
 
-/** It is bounded, because labels may come from data. */
-const warned = new WarnOnce(100);
+/** Bounds memory and log volume, because labels may come from data. */
+const MAX_LABELS = 100;
+const warnedByStore = new WeakMap<object, WarnOnce>();
 
-export function warnOfStoredContention(label: string, error: unknown): void {
-  if (!isCausedByContention(error) || !warned.isFirst(label)) return;
+/** Warns once for each label in a store. Two applications in one process may have the same routes. */
+export function warnOfStoredContention(store: object, label: string, error: unknown): void {
+  if (!isCausedByContention(error)) return;
+  const warned = warnedByStore.get(store) ?? new WarnOnce(MAX_LABELS);
+  warnedByStore.set(store, warned);
+  if (!warned.isFirst(label)) return;
   warn('ERROR_STORED', {
     method: `"${label}"`,
     problem: 'failed because of a busy lock or a call in progress, and that error is stored',
