@@ -146,6 +146,21 @@ describe('the limits of a shutdown with finishOnShutdown', () => {
     expect(error).toMatchObject({ ...REJECTED, message: expect.not.stringContaining('finishOnShutdown') });
   });
 
+  it.each([
+    ['loses the call that follows a long pause', false, REJECTED],
+    ['keeps that call if all the work is under a lock', true, { result: 1 }],
+  ])('%s', async (_, isLocked, expected) => {
+    const { app, locks, call } = await boot();
+    const pause = gate();
+    const work = async () => ({ result: await pause.opened.then(() => call.locked(1)) });
+    const job = settled(isLocked ? locks.withLock('job', work) : work());
+    const closed = app.close();
+    await (isLocked ? sleep(500) : closed);
+    pause.open();
+    await closed;
+    expect(await job).toMatchObject(expected);
+  });
+
   it('ends as soon as a loop stops at shutdownSignal', async () => {
     const { app, locks } = await boot();
     const loop = async () => {
