@@ -94,10 +94,11 @@ export default defineConfig(
     },
   },
   {
-    // An assertion that a condition skips lets the test pass without checking anything.
+    // An assertion that a condition skips lets the test pass without checking anything. A bare toThrow() also
+    // accepts a mistake in the test.
     files: ['**/*spec.ts', 'test/**/*.ts'],
     plugins: { jest },
-    rules: { 'jest/no-conditional-expect': 'error' },
+    rules: { 'jest/no-conditional-expect': 'error', 'jest/require-to-throw-message': 'error' },
   },
   {
     // These print: that is what they are for.

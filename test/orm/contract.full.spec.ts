@@ -46,7 +46,9 @@ describeWithServers(['postgres', 'pgbouncer'], 'a fenced transaction behind PgBo
       await next.locks.withLock(key, () => next.db.transaction((own) => deposit(next.client, own, id, 100)));
       await client.write(tx, id, 1);
     };
-    await expect(db.transaction(idle, { leases: [lease] })).rejects.toThrow();
+    await expect(db.transaction(idle, { leases: [lease] })).rejects.toMatchObject({
+      name: 'SessionEndedError',
+    });
     expect(await balance()).toBe(100);
   });
 });

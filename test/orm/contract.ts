@@ -6,6 +6,7 @@ import { untilSessionsWait } from '../support/waiting-sessions.js';
 import { acquireShort, Bank, deposit, gate, urlOf } from './bank.js';
 import type { Library } from './libraries.js';
 import { writeTrigger } from './write-trigger/contract.js';
+import { rejectionOf, TRANSACTION_IS_OVER } from './rejections.js';
 
 const ROLLED_BACK = { name: 'RolledBackAtCommitError' };
 const DECLINED = new Error('declined');
@@ -209,7 +210,7 @@ export function transactions(bank: Bank): void {
       await next.locks
         .withLock(key, () => next.db.transaction((tx) => deposit(next.client, tx, id, 100)))
         .finally(resume.open);
-      await expect(late).rejects.toThrow();
+      expect(await rejectionOf(late)).toMatch(TRANSACTION_IS_OVER);
       expect(await call).toMatchObject({ code: 'LEASE_LOST' });
       expect(await balance()).toBe(100);
     },

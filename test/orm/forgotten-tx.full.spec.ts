@@ -158,7 +158,7 @@ function places(bank: Bank, writes: Record<string, Write>): void {
     const { db, locks, client, id, key, balance, warnings } = await setUp(bank, 1);
     const lease = await locks.acquire(key);
     const work = () => Promise.all([write(client, id), lease.release()]);
-    await expect(db.transaction(work, { leases: [lease] })).rejects.toThrow();
+    await expect(db.transaction(work, { leases: [lease] })).rejects.toMatchObject({ code: 'LOCK_NOT_HELD' });
     expect([await balance(), ...warnings()]).toEqual([1, warning('WRITE_WITHOUT_TX')]);
   });
 }

@@ -74,7 +74,7 @@ function manualEnds(bank: Bank): void {
       return begun.opened;
     });
     resume.open();
-    await expect(late).rejects.toThrow();
+    await expect(late).rejects.toThrow('its fenced transaction has ended');
     expect(await balance()).toBe(0);
   });
 }
@@ -131,7 +131,7 @@ function sequelizeFeatures(bank: Bank): void {
     };
     await expect(fenced(failing)).rejects.toBe(DECLINED);
     resume.open();
-    await expect(late).rejects.toThrow();
+    await expect(late).rejects.toThrow('rollback has been called');
     expect(await balance()).toBe(1);
   });
 }
@@ -186,7 +186,7 @@ function rowCounts(bank: Bank): void {
           return reserved;
         },
       );
-    await expect(pay()).rejects.toThrow();
+    await expect(pay()).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED', cause: { message: 'down' } });
     const [rerun, replay] = [await pay(), await pay()];
     expect([rerun.count, replay.count, await balance()]).toEqual([1, 1, 11]);
   });

@@ -3,6 +3,7 @@ import { once } from 'node:events';
 
 import { until } from '../support/eventually.js';
 import { type Bank, deposit, gate } from './bank.js';
+import { rejectionOf, TRANSACTION_IS_OVER } from './rejections.js';
 
 const OUTER = { requireLock: false, isolation: 'READ COMMITTED' } as const;
 const PINS =
@@ -169,7 +170,9 @@ export function innerCalls(bank: Bank): void {
     await db.transaction(mail, OUTER);
     const misplaced = (tx: unknown) =>
       idempotency.runOnce(key, { transactional: true }, () => deposit(client, tx, id, 1));
-    await expect(db.transaction(misplaced, OUTER)).rejects.toThrow();
+    expect(await rejectionOf(db.transaction(misplaced, OUTER))).toContain(
+      'a transaction that began before the call',
+    );
     // With a unit of work, nothing proves that the call has only read. So `onCrash` decides, which runs it again.
     expect([mails, await balance()]).toEqual([client.defersWrites ? 2 : 1, 0]);
   });
@@ -218,7 +221,7 @@ export function endedSessions(bank: Bank): void {
       await expect(run()).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
       await db.transaction(pay, OUTER);
       resume.open();
-      await expect(late).rejects.toThrow();
+      expect(await rejectionOf(late)).toMatch(TRANSACTION_IS_OVER);
       expect(await balance()).toBe(1);
     },
   );

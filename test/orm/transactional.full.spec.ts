@@ -30,6 +30,7 @@ import { describeOnDatabases } from '../support/databases.js';
 import { Bank, deposit, gate } from './bank.js';
 import { type Client, driver, drizzle, kysely, type Library, prisma } from './libraries.js';
 import { install, outcomeOf } from './write-trigger/outcome.js';
+import { rejectionOf } from './rejections.js';
 
 type Adapter = FencedTransactionalAdapter<unknown>;
 type Work = () => Promise<unknown>;
@@ -522,7 +523,7 @@ for (const [name, library] of Object.entries({
           await app.accounts.add(id, 10);
           await app.client.execute(app.host.tx, `INSERT INTO account VALUES (${id}, 0)`);
         });
-        await expect(nested).rejects.toThrow();
+        expect(await rejectionOf(nested)).toMatch(/duplicate key|Duplicate entry/);
         await app.host.withTransaction(Propagation.Nested, () => app.accounts.add(id, 100));
       });
       expect(await balance()).toBe(101);

@@ -105,7 +105,7 @@ describeOnEachDatabase('Migrations', (start, dialect) => {
     await setPaid();
     await expect(
       outsider.run('SELECT "lockToken" AS missing FROM invoice i WHERE i."lockToken" = 0'),
-    ).rejects.toThrow();
+    ).rejects.toThrow(/column.*lockToken/);
     await outsider.stop();
     await dataSource.destroy();
   });

@@ -221,7 +221,10 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
           await current.run(() => successor.repository(Invoice).insert({ id: 'late' }));
           await current.release();
         });
-        await expect(own.run(() => labelsOf(owner, Invoice, 'late').add('a'))).rejects.toThrow();
+        // The successor has ended the session of the open transaction.
+        await expect(own.run(() => labelsOf(owner, Invoice, 'late').add('a'))).rejects.toThrow(
+          'connection error',
+        );
         const created = await plain
           .repository(Invoice)
           .find({ where: { id: 'late' }, relations: { labels: true } });

@@ -36,6 +36,9 @@ import {
 } from '../../support/servers/secured-sql.js';
 import { databaseAt } from '../../support/store-places.js';
 
+/** If a statement is sent before the driver has seen the end of its session, the error is TypeORM's. */
+const SESSION_ENDED = { name: expect.stringMatching(/^(?:SessionEnded|QueryFailed)Error$/) };
+
 const entities = [Invoice, InvoiceLine, Label];
 
 for (const kind of ['postgres', 'mariadb', 'mysql'] as const)
@@ -182,7 +185,7 @@ for (const kind of ['postgres', 'mariadb', 'mysql'] as const)
               else Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 3_000);
             }),
           );
-          await expect(outcome).rejects.toThrow();
+          await expect(outcome).rejects.toMatchObject(SESSION_ENDED);
           await reported();
           expect(await dataSource.manager.countBy(Invoice, { id: `${lastId}` })).toBe(0);
         },
@@ -193,7 +196,7 @@ for (const kind of ['postgres', 'mariadb', 'mysql'] as const)
         const outcome = locked((id) =>
           fencedTransaction((manager) => manager.insert(Invoice, { id }).then(endSessions), { dataSource }),
         );
-        await expect(outcome).rejects.toThrow();
+        await expect(outcome).rejects.toMatchObject(SESSION_ENDED);
         expect(events('session-terminated')).toEqual([]);
       });
 

@@ -492,7 +492,9 @@ describeOnDatabases(
         const cli = (...args: string[]) => runCommand(args, addressOf(database.place));
         expect(await cli('calls')).toMatchObject({ code: 0, said: expect.stringMatching(/^No call /) });
         expect((await cli('show', 'payout:42')).said).toMatch(/^The call "payout:42": done\./);
-        await expect(source.query('SELECT 1 FROM idempotency_record_journal')).rejects.toThrow();
+        await expect(source.query('SELECT 1 FROM idempotency_record_journal')).rejects.toThrow(
+          /does not exist|doesn't exist|no such table/,
+        );
       } finally {
         await service.close({ graceMs: 0 });
         await database.stop();

@@ -142,12 +142,20 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
   });
 
   it.each([
-    ['has removed its marker', (manager: EntityManager) => manager.query('DELETE FROM idempotency_record')],
-    ['has swallowed an error', (manager: EntityManager) => manager.query('SELECT 1 / 0').catch(() => null)],
-    ['throws', () => Promise.reject(new Error('declined'))],
-  ])('commits nothing if the work %s', async (_, work) => {
+    [
+      'has removed its marker',
+      (manager: EntityManager) => manager.query('DELETE FROM idempotency_record'),
+      'has another owner',
+    ],
+    [
+      'has swallowed an error',
+      (manager: EntityManager) => manager.query('SELECT 1 / 0').catch(() => null),
+      'current transaction is aborted',
+    ],
+    ['throws', () => Promise.reject(new Error('declined')), 'declined'],
+  ])('commits nothing if the work %s', async (_, work, message) => {
     const { book } = await start();
-    await expect(book({ work })).rejects.toThrow();
+    await expect(book({ work })).rejects.toThrow(message);
     expect(await stored()).toEqual(NOTHING);
     await book();
     expect(await stored()).toMatchObject({ paid: 1, markers: ['done'] });
@@ -186,7 +194,7 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
     subscribe({ beforeTransactionCommit: ({ manager }) => manager.query('SELECT 1').catch(() => null) });
     await expect(
       book({ work: (manager) => manager.query('DELETE FROM idempotency_record') }),
-    ).rejects.toThrow();
+    ).rejects.toThrow('has another owner');
     expect(await stored()).toEqual(NOTHING);
   });
 
@@ -232,7 +240,7 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
       const { book } = await start();
       instrument();
       const work = (manager: EntityManager) => manager.query('DELETE FROM idempotency_record');
-      await expect(book({ work })).rejects.toThrow();
+      await expect(book({ work })).rejects.toThrow('has another owner');
       expect(await stored()).toEqual(NOTHING);
       await book();
       expect(await stored()).toMatchObject({ paid: 1, markers: ['done'] });

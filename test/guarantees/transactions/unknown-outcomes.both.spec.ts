@@ -109,7 +109,9 @@ describeOnDatabases(['postgres', 'mariadb'], 'A TypeORM call whose connection fa
     await until('the lock is free', () => owner.locks.leases.length === 0);
     await expect(once(() => run(hang))).rejects.toMatchObject(UNKNOWN);
     resume();
-    await expect(late).rejects.toThrow();
+    await expect(late).rejects.toMatchObject({
+      name: expect.stringMatching(/^(?:OutsideTransaction|QueryRunnerAlreadyReleased)Error$/),
+    });
     expect(await rows()).toBe(0);
   });
 });

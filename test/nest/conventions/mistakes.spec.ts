@@ -64,7 +64,7 @@ async function payTwo(decorator: MethodDecorator, options?: library.DistributedL
   expect([await billing.pay('1'), await billing.pay('2')]).toEqual(['1 invoice:1', '2 invoice:2']);
 }
 
-async function payOverHttp(key: string) {
+async function payOverHttp(key: string, status = 201) {
   class Billing {
     @Locked(key)
     async pay(dto: object) {
@@ -83,7 +83,7 @@ async function payOverHttp(key: string) {
     request(app.getHttpServer() as Server)
       .post('/')
       .send({ invoiceId: '1', invoice: { id: 1 } });
-  expect([(await post()).status, (await post()).status]).toEqual([201, 201]);
+  expect([(await post()).status, (await post()).status]).toEqual([status, status]);
 }
 
 class Decorated {
@@ -285,7 +285,7 @@ describe("a programmer's mistake", () => {
   );
 
   it('is logged with its placeholder, once, if no property is similar', async () => {
-    await expect(payOverHttp('invoice:<dto.number>')).rejects.toThrow();
+    await payOverHttp('invoice:<dto.number>', 400);
     expect(messages).toEqual([expect.stringMatching(/<dto\.number>.*Correct the placeholder/)]);
   });
 

@@ -61,7 +61,7 @@ describe('a process that was killed between the work and its response', () => {
     await source.destroy();
     killed = new AppProcess(records.place, 'stops');
     next = new AppProcess(records.place);
-    const lost = PATHS.map((path) => expect(killed.post(path)).rejects.toThrow());
+    const lost = PATHS.map((path) => expect(killed.post(path)).rejects.toThrow('fetch failed'));
     await until('all of them stopped', () => killed.pathsOf('stopped').length === PATHS.length);
     await killed.kill();
     await Promise.all(lost);

@@ -285,7 +285,7 @@ describeOnEachAdapter('what the client got', parts, (app) => {
     const first = app().send(`/responses/${path}`, { key, signal: gone.signal });
     await app().calls.arrival();
     gone.abort();
-    await expect(first).rejects.toThrow();
+    await expect(first).rejects.toMatchObject({ name: 'AbortError' });
     open();
     const call = { key, caller: GUEST, operation: `POST /responses/${path}` };
     await eventually(async () =>

@@ -59,7 +59,9 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
       const nr = ['kv', 'session/create', 'txn'].indexOf(command);
       const letGo = proxy.hold(nr);
       const taken = slow.tryAcquire(claim, TIMEOUT_MS);
-      const rejected = expect(taken).rejects.toThrow();
+      const rejected = expect(taken).rejects.toMatchObject({
+        name: command === 'session/create' ? 'NoAnswer' : 'AbortError',
+      });
       while (proxy.commands.length < nr + 1) await pause(5);
       expect(await place.release(slow)).toBe('not-owner');
       letGo();
@@ -100,7 +102,7 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     const proxy = await place.proxied();
     const slow = place.storeAt({ url: proxy.url });
     const letGo = proxy.hold(1);
-    await expect(slow.tryAcquire(claim, 2_000)).rejects.toThrow();
+    await expect(slow.tryAcquire(claim, 2_000)).rejects.toMatchObject({ name: 'NoAnswer' });
     letGo();
     await eventually(() => expect(proxy.commands.map(verbOf)).toContain('session/destroy'));
     await eventually(async () => expect(await place.sessions()).toEqual([]));
@@ -145,7 +147,9 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
     const cut = place.storeAt({ url: proxy.url });
     await cut.tryAcquire(claim, TIMEOUT_MS);
     proxy.dropResponse(proxy.commands.length + 3); // after a renewal, a read and a new session
-    await expect(cut.renew([{ ...claim, ttlMs: 50_000 }], TIMEOUT_MS)).rejects.toThrow();
+    await expect(cut.renew([{ ...claim, ttlMs: 50_000 }], TIMEOUT_MS)).rejects.toMatchObject({
+      code: 'ECONNRESET',
+    });
     expect(proxy.commands.map(verbOf).slice(-4)).toEqual(['session/renew', 'txn', 'session/create', 'txn']);
     expect(await place.sessions()).toHaveLength(2);
     expect(await place.release(cut)).toBe('released');

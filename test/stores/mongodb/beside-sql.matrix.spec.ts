@@ -25,6 +25,7 @@ import { watchWarnings } from './warnings.js';
 const UNAUTHORIZED = 13;
 const FAULTS = ['is silent', 'denies access'] as const;
 const crash = () => Promise.reject(new Error('crashed'));
+const CRASHED = { code: 'IDEMPOTENCY_UNFINISHED', cause: { message: 'crashed' } };
 
 describeWithServers(
   ['mongodb', 'postgres'],
@@ -120,7 +121,7 @@ describeWithServers(
               await step('receipt', {}, sendReceipt, rerun);
             }),
           );
-        await expect(pay(crash)).rejects.toThrow();
+        await expect(pay(crash)).rejects.toMatchObject(CRASHED);
         await pay(() => 1);
         expect([warnings().includes('WRITE_BEFORE_STEP'), write.mock.calls.length]).toEqual([warns, writes]);
       },
@@ -150,7 +151,9 @@ describeWithServers(
       const { faults, pay } = await start();
       const book = jest.fn(() => 'booked');
       await faults[fault].begin();
-      await expect(pay(({ transaction }) => transaction('book', book).then(crash))).rejects.toThrow();
+      await expect(pay(({ transaction }) => transaction('book', book).then(crash))).rejects.toMatchObject(
+        CRASHED,
+      );
       expect([await pay(({ transaction }) => transaction('book', book)), book.mock.calls.length]).toEqual([
         'booked',
         1,
@@ -163,7 +166,7 @@ describeWithServers(
       // As after a crash, the journal has only what was stored before the commit.
       await expect(
         pay((attempt) => chargeAndBook(attempt).then(() => (put.mockImplementation(crash), crash()))),
-      ).rejects.toThrow();
+      ).rejects.toMatchObject(CRASHED);
       put.mockRestore();
       const rerun = jest.fn(chargeAndBook);
       await faults[fault].begin();
@@ -182,7 +185,7 @@ describeWithServers(
         .mockImplementation((space, entry, timeoutMs) =>
           entry.body.includes('mayHaveCommitted') ? Promise.resolve(entry) : keep(space, entry, timeoutMs),
         );
-      await expect(pay((attempt) => chargeAndBook(attempt).then(crash))).rejects.toThrow();
+      await expect(pay((attempt) => chargeAndBook(attempt).then(crash))).rejects.toMatchObject(CRASHED);
       put.mockRestore();
       await pay(chargeAndBook);
       expect(write).toHaveBeenCalledTimes(1);

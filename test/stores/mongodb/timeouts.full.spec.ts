@@ -111,8 +111,10 @@ describeWithServers(['mongodb'], 'a command for MongoDB', () => {
     proxy.lose('reply', /unanswered|find.*lock_process/s, 2);
     await expect(
       store.tryAcquire({ key: 'unanswered', ownerId: 'a', ttlMs: 600_000 }, 2_000),
-    ).rejects.toThrow();
-    await expect(store.board!.read(2_000)).rejects.toThrow();
+    ).rejects.toMatchObject({ name: expect.stringMatching(/^(?:NoAnswer|MongoOperationTimeoutError)$/) });
+    await expect(store.board!.read(2_000)).rejects.toMatchObject({
+      name: expect.stringMatching(/^(?:NoAnswer|MongoOperationTimeoutError)$/),
+    });
     expect(await store.look!('unanswered', 60_000)).toMatchObject({ ownerId: 'a' });
   });
 

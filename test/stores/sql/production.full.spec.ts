@@ -184,7 +184,9 @@ for (const kind of ['postgres', 'mariadb', 'mysql'] as const)
       cleanups.push(() => store.close());
       await store.open?.();
       proxy.dropReplies(1);
-      await expect(store.look?.('free', 1_000)).rejects.toThrow();
+      await expect(store.look?.('free', 1_000)).rejects.toThrow(
+        /Connection terminated|closed before the database responded/,
+      );
       expect(await store.look?.('free', 30_000)).toBeNull();
     });
 

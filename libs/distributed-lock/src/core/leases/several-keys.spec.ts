@@ -117,7 +117,7 @@ describe('several keys', () => {
     expect([...seen].sort()).toEqual([FROM, TO]);
     expect(await lease.release()).toBe('released');
     expect(locks.busy).toBe(false);
-    expect(() => lease.assertHeld()).toThrow();
+    expect(() => lease.assertHeld()).toThrow(expect.objectContaining({ code: 'LOCK_NOT_HELD' }));
   });
 
   it('are tried once by tryAcquire()', async () => {

@@ -1,4 +1,4 @@
-import type { ConsulResponse, ConsulRequest } from './consul-client.js';
+import { ConsulError, type ConsulResponse, type ConsulRequest } from './consul-client.js';
 import { ConsulCommands } from './consul-commands.js';
 
 const signal = new AbortController().signal;
@@ -100,7 +100,8 @@ describe('commands of Consul', () => {
       (commands) => commands.remove(key, signal),
       (commands) => commands.heldOf([key], signal),
     ];
-    for (const send of calls) await expect(send(commandsWith({ body, index: 7 }).commands)).rejects.toThrow();
+    for (const send of calls)
+      await expect(send(commandsWith({ body, index: 7 }).commands)).rejects.toThrow(ConsulError);
   });
 
   it('reject a created lock that another session holds', async () => {

@@ -117,7 +117,7 @@ export class ConsulCommands {
     const request = { method: 'PUT', path: 'session/create', body } as const;
     const response = await this.client.send(request, signal, responseSignal);
     if (response.status !== 200) throw errorOf(response);
-    const { ID } = jsonOf(response) as { readonly ID?: unknown };
+    const { ID } = (jsonOf(response) ?? {}) as { readonly ID?: unknown };
     if (typeof ID === 'string' && /^[\w-]+$/.test(ID)) return ID;
     throw new ConsulError('a session was made without an id');
   }
