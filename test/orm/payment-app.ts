@@ -60,7 +60,7 @@ export interface Servers {
 }
 
 /** What TypeORM and the adapters have in common. */
-export interface Orm {
+interface Orm {
   /** The client outside any transaction. */
   readonly main: unknown;
   /** Whether the fence also connects to `poolUrl`. */

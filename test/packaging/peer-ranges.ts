@@ -106,7 +106,7 @@ const VERSIONS = {
 };
 
 /** The version to install of each peer, at one end of its range. */
-export function peersAt(end: keyof typeof VERSIONS, { source }: PackedLibrary) {
+function peersAt(end: keyof typeof VERSIONS, { source }: PackedLibrary) {
   const { peerDependencies } = JSON.parse(readFileSync(join(source, 'package.json'), 'utf8'));
   const ranges = Object.entries<string>(peerDependencies).filter(([, range]) => range !== '*');
   for (const [name, oldest] of Object.entries(OLDEST_PEERS)) ranges.push([name, `>=${oldest}`]);

@@ -6,7 +6,7 @@ import { Declined, type Witness } from '../witness.js';
 
 /** A refusal that the provider does not store under the key. */
 export class RateLimited extends Declined {}
-export class ProviderFailed extends Error {}
+class ProviderFailed extends Error {}
 
 export interface Payment {
   /** The card or the wallet of one customer. The provider declines the card of a customer whose name begins with `bad`. */

@@ -39,7 +39,7 @@ import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
 import type { TestDatabase } from '../../support/databases.js';
 import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
-export const InvoiceKey = lockKey('invoice:<id>');
+const InvoiceKey = lockKey('invoice:<id>');
 
 @Entity()
 @FencedBy(InvoiceKey)
@@ -55,7 +55,7 @@ export class Invoice {
 }
 
 /** Lets one call wait in the middle until the test has done something else. */
-export class Gate {
+class Gate {
   #arrive: () => void = () => undefined;
   #open: () => void = () => undefined;
   #opened = Promise.resolve();
@@ -82,7 +82,7 @@ export const ledgerGate = new Gate();
  * The injection token of a DataSource on the same database, but without a guard. Control tests use it to show that a
  * stale write then succeeds.
  */
-export const UNGUARDED = Symbol('a DataSource without guards');
+const UNGUARDED = Symbol('a DataSource without guards');
 
 /** Service B. It takes no lock itself, and is called by the lock's owner, service A. */
 @Controller('ledger/:id')

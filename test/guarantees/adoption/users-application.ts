@@ -41,7 +41,7 @@ import type { TestDatabase } from '../../support/databases.js';
 
 @Entity('member')
 @FencedBy('user:<id>')
-export class UserEntity {
+class UserEntity {
   @PrimaryGeneratedColumn() id!: number;
   @Column({ type: 'varchar', default: '' }) slug!: string;
   @Column({ type: 'varchar', default: 'admin' }) role!: string;

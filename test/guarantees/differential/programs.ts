@@ -13,8 +13,8 @@ import {
   WRITE_PATHS,
 } from './calls.js';
 
-export const TRANSACTION_STYLES = ['callback', 'runner', 'connected runner', 'helper', 'SQL'] as const;
-export const SUBSCRIBERS = ['audit', 'veto', 'unawaited read', 'query hooks'] as const;
+const TRANSACTION_STYLES = ['callback', 'runner', 'connected runner', 'helper', 'SQL'] as const;
+const SUBSCRIBERS = ['audit', 'veto', 'unawaited read', 'query hooks'] as const;
 
 export interface CallStep {
   readonly kind: 'call';

@@ -19,7 +19,7 @@ import { NEWEST_STRICT } from '../../support/strict.js';
 import { nestedApp, resultOf, type Cell, type Entry, type Level, type Methods } from './nested-app.js';
 
 export const TTL_MS = 6_000;
-export const WAIT_MS = 100;
+const WAIT_MS = 100;
 export const GRACE_MS = 2_000;
 
 /**

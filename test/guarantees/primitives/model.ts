@@ -57,7 +57,7 @@ export class Seat {
   status!: string | null;
 }
 
-export const ENTITIES = [Order, Job, Seat];
+const ENTITIES = [Order, Job, Seat];
 
 /** Stands for several processes: each DataSource has its own pool. */
 export async function connectAll(database: TestDatabase, count: number): Promise<DataSource[]> {

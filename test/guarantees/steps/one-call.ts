@@ -7,7 +7,6 @@ import { connectionTo, sharedStore } from './faulty-store.js';
 import { Declined, Provider, RateLimited, told } from './provider.js';
 
 export const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
-export const WAITS = 'IDEMPOTENCY_OUTCOME_UNKNOWN';
 export const RULES = { onUnknown: 'rerun', keyTtlMs: Infinity, refusals: [Declined, RateLimited] } as const;
 
 let calls = 0;

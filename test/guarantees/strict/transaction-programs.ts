@@ -11,7 +11,7 @@ import { addFee, type Case, type Scene } from './guard-advice.js';
 
 export const TWO_FEES = { due: 80 };
 export const DECLINED = new Error('declined');
-export const expectDeclined = (error: unknown) => {
+const expectDeclined = (error: unknown) => {
   if (error !== DECLINED) throw error;
 };
 

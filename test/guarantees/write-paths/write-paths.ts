@@ -9,9 +9,9 @@ export type { WritePath } from './write-path.js';
 export const writePaths: readonly WritePath[] = [...rowPaths, ...statementPaths, ...unannouncedPaths];
 
 /** The outcome of a write: it passes, or its error has this code. */
-export type Outcome = 'passes' | 'FENCED_OUT' | 'UNFENCED_WRITE' | typeof WHILE_NEVER_LOCKED;
+type Outcome = 'passes' | 'FENCED_OUT' | 'UNFENCED_WRITE' | typeof WHILE_NEVER_LOCKED;
 
-export const WHILE_NEVER_LOCKED = 'passes while its key was never locked, then UNFENCED_WRITE';
+const WHILE_NEVER_LOCKED = 'passes while its key was never locked, then UNFENCED_WRITE';
 
 export interface Outcomes {
   readonly withoutToken: Outcome;

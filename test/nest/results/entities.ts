@@ -29,7 +29,7 @@ export class Customer {
 }
 
 @ChildEntity('company')
-export class Company extends Customer {}
+class Company extends Customer {}
 
 @Entity('tag')
 export class Tag {

@@ -9,7 +9,7 @@ export interface ConsulServer extends TestServer {
   send(method: 'GET' | 'PUT' | 'DELETE', path: string, body?: unknown, token?: string): Promise<unknown>;
 }
 
-export interface ConsulServerOptions {
+interface ConsulServerOptions {
   /** The shortest session. Default 200; Consul's own is 10 000. */
   readonly minTtlMs?: number;
   /** Everything is forbidden but to those whose token says otherwise; this one may do everything. */

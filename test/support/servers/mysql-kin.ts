@@ -8,7 +8,7 @@ export const mySqlKin = [
   { kind: 'mysql', name: 'MySQL', start: startMySql },
 ] as const;
 
-export type MySqlKin = (typeof mySqlKin)[number];
+type MySqlKin = (typeof mySqlKin)[number];
 
 /** Runs the same tests on a server of each. */
 export function describeOnMySqlKin(title: string, body: (on: MySqlKin) => void): void {

@@ -46,7 +46,7 @@ export interface ServerRecipe {
   checkReady(host: string, port: number): Promise<void>;
 }
 
-export interface Command {
+interface Command {
   readonly program: string;
   readonly args: readonly string[];
   /** For servers that cannot be configured fully by arguments. */

@@ -4,7 +4,7 @@ import { startServer, type TestServer } from './private-server.js';
 
 export type RedisServer = TestServer;
 
-export interface RedisServerOptions {
+interface RedisServerOptions {
   /** Writes every command to a file before it responds, so that data survives `kill()`. Default: memory only. */
   readonly appendOnly?: boolean;
   /** More of its settings, as on its command line. */

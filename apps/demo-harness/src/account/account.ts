@@ -53,7 +53,7 @@ export interface Account {
 export type Verdict = 'ok' | 'money-wrong' | 'not-finished' | 'incident';
 
 /** What became of messages that came again, and of payments that were begun again. */
-export interface Repetitions {
+interface Repetitions {
   readonly messages: number;
   /** Deliveries whose result was replayed from the record. */
   readonly replayed: number;

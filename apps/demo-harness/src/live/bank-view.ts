@@ -12,7 +12,7 @@ export interface BankView {
   readonly jobs: JobsView | null;
 }
 
-export interface JobsView {
+interface JobsView {
   readonly nights: number;
   readonly reports: number;
   /** Who has written the last reports, the newest first. */

@@ -43,7 +43,7 @@ export interface LateCall extends RepeatedCall {
 }
 
 /** By the gateway's ledger, in one currency. */
-export interface MoneyView {
+interface MoneyView {
   readonly owed: string;
   readonly charged: string;
   readonly tooMuch: string | null;

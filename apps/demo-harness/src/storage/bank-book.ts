@@ -14,7 +14,7 @@ export interface BankStatement {
   readonly terms: readonly Term[];
 }
 
-export interface Reports {
+interface Reports {
   readonly written: number;
   /** Runs beyond the first one of a night. */
   readonly repeated: number;
@@ -27,7 +27,7 @@ export interface Reports {
   readonly latestBy: readonly string[];
 }
 
-export interface Term {
+interface Term {
   readonly leader: string;
   readonly token: number;
   /** The first and the last row that was written in it. */

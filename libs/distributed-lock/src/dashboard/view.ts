@@ -22,7 +22,7 @@ import type { Snapshot } from './feed.js';
  * - `silent`: the holder has missed its renewals, so the lock expires soon.
  * - `long`: the holder renews its lock, but its work takes much longer than usual. It may hang.
  */
-export type LockCondition = 'fine' | 'silent' | 'long';
+type LockCondition = 'fine' | 'silent' | 'long';
 
 export interface LockRow {
   /** Identifies the row in links: the lock's {@link name}, and for a permit the last digits of its token. */

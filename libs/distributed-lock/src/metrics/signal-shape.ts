@@ -35,7 +35,7 @@ export interface LockState extends LockOverview {
  * For each event type, a function that returns the value and labels that the event adds to a metric. The labels `store`
  * and `template` are taken from the event itself.
  */
-export type Readers = { readonly [T in keyof EventsByType]?: (event: EventsByType[T]) => Reading };
+type Readers = { readonly [T in keyof EventsByType]?: (event: EventsByType[T]) => Reading };
 
 interface Described {
   /** The name in OpenTelemetry. {@link prometheusName} derives the name in Prometheus. */

@@ -30,7 +30,7 @@ export interface SessionKeys {
 }
 
 /** Its keys are added to those that the transaction already has. */
-export interface SessionSettings extends SessionKeys {
+interface SessionSettings extends SessionKeys {
   /** Undefined: the session is neither limited nor marked. */
   readonly idleLimitMs: number | undefined;
   readonly leases: readonly Lease[];

@@ -61,7 +61,6 @@ export {
 } from './postgres-pipeline.js';
 export { cut, isBehindPooler, type ServerConnection } from './server-connection.js';
 export { type ClassifiedSql, classify, type Control } from './sql-classification.js';
-export type { Effect } from '../transaction/index.js';
 export { snapshotProbe } from './snapshot-probe.js';
 export { isSign, type Token, wordOf } from './sql-scanner.js';
 export type { SqlWrite, WriteVerb } from './sql-writes.js';

@@ -142,7 +142,7 @@ export function unsafeWrite({ key, store }: Lease, { problem, fix }: Hazard): Lo
   );
 }
 
-export const KEEPS_RECORD =
+const KEEPS_RECORD =
   'A rollback would undo the write and keep the record. ' +
   'Remove the outer transaction, and write through the manager of the call. Or omit the option transactional.';
 

@@ -31,7 +31,7 @@ export interface ForceReleasedLock {
 }
 
 /** Totals grouped by a name, such as a lock key or an entity. The largest total comes first. */
-export interface RecentSums {
+interface RecentSums {
   readonly sums: readonly (readonly [name: string, sum: number])[];
   /** The grand total. It includes the names that `sums` omits because there are too many. */
   readonly total: number;

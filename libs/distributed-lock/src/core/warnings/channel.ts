@@ -12,7 +12,7 @@ export type WarningCode = keyof typeof WARNINGS;
 
 type ValuesIn<Text> = Text extends (values: infer Given) => string ? Given : object;
 /** What the message and the fix of this warning insert. */
-export type WarningValues<Code extends WarningCode> = ValuesIn<(typeof WARNINGS)[Code]['message']> &
+type WarningValues<Code extends WarningCode> = ValuesIn<(typeof WARNINGS)[Code]['message']> &
   ValuesIn<(typeof WARNINGS)[Code]['fix']>;
 type Arguments<Code extends WarningCode> =
   object extends WarningValues<Code>

@@ -14,7 +14,7 @@ export interface PlannedRun {
  * Continues a scheduled call into `@Locked`. `beforeBody` is called once the method has its locks, and throws if the
  * method must not start.
  */
-export type ContinueCall = (args: readonly unknown[], beforeBody?: () => void) => unknown;
+type ContinueCall = (args: readonly unknown[], beforeBody?: () => void) => unknown;
 
 type RunTick = (args: readonly unknown[], proceed: ContinueCall) => Promise<unknown>;
 type OuterCall = (call: () => unknown) => Promise<void>;

@@ -70,7 +70,7 @@ export class MysqlBatches implements BatchSender {
 }
 
 /** The statements of one batch. A write rejects if one of the rows is locked. */
-export class MysqlBatch {
+class MysqlBatch {
   readonly #keys: Buffer[];
   /** The optimizer would scan a small table, and so lock the rows of other keys. */
   readonly #table: string;

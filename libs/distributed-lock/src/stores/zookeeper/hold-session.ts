@@ -145,7 +145,7 @@ export async function withReconnect<T>(
 
 const isMoved = (error: unknown): boolean => hasZkCode(error, ZkCode.sessionMoved);
 
-export class TimeoutTooLong extends Error {
+class TimeoutTooLong extends Error {
   override readonly name = 'TimeoutTooLong';
 
   constructor(requestedMs: number, grantedMs: number) {

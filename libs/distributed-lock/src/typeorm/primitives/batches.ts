@@ -93,7 +93,7 @@ export async function claimBatch<E extends ObjectLiteral, T>(
 }
 
 /** Locks rows that are not locked by others. */
-export function freeRows<E extends ObjectLiteral>(
+function freeRows<E extends ObjectLiteral>(
   repository: Repository<E>,
   { where, order, limit }: BatchChoice<E>,
 ): Promise<E[]> {
@@ -349,7 +349,7 @@ export class RowClaim {
  *
  * @throws {LockConfigInvalidError} the entity has none
  */
-export function claimProperty({ metadata }: Repository<ObjectLiteral>): string {
+function claimProperty({ metadata }: Repository<ObjectLiteral>): string {
   const embedded = metadata.embeddeds.find(({ type }) => type === RowClaim);
   if (embedded) return embedded.propertyName;
   throw new LockConfigInvalidError(
@@ -359,7 +359,7 @@ export function claimProperty({ metadata }: Repository<ObjectLiteral>): string {
 }
 
 /** As the database names it. */
-export function claimColumn(repository: Repository<ObjectLiteral>, name: keyof RowClaim): string {
+function claimColumn(repository: Repository<ObjectLiteral>, name: keyof RowClaim): string {
   const path = `${claimProperty(repository)}.${name}`;
   return repository.metadata.findColumnWithPropertyPathStrict(path)?.databaseName ?? path;
 }

@@ -433,7 +433,7 @@ type WithShortestLockWait = <T>(session: Session, work: (prefix: string) => Prom
  * begin with the prefix that `work` is given. On MariaDB the statements do not wait at all. On MySQL they wait for up
  * to a second, and setting that limit takes two more statements.
  */
-export function shortestLockWait(): WithShortestLockWait {
+function shortestLockWait(): WithShortestLockWait {
   let onMariaDb: boolean | undefined; // Cached, because a store always uses the same server.
   return async (session, work) => {
     onMariaDb ??= await isMariaDb(session);

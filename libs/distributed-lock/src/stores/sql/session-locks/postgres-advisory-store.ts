@@ -49,7 +49,7 @@ const IDLE_MS = 500;
 const NEVER_LEASED_MS = -Number.MAX_SAFE_INTEGER;
 
 /** The advisory locks of one database. The number of a lock is the first 64 bits of a hash of its key. */
-export class AdvisoryLocks implements SessionLocks {
+class AdvisoryLocks implements SessionLocks {
   readonly #table: string;
   readonly #waiters = new Waiters({ hears: () => this.#isSubscribed() });
   #isSubscribed: () => boolean = () => false;

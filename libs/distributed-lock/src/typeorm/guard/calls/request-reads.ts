@@ -74,7 +74,7 @@ export interface RowSnapshot {
  * The values that a request has written, as the application gave them. The database may store them in another form,
  * such as `20` as `'20.00'`.
  */
-export interface OwnWrite {
+interface OwnWrite {
   /** In the order of the entity's columns. Undefined for a column that was not written. */
   readonly values: readonly unknown[];
   /**
