@@ -242,7 +242,7 @@ describe('an application that nothing closes at a deploy', () => {
   it('warns once of the missing enableShutdownHooks(), when it acquires a lock', async () => {
     expect(process.listenerCount('SIGTERM')).toBe(0);
     expect(await warningsOf(create)).toEqual([
-      expect.stringMatching(/a deploy cuts off.*Call app\.enableShutdownHooks\(\)/),
+      expect.stringMatching(/^\[SHUTDOWN_HOOKS_OFF\].*Call app\.enableShutdownHooks\(\)/),
     ]);
   });
 

@@ -90,7 +90,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
     remove();
     const logged = await warningsOfFirstLock();
     expect(logged).toEqual([expect.stringContaining(`did not call ${hook}. `)]);
-    expect(logged[0]).toContain(guarantee);
+    expect(warningsIn(warnings, 'TYPEORM_HOOK_MISSING')).toEqual([expect.stringContaining(guarantee)]);
   });
 
   it('names the lost guarantee if it cannot recognise the builder of a relation', async () => {
