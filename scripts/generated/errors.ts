@@ -18,7 +18,7 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'The store has not confirmed the lock recently, so a write was not sent. Earlier writes of the call may have ' +
     'committed, so check them before you retry.',
   FENCED_OUT:
-    'A stale write or token was rejected: the lock has a newer owner, or the row was loaded under an earlier lock. ' +
+    'A stale write or token was rejected: the lock has a newer owner, or the row has another lock or was loaded under an earlier one. ' +
     'Take the lock again, and load the row again before you write.',
   IDEMPOTENCY_LEASE_LOST:
     'This attempt lost its claim on the record, for example in a pause longer than `leaseMs`. Another attempt may ' +

@@ -130,7 +130,7 @@ const DETAILS: { readonly [C in LockErrorCode]?: { readonly [O in Outcome]?: str
   FENCED_OUT: {
     'not-started': 'A newer owner has taken over. Nothing was done. Do not send this again.',
     unknown:
-      'A newer owner has taken over, and a write of this request was rejected. Its earlier effects remain. Check them before you retry.',
+      'A write was rejected, because its lock has a newer owner or does not cover that data. Earlier effects of this request remain. Check them before you retry.',
   },
   IDEMPOTENCY_IN_PROGRESS: {
     'not-started':

@@ -518,7 +518,7 @@ function isLate(transaction: Transaction | undefined): boolean {
 
 function errorAfterRejection(rejection: FencedOutError): FencedOutError {
   return new FencedOutError(
-    'A write of this transaction was rejected because a newer owner has the lock, so the whole transaction is void. ' +
+    'A write of this transaction was rejected by the fence, so the whole transaction is void. ' +
       'This statement was not sent. Roll back.',
     { key: rejection.key, store: rejection.store, cause: rejection },
   );
