@@ -1,5 +1,6 @@
 // Compares the serializer with that of release 0.7. Replicas of both share records, so each byte has to be the same.
 import { join } from 'node:path';
+import { inspect } from 'node:util';
 
 import { seededRandom } from '../support/seed.js';
 import { calls, CLASSES, Entity, largeValue, nested, randomValue } from './random-values.js';
@@ -122,5 +123,37 @@ describe('the serializer, beside that of release 0.7', () => {
     const value = Object.fromEntries(units.map((unit) => [unit, unit]));
     for (const name of ['fingerprint', 'result'])
       expect(compare(name, value, name)).toHaveProperty('returned');
+  });
+});
+
+describe('the serializer, beside that of release 0.9', () => {
+  /** Shows classes, the order of keys, and cycles. */
+  const shown = (value: unknown) => inspect(value, { depth: 200, maxStringLength: 100 });
+  // In a cycle, `revive` sees objects that are still incomplete.
+  const revive = (content: unknown) => (calls.push(shown(content)), { content });
+  const reviving = { ...classes, Boxed: { ...classes['Boxed'], revive } };
+
+  function storeAndReplay({ toTypedJson, fromTypedJson }: Serializer, value: unknown) {
+    const options = { classes: reviving, known };
+    const record = toTypedJson(value, { ...options, toReturn: true });
+    const revived = fromTypedJson(record, reviving, known);
+    return {
+      record,
+      revived: shown(revived),
+      storedAgain: toTypedJson(revived, { ...options, toReturn: true }),
+    };
+  }
+
+  it('writes the same records, and revives the same results', async () => {
+    const serializers = [await serializerIn(REPOSITORY), await serializerIn(sourcesOf('0.9'))];
+    const random = seededRandom('revived results');
+    let replayed = 0;
+    for (let i = 0; i < VALUES; i += 1) {
+      const value = randomValue(random);
+      const [actual, expected] = serializers.map((one) => outcomeOf(() => storeAndReplay(one, value)));
+      expect({ i, ...actual }).toEqual({ i, ...expected });
+      if (expected?.returned) replayed += 1;
+    }
+    expect(replayed).toBeGreaterThan(VALUES / 3);
   });
 });

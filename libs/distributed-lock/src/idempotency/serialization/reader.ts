@@ -113,12 +113,20 @@ export class Reader {
   }
 }
 
-function plainFrom(object: JsonObject, onCreate: OnCreate): Branch<Json, unknown> {
+/**
+ * Revives the properties in place, because nobody else has the parsed object. A shared object is a new one: a cycle can
+ * show it to the `revive` of a class before its properties are revived.
+ */
+function plainFrom(object: JsonObject, onCreate: OnCreate): unknown {
   const shared = onCreate && {};
   onCreate?.(shared);
-  return new Branch<Json, unknown>(Object.values(object), (values) => {
-    const properties = objectOf(Object.keys(object), values);
-    return shared ? withProperties(shared, properties) : properties;
+  const keys = Object.keys(object).filter((key) => typeof object[key] === 'object');
+  if (keys.length === 0 && !shared) return object;
+  const children = keys.map((key) => object[key] as Json);
+  return new Branch<Json, unknown>(children, (values) => {
+    // Each key is an own property, so even `__proto__` runs no setter.
+    keys.forEach((key, i) => ((object as Record<string, unknown>)[key] = values[i]));
+    return shared ? withProperties(shared, object) : object;
   });
 }
 
@@ -150,8 +158,4 @@ function binaryFrom(kind: string, base64: string): object {
   const value = decodeBinary(kind, base64);
   if (value) return value;
   throw new UnstorableError(`The record holds a value of kind "${kind}", which this version cannot read.`);
-}
-
-function objectOf<Value>(keys: readonly string[], values: readonly Value[]): Record<string, Value> {
-  return Object.fromEntries(keys.map((key, i) => [key, values[i] as Value]));
 }
