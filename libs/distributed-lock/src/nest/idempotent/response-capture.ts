@@ -2,6 +2,9 @@
 //
 // It replaces `write` and `end` of Node's own response, for one request. All output passes through these: results and
 // exceptions after all interceptors, serializers and filters, and also redirects, views and streams.
+//
+// Each replacement is declared before it is assigned. V8 puts a function that is assigned directly to a property into
+// its old generation, where it keeps the whole request until a full garbage collection.
 
 import { isUtf8 } from 'node:buffer';
 import { brotliDecompressSync, gunzipSync, inflateSync } from 'node:zlib';
@@ -19,10 +22,11 @@ export function onSend(response: HttpResponse, listener: () => void): void {
   // A mock in a unit test may have no such method.
   const { writeHead } = node as Partial<NodeResponse>;
   if (!writeHead) return;
-  node.writeHead = (...args) => {
+  const notifying: NodeResponse['writeHead'] = (...args) => {
     listener();
     return writeHead.apply(node, args);
   };
+  node.writeHead = notifying;
 }
 
 export type Headers = Readonly<Record<string, unknown>>;
@@ -38,12 +42,14 @@ export interface CapturedResponse {
 /** Status and headers. */
 type Head = Omit<CapturedResponse, 'body'>;
 
+const LOWER_CASE_NAMES = new Map(DEFAULT_REPLAY_HEADERS.map((name) => [name, name.toLowerCase()]));
+
 /** The current values of the headers in `names`, without those that are not set. */
 export function storedHeadersOf(response: HttpResponse, names: readonly string[]): Headers {
   const all = response.getHeaders?.(); // One getHeaders() call is cheaper than a getHeader() call per name.
   const stored: Record<string, unknown> = {};
   for (const name of names) {
-    const value = all ? all[name.toLowerCase()] : response.getHeader(name);
+    const value = all ? all[LOWER_CASE_NAMES.get(name) ?? name.toLowerCase()] : response.getHeader(name);
     if (value !== undefined) stored[name] = value;
   }
   return stored;
@@ -70,7 +76,7 @@ export function holdUntilStored(
   let head: Head | undefined;
   /** The latest chunk. It is sent when the next one arrives. */
   let held: WriteArgs | undefined;
-  node.write = (...piece) => {
+  const heldWrite: NodeResponse['write'] = (...piece) => {
     if (state !== 'open') return state === 'storing' || write.apply(node, piece);
     head ??= headOf(response, headerNames);
     // Commit the status and headers now, although the first chunk is held back. This keeps an error response from being
@@ -81,7 +87,7 @@ export function holdUntilStored(
     body.add(piece);
     return before ? write.apply(node, before) : true;
   };
-  node.end = (...last) => {
+  const heldEnd: NodeResponse['end'] = (...last) => {
     if (state !== 'open') return state === 'storing' ? node : end.apply(node, last);
     state = 'storing';
     body.add(last);
@@ -100,6 +106,8 @@ export function holdUntilStored(
     else flush();
     return node;
   };
+  node.write = heldWrite;
+  node.end = heldEnd;
 }
 
 function headOf(response: HttpResponse, headerNames: readonly string[]): Head {
@@ -169,7 +177,7 @@ export function sendInstead(response: HttpResponse, replacement: CapturedRespons
   };
   if (response.raw) {
     const send = response.send.bind(response);
-    response.send = () => {
+    const sendStored = (): unknown => {
       response.send = send;
       prepare();
       // In response to HEAD, Fastify sends no body, and takes `Content-Length` from the buffer that it is given. So
@@ -177,17 +185,18 @@ export function sendInstead(response: HttpResponse, replacement: CapturedRespons
       const given = body.length > 0 ? body : Buffer.alloc(Number(headers['Content-Length'] ?? 0));
       return send(given.length > 0 ? given : undefined);
     };
+    response.send = sendStored;
     return;
   }
   const [write, end] = [node.write.bind(node), node.end.bind(node)];
-  node.write = () => true;
-  node.end = () => {
+  const endStored = (): unknown => {
     Object.assign(node, { write, end });
     if (response.getHeader('Content-Length') !== undefined) response.removeHeader('Content-Length');
     if (body.length > 0) node.setHeader('Content-Length', body.length);
     prepare();
     return end(body);
   };
+  Object.assign(node, { write: () => true, end: endStored });
 }
 
 function textOf(body: Buffer): Buffer | string {
