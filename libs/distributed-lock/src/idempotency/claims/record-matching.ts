@@ -30,17 +30,28 @@ export function sendClaim(
   const checksReplays = call.options.comparesAllVersions || hadOtherVersionIn01(call.options);
   if (!checksReplays && !call.options.equivalentFingerprints) return send(claim);
   const check = async (response: ClaimAnswer): Promise<ClaimAnswer> => {
-    const record = await call.store.read(claim.id, timeoutMs);
-    if (record?.state !== 'running' && record?.state !== 'done') return send(claim); // it has changed since
-    if (!matchesRequest(call, record.fingerprint)) return { kind: 'mismatch' };
-    if (response.kind !== 'done') return send({ ...claim, fingerprint: record.fingerprint });
-    const isWithheld = call.identity.needsFingerprint && record.fingerprint === NO_FINGERPRINT;
+    const isExact = response.kind === 'done' && response.isExact;
+    const stored = isExact ? claim.fingerprint : await storedFingerprint(call, claim, timeoutMs);
+    if (stored === undefined) return send(claim); // the record has changed since
+    if (!matchesRequest(call, stored)) return { kind: 'mismatch' };
+    if (response.kind !== 'done') return send({ ...claim, fingerprint: stored });
+    const isWithheld = call.identity.needsFingerprint && stored === NO_FINGERPRINT;
     return isWithheld ? { ...response, result: { ...response.result, outcome: 'omitted' } } : response;
   };
   // A custom store may return undefined. The caller reports that.
-  return send(claim).then((response) =>
+  return send(checksReplays ? { asksIfExact: true, ...claim } : claim).then((response) =>
     response?.kind === 'mismatch' || (checksReplays && response?.kind === 'done')
       ? check(response)
       : response,
   );
+}
+
+/** Undefined unless the record is running or done. */
+async function storedFingerprint(
+  { store }: RunOnceCall,
+  { id }: RecordClaim,
+  timeoutMs: number,
+): Promise<string | undefined> {
+  const record = await store.read(id, timeoutMs);
+  return record?.state === 'running' || record?.state === 'done' ? record.fingerprint : undefined;
 }

@@ -102,6 +102,8 @@ export const PER_TICK_SUFFIX = ' (per tick)';
 
 /** What a call sends to become the owner of a record. */
 export interface RecordClaim {
+  /** @internal Asks for `isExact`, which saves a read. A store may ignore it. */
+  readonly asksIfExact?: boolean;
   /** 43 characters of base64url: a digest of namespace, tenant, operation, caller and key. */
   readonly id: string;
   /** 128 random bits in hex, new for every claim. It is required to renew or settle the record. */
@@ -130,7 +132,12 @@ export type ClaimAnswer =
   | Claimed
   /** Another attempt is running. `retryAfterMs` is when its lease expires without a renewal; null if unknown. */
   | { readonly kind: 'running'; readonly retryAfterMs: number | null }
-  | { readonly kind: 'done'; readonly result: StoredResult }
+  | {
+      readonly kind: 'done';
+      readonly result: StoredResult;
+      /** @internal True if the record has exactly the claim's fingerprint. Only for a claim with `asksIfExact`. */
+      readonly isExact?: boolean;
+    }
   | { readonly kind: 'abandoned' }
   /** The record is running or done, with another fingerprint. */
   | { readonly kind: 'mismatch' };

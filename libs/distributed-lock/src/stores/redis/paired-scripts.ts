@@ -46,7 +46,7 @@ export interface RecordScripts {
   recordKey(id: string): string;
   claimTerms(claim: RecordClaim): string;
   resultTexts(result: RecordCompletion['ending']['result']): string[];
-  readClaim(reply: unknown, key: string): ClaimAnswer;
+  readClaim(reply: unknown, key: string, claim: RecordClaim): ClaimAnswer;
 }
 
 /** Excludes stores on a cluster, where a lock and a record are in different slots. */
@@ -149,7 +149,7 @@ export class RedisPairedStores implements PairedStores {
     const args = [records.claimTerms(record), ownerKey, lock.ownerId, wholeMs(lock.ttlMs)];
     const read = (reply: unknown, key: string): ClaimAndAcquireResponse => {
       const [claimed, acquired] = reply as unknown[];
-      return { record: records.readClaim(claimed, key), lock: this.#grantIn(acquired, ownerKey) };
+      return { record: records.readClaim(claimed, key, record), lock: this.#grantIn(acquired, ownerKey) };
     };
     return this.#orUnpaired(
       this.#claims.submit(records.recordKey(record.id), args, timeoutMs, read),

@@ -135,8 +135,8 @@ const PRELUDE = `
  * time. The string has these fields, separated by spaces: fingerprint (without spaces), owner, lease in ms, retention
  * in ms, whether to take over (1 or 0), maximum attempts and label.
  *
- * Returns one entry for each claim. For a done record with the default encoding it is the stored body. Otherwise it is a
- * list. A key that holds foreign data does not fail the other claims.
+ * Returns one entry for each claim. For a done record with the default encoding and exactly this fingerprint, it is the
+ * stored body. Otherwise it is a list. A key that holds foreign data does not fail the other claims.
  *
  * Replicas share the server's one thread, so the script avoids what is slow in Lua: commands, tables, patterns and the
  * conversion of numbers.
@@ -148,8 +148,10 @@ const CLAIM = script(`
 
   local function text(number) return string.format('%.0f', number) end
 
+  local function isExact(fingerprint, terms) return sub(terms, 1, #fingerprint + 1) == fingerprint .. ' ' end
+
   local function differs(fingerprint, terms)
-    if sub(terms, 1, #fingerprint + 1) == fingerprint .. ' ' then return false end
+    if isExact(fingerprint, terms) then return false end
     return sub(fingerprint, 1, 2) == sub(string.match(terms, '^%S*'), 1, 2)
   end
 
@@ -214,8 +216,8 @@ const CLAIM = script(`
     local found = redis.pcall('HMGET', key, 'answer', 'fingerprint', 'how')
     if found.err then return { 'foreign', found.err } end
     if not found[1] then return claimAgain(key, terms) end
-    if differs(found[2], terms) then return { 'mismatch' } end
-    return found[3] and { 'done', found[1], found[3] } or found[1]
+    if isExact(found[2], terms) then return found[3] and { 'done', found[1], found[3], 'exact' } or found[1] end
+    return differs(found[2], terms) and { 'mismatch' } or { 'done', found[1], found[3] or '' }
   end
 
   local replies = {}
@@ -380,7 +382,9 @@ class RedisIdempotencyStore implements PairableStore {
   }
 
   claim(claim: RecordClaim, timeoutMs: number): Promise<ClaimAnswer> {
-    return this.#claims.submit(this.#key(claim.id), [termsOf(claim)], timeoutMs, readClaim);
+    return this.#claims.submit(this.#key(claim.id), [termsOf(claim)], timeoutMs, (reply, key) =>
+      readClaim(reply, key, claim),
+    );
   }
 
   pairWith(locks: LockStore): PairedStores | undefined {
@@ -481,13 +485,21 @@ function readSettlement(reply: unknown): 'settled' | 'refused' {
   return reply === 'settled' ? 'settled' : 'refused';
 }
 
-function readClaim(reply: unknown, key: string): ClaimAnswer {
-  if (typeof reply === 'string') return { kind: 'done', result: resultOf(reply, '') };
+function readClaim(reply: unknown, key: string, claim: RecordClaim): ClaimAnswer {
+  if (typeof reply === 'string') return doneResponse(resultOf(reply, ''), true, claim);
   const [word, ...details] = Array.isArray(reply) ? (reply as string[]) : [];
-  return claimResponseOf(word, details) ?? throwUnusable(key, describeBadReply(reply));
+  return claimResponseOf(word, details, claim) ?? throwUnusable(key, describeBadReply(reply));
 }
 
-function claimResponseOf(word: string | undefined, details: readonly string[]): ClaimAnswer | undefined {
+function doneResponse(result: StoredResult, isExact: boolean, { asksIfExact }: RecordClaim): ClaimAnswer {
+  return asksIfExact ? { kind: 'done', result, isExact } : { kind: 'done', result };
+}
+
+function claimResponseOf(
+  word: string | undefined,
+  details: readonly string[],
+  claim: RecordClaim,
+): ClaimAnswer | undefined {
   const [first = '', second = '', third = ''] = details;
   switch (word) {
     case 'claimed':
@@ -495,7 +507,7 @@ function claimResponseOf(word: string | undefined, details: readonly string[]): 
     case 'running':
       return { kind: 'running', retryAfterMs: Number(first) };
     case 'done':
-      return { kind: 'done', result: resultOf(first, second) };
+      return doneResponse(resultOf(first, second), third === 'exact', claim);
     case 'abandoned':
     case 'mismatch':
       return { kind: word };
