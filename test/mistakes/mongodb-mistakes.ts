@@ -4,6 +4,11 @@ const besideSql = (test: string) => ({
   on: 'mongodb,postgres',
   test,
 });
+const plugin = (test: string) => ({
+  spec: 'test/stores/mongodb/plugin/fenced-by.matrix.spec.ts',
+  on: 'mongodb',
+  test,
+});
 
 export const MONGODB_MISTAKES = [
   {
@@ -68,5 +73,19 @@ export const MONGODB_MISTAKES = [
     instead: ", 'usesAuxiliary'",
     write: '',
     ...besideSql('has used MongoDB while it is silent'),
+  },
+  {
+    name: 'the Mongoose plugin trusts a filter if one of its values is locked',
+    file: 'orm/mongodb/document-keys.ts',
+    instead: '?.every((value)',
+    write: '?.some((value)',
+    ...plugin('rejects an update of a list'),
+  },
+  {
+    name: 'the Mongoose plugin reads only the first document of an updateMany()',
+    file: 'orm/mongodb/collection-guard.ts',
+    instead: '!isMany && ',
+    write: '',
+    ...plugin('rejects a soft delete beyond'),
   },
 ];

@@ -66,6 +66,8 @@ export const WRONG: Programs = {
     under(`wallet:${a}`, async (session) =>
       changed(await Wallet.findOne({ userId: b }).session(session)).save(),
     ),
+  'an update of a list with an unlocked account': ({ fenced, Account, a, b }) =>
+    fenced((session) => Account.updateMany({ _id: { $in: [a, b] } }, increment(), { session })),
   'an ObjectId that is locked in upper case': ({ under, Account, a }) =>
     under(`account:${a.toUpperCase()}`, (session) => credit(Account, a, session)),
   'a sort that selects another account': ({ fenced, Account }) =>

@@ -103,12 +103,10 @@ export class CollectionGuard {
       return { problem: 'is in a transaction without its lock', lock: this.rule.template.text };
     const unproved: Write[] = [];
     for (const write of writes) {
-      const { filter = {}, inserted, assigned = {} } = write;
-      const movedTo = this.#moves(write, keys) ? keys.valuesOf([assigned], filter) : undefined;
-      const insertedAt = this.rule.inserts && inserted ? keys.valuesOf([inserted], filter) : undefined;
-      const lock = (movedTo && keys.missingLock(movedTo)) ?? (insertedAt && keys.missingLock(insertedAt));
+      const { filter = {}, inserted } = write;
+      const lock = this.rule.inserts && inserted && keys.missingLock(keys.valuesOf([inserted], filter));
       if (lock) return { problem: 'adds a document to another lock', lock };
-      if (movedTo?.includes(undefined)) unproved.push(write);
+      if (this.#mayMoveAway(write, keys)) unproved.push(write);
       else if (this.#checksChange(write) && !keys.confines(filter))
         unproved.push({ ...write, assigned: undefined });
     }
@@ -120,8 +118,10 @@ export class CollectionGuard {
   }
 
   /** With `inserts`, a document that gets another key needs that lock too. */
-  #moves({ assigned = {} }: Write, keys: DocumentKeys): boolean {
-    return this.rule.inserts && keys.valuesOf([assigned]).some((value) => value !== undefined);
+  #mayMoveAway({ assigned = {}, filter }: Write, keys: DocumentKeys): boolean {
+    if (!this.rule.inserts || keys.valuesOf([assigned]).every((value) => value === undefined)) return false;
+    const target = keys.valuesOf([assigned], filter);
+    return target.includes(undefined) || keys.missingLock(target) !== undefined;
   }
 
   /** The read has the snapshot of the transaction, so it sees the documents as the write will. */
