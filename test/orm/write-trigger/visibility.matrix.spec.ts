@@ -10,7 +10,7 @@ import {
   installWriteTriggerSql,
   removeWriteTriggerSql,
 } from 'nestjs-distributed-lock/typeorm';
-import { DataSource, type DataSourceOptions } from 'typeorm';
+import { DataSource } from 'typeorm';
 
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
@@ -49,7 +49,7 @@ describeOnEachDatabase('an installed trigger', (start, dialect, kind) => {
   }
 
   async function bootWarnings(options: object = {}): Promise<string[]> {
-    const source = await database.connect({ entities, ...options } as Partial<DataSourceOptions>);
+    const source = await database.connect({ entities, ...options });
     const warn = jest.spyOn(Logger.prototype, 'warn').mockImplementation(() => undefined);
     const imports = [
       {

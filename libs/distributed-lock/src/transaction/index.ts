@@ -1,4 +1,4 @@
-export { CallSite } from './call-site.js';
+export { CallSite, CAPTURES_PER_PLACE } from './call-site.js';
 export {
   type Hazard,
   isServerRejection,

@@ -1,6 +1,6 @@
-import { LockService, memoryStore } from 'nestjs-distributed-lock';
-
-import { CallSite, CAPTURES_PER_PLACE } from '../../libs/distributed-lock/src/transaction/call-site.js';
+import { LockService } from '../../../core/index.js';
+import { memoryStore } from '../../../stores/memory/index.js';
+import { CallSite, CAPTURES_PER_PLACE } from '../../../transaction/index.js';
 
 const sites = (entity: string, length: number, operation = 'read'): CallSite[] =>
   Array.from({ length }, () => new CallSite({ operation, entity }));
