@@ -22,8 +22,8 @@ export function Header(): JSX.Element {
         {state.view?.namespace}
       </span>
       <p class={classes({ store: true, away: isOutdated() })}>{storeStatus()}</p>
-      <button class="button quiet" onClick={toggleFreeze}>
-        {state.frozen ? 'Go live' : 'Freeze view'}
+      <button class="button quiet" title="Stops or restarts the updates of this page" onClick={toggleFreeze}>
+        {state.frozen ? 'Go live' : 'Freeze'}
       </button>
       <ThemeButton />
     </header>

@@ -43,6 +43,13 @@ export function shownState(job: Job, tick: Tick): Tick['state'] | 'interrupted' 
     : tick.state;
 }
 
+function lastTickLabel(job: Job): string {
+  const { lastTick, paused } = job;
+  if (!lastTick) return LABELS.unknown;
+  const isInPause = paused && isoOf(lastTick.plannedAt) >= isoOf(paused.since);
+  return isInPause && lastTick.state === 'ended' ? 'Skipped' : LABELS[shownState(job, lastTick)];
+}
+
 /** First the jobs that have not succeeded since their failure, then those that have, the paused ones, and the healthy ones. */
 export function byUrgency(jobs: readonly Job[]): Job[] {
   const urgency = (job: Job): number =>
@@ -119,7 +126,7 @@ function JobRow({
         <summary>
           <span class="key">{name}</span>
           <span>
-            <b>{LABELS[lastTick ? shownState(job, lastTick) : 'unknown']}</b>{' '}
+            <b>{lastTickLabel(job)}</b>{' '}
             {lastTick && <span class="soft small">{timeOf(lastTick.plannedAt)}</span>}
           </span>
           <span class="soft small">

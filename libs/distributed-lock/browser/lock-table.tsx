@@ -87,10 +87,10 @@ function TableRow({ lock, isOpen }: { lock: Row; isOpen: boolean }): JSX.Element
     <tr role="row" class={classes({ gone: released, look: condition !== 'fine', on: isOpen })} onClick={open}>
       <td role="cell">
         <KeyLink id={id} />
-        {lock.permits !== undefined && <span class="soft small"> 1 of {lock.permits} permits</span>}
       </td>
       <td role="cell" class="who">
         {processName(holder.name)}
+        {lock.permits !== undefined && <span class="soft small"> · 1 of {lock.permits} permits</span>}
       </td>
       <td role="cell" class="for num">
         {heldFor(lock)}

@@ -146,6 +146,17 @@ describe('the metrics of locks', () => {
     });
   });
 
+  it('show a paused job', async () => {
+    const jobs = app.app.get(ScheduledJobs);
+    const work = jest.fn();
+    const onTick = jobs.oncePerTick('sync', work, { everyMs: 60_000 });
+    expect(await changesOf(registry, () => jobs.pause('sync'))).toEqual({
+      'distributed_lock_job_paused{scheduled_job="sync"}': 1,
+    });
+    await onTick();
+    expect(work).not.toHaveBeenCalled();
+  });
+
   it('show the locks of @Locked methods with 0 from the boot on', async () => {
     const values = await valuesOf(registry);
     expect(values[acquired('acquired')]).toBe(0);
