@@ -1,4 +1,5 @@
-// Runs the API of test/nest/routes on the older versions of Nest. Its own spec runs it on the newest.
+// Runs the API of test/nest/routes, and a deploy of test/guarantees/deploys, on the older versions of Nest. Their own
+// specs run them on the newest.
 
 import { mkdtempSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -6,6 +7,7 @@ import { join } from 'node:path';
 import { transformFileSync } from '@swc/core';
 
 import { Replica, REPOSITORY } from '../compatibility/releases.js';
+import { deployRentals, NOTHING_LOST, PLATFORMS, RENTALS } from '../guarantees/deploys/rentals-deploy.js';
 import { API, describeApi } from '../nest/routes/api-behaviour.js';
 import type { Commands } from '../nest/routes/api-process.js';
 import { describeWithServers } from '../support/servers/index.js';
@@ -14,18 +16,40 @@ import { npm, packLibrary, type PackedLibrary } from './packed-library.js';
 /** For an installation, or the build: seconds, and minutes on a busy machine. */
 jest.setTimeout(600_000);
 
-describeWithServers(['redis'], 'an existing API with idempotentRoutes', () => {
+/** @returns `target` */
+function compile(source: string, target: string): string {
+  const { code } = transformFileSync(source, {
+    swcrc: false,
+    module: { type: 'commonjs' },
+    jsc: {
+      target: 'es2022',
+      parser: { syntax: 'typescript', decorators: true },
+      transform: { legacyDecorator: true, decoratorMetadata: true },
+    },
+  });
+  writeFileSync(target, code);
+  return target;
+}
+
+describeWithServers(['redis'], 'an existing API', () => {
   let library: PackedLibrary;
   beforeAll(() => void (library = packLibrary()));
   afterAll(() => library.remove());
 
   describe.each([
-    { nest: 10, others: ['@nestjs/swagger@7', '@fastify/multipart@8'] },
-    { nest: 11, others: ['@nestjs/swagger@11', '@fastify/multipart@9'] },
+    {
+      nest: 10,
+      others: ['@nestjs/swagger@7', '@fastify/multipart@8', '@nestjs/event-emitter@2', '@nestjs/schedule@4'],
+    },
+    {
+      nest: 11,
+      others: ['@nestjs/swagger@11', '@fastify/multipart@9', '@nestjs/event-emitter@3', '@nestjs/schedule@6'],
+    },
   ])('on Nest $nest', ({ nest, others }) => {
+    let project: string;
     let api: Replica<Commands>;
     beforeAll(() => {
-      const project = mkdtempSync(join(library.folder, 'routes-'));
+      project = mkdtempSync(join(library.folder, 'routes-'));
       const ofNest = ['common', 'core', 'platform-express', 'platform-fastify'].map(
         (name) => `@nestjs/${name}@${nest}`,
       );
@@ -34,20 +58,15 @@ describeWithServers(['redis'], 'an existing API with idempotentRoutes', () => {
         ['install', '--ignore-scripts', '--no-audit', library.tarball, 'ioredis@5', ...ofNest, ...others],
         project,
       );
-      const { code } = transformFileSync(join(REPOSITORY, API), {
-        swcrc: false,
-        module: { type: 'commonjs' },
-        jsc: {
-          target: 'es2022',
-          parser: { syntax: 'typescript', decorators: true },
-          transform: { legacyDecorator: true, decoratorMetadata: true },
-        },
-      });
-      writeFileSync(join(project, 'main.cjs'), code);
-      api = new Replica('installed', join(project, 'main.cjs'));
+      api = new Replica('installed', compile(join(REPOSITORY, API), join(project, 'main.cjs')));
     });
     afterAll(() => api.kill());
 
     describeApi(() => api);
+
+    it.each(PLATFORMS)('finishes accepted work at a deploy, on %s', async (platform) => {
+      const program = compile(RENTALS, join(project, 'rentals.cjs'));
+      expect(await deployRentals([program], { lock: 'ours', platform })).toMatchObject(NOTHING_LOST);
+    });
   });
 });
