@@ -31,6 +31,7 @@ import {
 
 const DELETE = "return redis.call('DEL', KEYS[1])";
 const EXISTS = "return redis.call('EXISTS', KEYS[1])";
+const LOST_REPLY = /connection broke|Socket closed/;
 const TIMEOUT_MS = 30_000;
 
 class Payments {
@@ -178,12 +179,19 @@ export function describeBesideUrl(kind: ClientKind, deployment: () => Deployment
       expect(await other.records.inspect(id)).toBeNull();
     });
 
+    it("does not take its own marker of a tick for another replica's", async () => {
+      const { client, id, loseReplyTo } = await connect();
+      const store = opened.store(redisStore({ client }));
+      loseReplyTo(id);
+      await expect(store.mark?.([{ key: id, ttlMs: 60_000 }], TIMEOUT_MS)).rejects.toThrow(LOST_REPLY);
+    });
+
     it('reports a lost lock again once it has reconnected', async () => {
       const { client, id, losses, loseReplyTo } = await connect();
       const store = opened.store(redisStore({ client }));
       const release = () => store.release({ key: id, ownerId: 'gone', keepForMs: 0 }, TIMEOUT_MS);
       loseReplyTo(id);
-      await expect(release()).rejects.toThrow(/connection broke|Socket closed/);
+      await expect(release()).rejects.toThrow(LOST_REPLY);
       await Promise.all(losses);
       expect(await eventually(release, TIMEOUT_MS)).toBe('not-owner');
     });

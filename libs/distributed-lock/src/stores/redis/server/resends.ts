@@ -8,7 +8,7 @@ import { isCluster } from './ioredis-topology.js';
  * The responses by which a script says that it has found nothing to change. Its own first run may be the reason: a
  * repeated release finds no lock. All other responses are as true after a repeat as before.
  */
-const AMBIGUOUS: readonly unknown[] = ['not-owner', 'refused', 'absent'];
+const AMBIGUOUS: readonly unknown[] = ['not-owner', 'refused', 'absent', 'taken'];
 
 /** Call it for a command that may have run twice. Its reply then counts as lost, as on our own connections. */
 export function rejectAmbiguousReply(reply: unknown): void {
