@@ -9,6 +9,7 @@ export const ALWAYS = [
   'test/guarantees/messages/bullmq.full.spec.ts',
   'test/newest',
   'test/orm',
+  'test/packaging/bun.full.spec.ts',
   'test/packaging/nest-versions.full.spec.ts',
   'test/packaging/nest-versions.routes.full.spec.ts',
   'test/packaging/package.full.spec.ts',

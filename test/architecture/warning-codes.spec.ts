@@ -1,7 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
-import { WARNINGS } from '../../libs/distributed-lock/src/core/warnings/catalogue.js';
+import { WARNINGS } from '../../libs/distributed-lock/test/setup-internals.js';
 import { pathsBelow, REPOSITORY } from './repository-files.js';
 
 it('each warning code is named by a test', () => {

@@ -1,6 +1,7 @@
-// What the tests of peers and namespaces need of the library's internals.
+// What the tests of peers, namespaces and warnings need of the library's internals.
 
 export { OLDEST_PEERS } from '../src/addresses/index.js';
 export { logWarningsWith } from '../src/core/index.js';
 export { SignatureRows } from '../src/sql/fence/signature-rows.js';
 export { isServerAway } from '../src/core/index.js';
+export { WARNINGS } from '../src/core/warnings/catalogue.js';

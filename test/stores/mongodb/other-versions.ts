@@ -3,10 +3,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
 import { npm } from '../../packaging/packed-library.js';
+import { inRotation } from '../../support/rotation.js';
 
 /**
  * Installs these versions from the registry, and runs the programs of the Mongoose plugin with them. Those also use the
- * stores, fenced transactions and steps. The specs that wait for real timeouts run only with the locked driver.
+ * stores, fenced transactions and steps. In CI, the slower specs that depend on the driver take turns.
  */
 export function describeWithVersions(dependencies: { mongodb: string; mongoose: string }): void {
   const folder = realpathSync(mkdtempSync(join(tmpdir(), 'lock-mongodb-')));
@@ -19,6 +20,8 @@ export function describeWithVersions(dependencies: { mongodb: string; mongoose: 
     return `${name} ${JSON.parse(readFileSync(join(installed, 'package.json'), 'utf8')).version}`;
   });
   describe(`With ${versions.join(' and ')},`, () => {
-    jest.requireActual<object>('./plugin/fenced-by.matrix.spec');
+    const slower = inRotation(['steps.matrix', 'timeouts.full', 'fence.full', 'recipe.full']);
+    for (const spec of ['plugin/fenced-by.matrix', ...slower])
+      describe(spec, () => void jest.requireActual<object>(`./${spec}.spec`));
   });
 }
