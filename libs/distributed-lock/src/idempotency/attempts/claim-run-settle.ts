@@ -172,7 +172,10 @@ class ClaimedWork<T> implements Claim<T> {
    */
   async #proceedAndSettle(procedure: Procedure<T>): Promise<T> {
     const { pairedLock } = this.call.options;
-    if (pairedLock) pairedLock.prepareCompletion = (result) => this.#prepareCompletion(result as T);
+    // V8 would put a function that is assigned directly into its old generation, where it keeps the whole call.
+    const prepareCompletion = (result: unknown): Promise<PendingCompletion> | undefined =>
+      this.#prepareCompletion(result as T);
+    if (pairedLock) pairedLock.prepareCompletion = prepareCompletion;
     let value: T;
     try {
       value = await procedure.proceed(this);

@@ -86,7 +86,8 @@ export class PairedLock {
     return preparing.then((completion) => {
       if (!this.prepareCompletion) return value; // the call was terminated meanwhile
       this.#lease = lease;
-      lease.hold.releaseCommand = (request, timeoutMs) => {
+      // V8 would put a function that is assigned directly into its old generation, where it keeps the whole call.
+      const releaseAndComplete: LockStore['release'] = (request, timeoutMs) => {
         // The record's lease is not renewed while the combined release-and-complete command is in flight. If the lock's
         // timeout is longer than the record's, send the release alone. Otherwise the record could lapse meanwhile, and
         // a retry would repeat the work.
@@ -97,6 +98,7 @@ export class PairedLock {
           return lock;
         });
       };
+      lease.hold.releaseCommand = releaseAndComplete;
       return value;
     });
   }

@@ -277,5 +277,7 @@ export function copyUpdatedValues(builder: StatementBuilder, { tokenColumn }: Fe
   // After `update(Invoice)`, `valuesSet` is the entity class itself, until `set()` is called.
   expressionMap.valuesSet = valuesSet && typeof valuesSet === 'object' ? copied(valuesSet) : undefined;
   const set = builder.set.bind(builder);
-  builder.set = (values) => set(copied(values));
+  // V8 would put a function that is assigned directly into its old generation, where it keeps the builder.
+  const setCopy: typeof set = (values) => set(copied(values));
+  builder.set = setCopy;
 }
