@@ -43,9 +43,12 @@ export interface AdapterOptions {
   readonly guard: <T>(send: () => T, sql?: string, effect?: Effect) => T;
   /**
    * Call it before `work` with the connection of `pg` or `mysql2`, so that the end of its session is noticed
-   * at once. Otherwise an idle transaction sends a probe every second.
+   * at once. Otherwise an idle transaction sends a probe every second. A connection of `pg` is also closed if it stops
+   * responding before its rollback.
    */
   readonly watch?: (connection: object) => void;
+  /** @internal For a library that hides its connection of `pg`, but has a way to close it. Call it before `work`. */
+  readonly closeWith?: (close: () => unknown) => void;
   /** @internal For a library that shows when the work writes through its main client. */
   readonly bypasses?: BypassListener;
   /** @internal For a library that writes only when it is flushed. Call it before `work`. */

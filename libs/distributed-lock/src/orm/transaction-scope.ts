@@ -76,7 +76,7 @@ export class TransactionScope extends Transaction {
         return value;
       },
       (error: unknown) => {
-        if (sql !== undefined) this.end.afterFailure(sql);
+        if (sql !== undefined) this.statementFailed(sql, error);
         throw error;
       },
     );

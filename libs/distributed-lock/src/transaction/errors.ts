@@ -112,6 +112,17 @@ export function isSessionError(error: unknown): boolean {
   );
 }
 
+/**
+ * True if the driver has stopped waiting for a statement, and has kept its connection. The statement may still run. With
+ * pg, whose error has no code, it may also have been dropped before it was sent.
+ */
+export function isQueryTimeout(error: unknown): boolean {
+  return (
+    driverCode(error) === 'PROTOCOL_SEQUENCE_TIMEOUT' ||
+    rootCauseMessage(error).endsWith('Query read timeout')
+  );
+}
+
 /** The parts of a message about an unsafe write: why it is unsafe, and what the developer should change. */
 export interface Hazard {
   readonly problem: string;
@@ -163,8 +174,8 @@ export function requireLevel(caller: string, requested: string | undefined, open
 }
 
 /**
- * The database rolled the transaction back instead of committing it, because one of its statements had failed and the
- * error was swallowed. Nothing was written.
+ * The transaction was rolled back instead of committed. Usually one of its statements had failed, and the error was
+ * swallowed. Nothing was written.
  *
  * @example
  * await fencedTransaction(async (manager) => {

@@ -1,6 +1,7 @@
 export { CallSite, CAPTURES_PER_PLACE } from './call-site.js';
 export {
   type Hazard,
+  isQueryTimeout,
   isServerRejection,
   isSessionError,
   LOCK_FIRST,

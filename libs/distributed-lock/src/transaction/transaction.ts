@@ -12,7 +12,8 @@ import {
   nextSequenceNumber,
   type TransactionOutcome,
 } from '../core/index.js';
-import { isCommitRejection, isServerRejection, type SessionEndedError } from './errors.js';
+import { isCommitRejection, isQueryTimeout, isServerRejection, type SessionEndedError } from './errors.js';
+import type { Statement } from './statement.js';
 import { TransactionEnd } from './transaction-end.js';
 
 const ABANDONED = Symbol('abandoned');
@@ -57,6 +58,8 @@ export class Transaction {
   activity: Activity | undefined;
   /** True if the response to COMMIT has proven that the transaction was rolled back. */
   isCommitRejected = false;
+  /** True if the ORM and the server may disagree on which savepoints exist. The transaction has then failed. */
+  hasSavepointInDoubt = false;
 
   /** The locks that the transaction's statements ran under. */
   readonly owners = new Set<Lease>();
@@ -116,6 +119,17 @@ export class Transaction {
   /** Marks the transaction as failed, so that it must not commit. The first error is kept. */
   fail(error: unknown): void {
     this.failure ??= { error };
+  }
+
+  statementFailed(statement: Statement, error: unknown): void {
+    this.end.afterFailure(statement);
+    if (statement.savepoints.length > 0 && isQueryTimeout(error)) this.doubtSavepoint(error);
+  }
+
+  /** Nobody knows which writes a COMMIT would keep. So the transaction fails, even if the application catches `error`. */
+  doubtSavepoint(error: unknown): void {
+    this.hasSavepointInDoubt = true;
+    this.fail(error);
   }
 
   /**

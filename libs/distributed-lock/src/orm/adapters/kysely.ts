@@ -10,6 +10,7 @@ import {
   type TransactionAdapter,
   wrongClient,
 } from '../adapter.js';
+import { closeSocket, type PgConnection } from '../unresponsive-connection.js';
 import { isMysqlPool, isPgPool, tolerateEndedSessions } from './driver-connections.js';
 import { onPostgresJs } from './kysely-postgres-js.js';
 import { isWrite, type KyselyNode, outlineOf } from './kysely-statements.js';
@@ -60,6 +61,7 @@ export function kyselyAdapter<Tx>(
       const run = (given: Tx): Promise<void> => {
         const tx = given as KyselyTransaction;
         const query = rawQuery(tx.withoutPlugins());
+        options.closeWith?.(() => closeThrough(query));
         return work(withGuard(tx, guard) as Tx, isPostgresJs(pool) ? withColumnNames(pool, query) : query);
       };
       if (isPostgresJs(pool))
@@ -81,6 +83,21 @@ function withGuard(tx: KyselyTransaction, guard: AdapterOptions['guard']): Kysel
   // Plugins do not see a query that was compiled earlier.
   view.executeQuery = async (...args) => await guard(() => tx.executeQuery(...args), sqlOf(args[0]));
   return view;
+}
+
+/**
+ * Closes the connection of `pg` that Kysely hides. Kysely passes on a custom query object in place of SQL text. pg shows
+ * its connection to such an object, either when its turn comes, or when it times out.
+ */
+export function closeThrough(query: AdapterQuery): Promise<unknown> {
+  const closing = {
+    text: '',
+    query_timeout: 1,
+    callback: (): void => undefined,
+    submit: closeSocket,
+    handleError: (_error: unknown, connection?: PgConnection): void => closeSocket(connection),
+  };
+  return query(closing as unknown as string, []);
 }
 
 export function rawQuery(tx: Pick<KyselyTransaction, 'executeQuery'>): AdapterQuery {

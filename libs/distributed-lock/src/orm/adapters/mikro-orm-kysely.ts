@@ -2,7 +2,7 @@
 // which no plugin sees, and each savepoint is a new object. All of them share only the connection.
 
 import type { AdapterOptions, AdapterQuery } from '../adapter.js';
-import { type KyselyResult, rawQuery } from './kysely.js';
+import { closeThrough, type KyselyResult, rawQuery } from './kysely.js';
 
 type Statement = [query: { readonly sql: string }, ...rest: unknown[]];
 
@@ -21,7 +21,7 @@ export interface ControlledTransaction {
 /** Runs `work` in a transaction that Kysely has begun. The caller ends it afterwards. */
 export async function guardingKysely(
   trx: ControlledTransaction,
-  { guard }: AdapterOptions,
+  { guard, closeWith }: AdapterOptions,
   work: (query: AdapterQuery) => Promise<void>,
 ): Promise<void> {
   const connection = await trx.getExecutor().provideConnection((given) => Promise.resolve(given));
@@ -32,9 +32,11 @@ export async function guardingKysely(
   // Kysely would return the connection to its pool, even though the guard has rejected the ROLLBACK.
   const { rollback } = trx;
   trx.rollback = () => guard(rollback, 'ROLLBACK');
+  const query = rawQuery({ executeQuery: executeQuery.bind(connection) });
+  closeWith?.(() => closeThrough(query));
   let ending = 'rollback';
   try {
-    await work(rawQuery({ executeQuery: executeQuery.bind(connection) }));
+    await work(query);
     ending = 'commit';
   } finally {
     trx.rollback = rollback;

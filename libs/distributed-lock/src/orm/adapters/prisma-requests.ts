@@ -9,6 +9,8 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { OutsideTransactionError, TransientMap } from '../../core/index.js';
 import { type AdapterOptions, hasMethod, sqlOf, wrongClient } from '../adapter.js';
 import { BypassWatch } from './bypass-watch.js';
+import { CLOSING_STATEMENT, type DriverFactory, enableClosingStatement } from './prisma-connections.js';
+import { type PrismaEngine, reportSavepointTimeouts } from './prisma-savepoints.js';
 
 /** Prisma's handle of an interactive transaction. A nested one has a new handle with the same id. */
 interface InteractiveTransaction {
@@ -38,7 +40,11 @@ interface LazyOperation<T> {
 interface ClientInternals {
   /** The client without extensions. Extended clients and transactions inherit from it. */
   readonly _originalClient: ClientInternals;
-  readonly _engineConfig?: { readonly transactionOptions?: { readonly isolationLevel?: string } };
+  readonly _engine: PrismaEngine;
+  readonly _engineConfig?: {
+    readonly adapter?: DriverFactory;
+    readonly transactionOptions?: { readonly isolationLevel?: string };
+  };
   readonly _extensions: { isEmpty(): boolean };
   /** Runs the query extensions, the last of which calls `_executeRequest`. */
   _request: (this: ClientInternals, request: Request) => Promise<unknown>;
@@ -82,7 +88,11 @@ export class PrismaRequests {
   /** @throws {LockConfigInvalidError} this is no Prisma client, or its internals are unknown */
   static of(prisma: unknown): PrismaRequests {
     const client = (prisma as Partial<ClientInternals> | undefined)?._originalClient;
-    if (!client || !METHODS.every((name) => hasMethod(client, name)))
+    if (
+      !client ||
+      !METHODS.every((name) => hasMethod(client, name)) ||
+      !hasMethod(client._engine, 'transaction')
+    )
       throw wrongClient('prismaAdapter', NEEDS);
     if (!byClient.has(client)) byClient.set(client, new PrismaRequests(client));
     return byClient.get(client) as PrismaRequests;
@@ -102,6 +112,8 @@ export class PrismaRequests {
     client._transactionWithCallback = function (given): Promise<unknown> {
       return nested(this, () => transact.call(this, given));
     };
+    reportSavepointTimeouts(client._engine, (id) => this.#open.get(id));
+    enableClosingStatement(client._engineConfig?.adapter);
   }
 
   get defaultIsolation(): string | undefined {
@@ -132,6 +144,7 @@ export class PrismaRequests {
       query: (sql, parameters) => send(this.client.$queryRawUnsafe(sql, ...parameters)),
       execute: (sql, parameters) => send(this.client.$executeRawUnsafe(sql, ...parameters)),
     };
+    options.closeWith?.(() => raw.execute(CLOSING_STATEMENT, []));
     try {
       await this.#bypasses.during(options, () => work(raw));
     } finally {

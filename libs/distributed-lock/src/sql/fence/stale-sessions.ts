@@ -155,9 +155,18 @@ export class StaleSessions {
     return () => clearTimeout(timer);
   }
 
-  /** Rolls a transaction of this process back without its own connection, by terminating its session. */
-  async abort(transaction: ServerTransaction): Promise<void> {
-    await runOutside(() => this.#own.run(QUERY_TIMEOUT_MS, (own) => own.query(termination(transaction))));
+  /**
+   * Rolls a transaction of this process back without its own connection, by terminating its session. False if the session
+   * remains, for example because it belongs to another database user.
+   */
+  abort(transaction: ServerTransaction): Promise<boolean> {
+    const terminate = async (own: SqlSession): Promise<boolean> => {
+      const [result] = (await own.query(termination(transaction))) as readonly { ended: boolean }[];
+      if (result?.ended) return true;
+      const remaining = await own.query('SELECT pid FROM pg_stat_activity WHERE pid = $1', [transaction.pid]);
+      return (remaining as readonly unknown[]).length === 0;
+    };
+    return runOutside(() => this.#own.run(QUERY_TIMEOUT_MS, terminate));
   }
 
   close(): Promise<void> {

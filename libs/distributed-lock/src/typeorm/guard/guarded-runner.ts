@@ -33,6 +33,7 @@ import {
   withText,
 } from '../../sql/index.js';
 import type { StaleSessions } from '../../sql/fence/index.js';
+import { isQueryTimeout } from '../../transaction/index.js';
 import { MethodLayer, type SqliteConnection } from '../database/index.js';
 import type { ConnectionState } from './connection/connection-state.js';
 import { Statement } from './connection/statement.js';
@@ -81,6 +82,8 @@ export class RunnerGuard {
       this.#stream(this.#statement(runner, query), () => original(query, ...rest)),
     startTransaction: (runner, original: Start, isolation) =>
       this.#startTransaction(runner, original, isolation),
+    rollbackTransaction: (runner, original: () => Promise<void>) =>
+      this.#rollbackTransaction(runner, original),
     connect: (runner, original: () => Promise<unknown>) => this.#connect(runner, original),
     release: (runner, original: () => Promise<void>) => this.#release(runner, original),
   });
@@ -167,11 +170,13 @@ export class RunnerGuard {
       if (renaming) await renaming;
       return result;
     } catch (error) {
-      connection.transaction?.end.afterFailure(classified);
+      connection.transaction?.statementFailed(classified, error);
+      if (control === 'begin' && isQueryTimeout(error)) connection.mayHaveBegun = true;
       // A failed ROLLBACK still ends the transaction: its connection is broken or gets closed, and the server then rolls
       // back by itself.
       const hasRolledBack = control === 'rollback' && !this.options.sqlite && !classified.mayRollBackPartly;
-      if (hasRolledBack && open) await this.#closeAfterUnsentRollback(runner, error);
+      // Without an error code, it may not have been sent: pg drops a queued statement at its `query_timeout`.
+      if (hasRolledBack && open && driverCode(error) === '') await this.#close(runner);
       if ((control === 'begin' && !open) || hasRolledBack) transactions.ended(runner);
       transactions.failed(statement, error);
       const explained = this.#explained(statement, error);
@@ -187,12 +192,9 @@ export class RunnerGuard {
     }
   }
 
-  /**
-   * Without an error code, the ROLLBACK may not have been sent: pg drops a queued statement at its `query_timeout`. The
-   * next user of that connection would commit the transaction.
-   */
-  async #closeAfterUnsentRollback(runner: QueryRunner, error: unknown): Promise<void> {
-    if (driverCode(error) !== '' || runner.isReleased) return;
+  /** Closes a connection that may be in a transaction, which its next user would commit. */
+  async #close(runner: QueryRunner): Promise<void> {
+    if (runner.isReleased) return;
     const connection = (await runner.connect().catch(() => undefined)) as ServerConnection | undefined;
     if (connection && !runner.isReleased) cut(connection);
   }
@@ -351,9 +353,24 @@ export class RunnerGuard {
     const outer = transactions.of(runner);
     transactions.enter(runner, isolation);
     return original(isolation).catch((error: unknown) => {
-      if (!outer) transactions.ended(runner);
+      if (outer) throw error;
+      // BEGIN may have succeeded, if the statement that sets the isolation level has timed out.
+      if (isQueryTimeout(error)) transactions.connectionOf(runner).mayHaveBegun = true;
+      transactions.ended(runner);
       throw error;
     });
+  }
+
+  /** If TypeORM fails to leave a savepoint, the next `commitTransaction()` would only release that savepoint, and resolve. */
+  async #rollbackTransaction(runner: QueryRunner, original: () => Promise<void>): Promise<void> {
+    const depth = depthOf(runner);
+    try {
+      await original();
+    } catch (error) {
+      if (depth > 1 && depthOf(runner) === depth && !this.options.sqlite)
+        this.shared.transactions.of(runner)?.doubtSavepoint(error);
+      throw error;
+    }
   }
 
   /**
@@ -367,7 +384,7 @@ export class RunnerGuard {
     const { queue } = transactions.connectionOf(runner);
     const release = (): Promise<void> => {
       // Roll back first, or the pool would give the open transaction, with its row locks, to the next caller.
-      if (transactions.of(runner))
+      if (this.#mayBeInTransaction(runner))
         return this.#rollBackAndRelease(runner, original).finally(() => queue.pass());
       queue.pass(); // The next queued statement resumes asynchronously, so original() is still called before it.
       return original();
@@ -377,16 +394,25 @@ export class RunnerGuard {
 
   #releaseNow(runner: QueryRunner, original: () => Promise<void>): Promise<void> {
     const { transactions } = this.shared;
-    if (transactions.of(runner) && !this.options.sqlite) return this.#rollBackAndRelease(runner, original);
+    if (this.#mayBeInTransaction(runner) && !this.options.sqlite)
+      return this.#rollBackAndRelease(runner, original);
     if (!runner.isTransactionActive) transactions.ended(runner);
     return original();
   }
 
+  #mayBeInTransaction(runner: QueryRunner): boolean {
+    const { transaction, mayHaveBegun } = this.shared.transactions.connectionOf(runner);
+    return transaction !== undefined || mayHaveBegun;
+  }
+
   async #rollBackAndRelease(runner: QueryRunner, original: () => Promise<void>): Promise<void> {
     const { transactions } = this.shared;
+    const { transaction, mayHaveBegun } = transactions.connectionOf(runner);
+    if (transaction) transaction.isRolledBackAtRelease = true;
     transactions.mayEnd(runner);
+    if (mayHaveBegun) await this.#close(runner);
     // Ignore a failure: if the connection is broken, the server has already rolled back.
-    await bypassQueue(runner, () => runner.query('ROLLBACK')).catch(() => undefined);
+    else await bypassQueue(runner, () => runner.query('ROLLBACK')).catch(() => undefined);
     transactions.ended(runner);
     return original();
   }
@@ -409,4 +435,9 @@ export class RunnerGuard {
       ? violations.keyWasLocked(entity, error)
       : violations.byDatabase(entity, writeTokens.carriedTo(entity), error);
   }
+}
+
+/** How many transactions and savepoints TypeORM believes to be open. */
+function depthOf(runner: QueryRunner): number {
+  return (runner as QueryRunner & { readonly transactionDepth?: number }).transactionDepth ?? 0;
 }

@@ -45,6 +45,8 @@ export class ConnectionState {
   /** The last transaction of an idempotent call. It is needed to reject writes that arrive after its end. */
   lastIdempotent: Transaction | undefined;
   lastRollback: Rollback | undefined;
+  /** True if a BEGIN has timed out, so the session may be in a transaction that TypeORM does not know. */
+  mayHaveBegun = false;
   /** The read point of the last statement. */
   readPoint: ReadPoint | undefined;
   /** On MySQL, `SET TRANSACTION` precedes the transaction that it is for. */

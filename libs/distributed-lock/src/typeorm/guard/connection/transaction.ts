@@ -65,11 +65,16 @@ export interface NewRow {
 export class GuardedTransaction extends Transaction {
   /**
    * Set once a write was rejected as stale. The transaction is still open but must not commit, even if user code has
-   * caught the error. In contrast, the field `failure` means that the transaction has already rolled back.
+   * caught the error. In contrast, the field `failure` means that the transaction has already rolled back, or that
+   * a savepoint is in doubt.
    */
   rejection: FencedOutError | undefined;
   /** The guard's own rollback, after the loss of a lock. Never rejects. */
   aborting: Promise<unknown> | undefined;
+  /** True if the guard has rolled it back, because its runner was released before its end. */
+  isRolledBackAtRelease = false;
+  /** The nested `transaction()` calls whose work has not begun. */
+  startingSavepoints = 0;
 
   // Who uses the transaction
 

@@ -149,14 +149,20 @@ export class Transactions {
 
   /**
    * @throws {FencedOutError} a write of the statement's transaction was rejected before
-   * @throws {QueryFailedError} the server has rolled it back; this is its error from then
+   * @throws {QueryFailedError} the server has rolled it back, or a savepoint is in doubt; this is the error from then
    */
   requireIntact(statement: Statement): void {
     const transaction = this.#belongsTo(statement);
     if (!(transaction?.rejection ?? transaction?.failure)) return;
     const { verb } = statement.classified;
-    if (statement.control !== 'commit' && (verb === 'rollback' || verb === 'abort')) return;
+    const isRollback = statement.control !== 'commit' && (verb === 'rollback' || verb === 'abort');
+    // If the SAVEPOINT of a nested transaction() fails, TypeORM rolls back the enclosing one. Its work may catch the
+    // error, and its later writes would autocommit.
+    const isUnrequested =
+      transaction.startingSavepoints > 0 && !statement.isAuxiliary && !this.oneConnectionForAll;
+    if (isRollback && !isUnrequested) return;
     if (transaction.rejection) throw errorAfterRejection(transaction.rejection);
+    if (transaction.hasSavepointInDoubt) throw transaction.failure?.error;
     if (transaction.failure) this.#afterServerRollback(transaction, transaction.failure.error);
   }
 

@@ -4,9 +4,11 @@
 import type { EntityManager } from 'typeorm';
 
 import { FencedOutError, LockConfigInvalidError } from '../../../core/index.js';
+import { RolledBackAtCommitError } from '../../../transaction/index.js';
 import { type Turns, MethodLayer, override } from '../../database/index.js';
 import { type PersistCall, runPersistCall } from '../calls/call-context.js';
 import { WriteCall } from '../calls/write-call.js';
+import type { GuardedTransaction } from '../connection/transaction.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 import { SavesWithoutUpdate } from './saves-without-update.js';
 import type { SaveArguments, SingleSaves } from './single-saves.js';
@@ -17,10 +19,15 @@ const PERSIST_METHODS: readonly PersistMethod[] = ['save', 'remove', 'softRemove
 type AnyMethod = (...args: unknown[]) => Promise<unknown>;
 type Work = (manager: EntityManager) => unknown;
 
+const SAVEPOINT_LEFT_OPEN =
+  'This transaction was rolled back, because a nested one was still open when its work returned. Nothing was written. ' +
+  'Await each nested transaction(), and end each startTransaction() with a commit or a rollback.';
+
 export class EntityManagers {
   readonly #interceptors = new MethodLayer<EntityManager>({
     ...Object.fromEntries(PERSIST_METHODS.map((method) => [method, this.#persistCall(method)])),
-    transaction: (_manager, original: AnyMethod, ...args: unknown[]) => this.#transaction(original, args),
+    transaction: (manager, original: AnyMethod, ...args: unknown[]) =>
+      this.#transaction(manager, original, args),
   });
   readonly #withoutUpdate: SavesWithoutUpdate;
 
@@ -72,21 +79,38 @@ export class EntityManagers {
    * Wraps `transaction()`. It runs the callback in an async context that identifies the transaction, so that a write
    * that bypasses the transaction by mistake can be rejected. If the database session ends, the caller stops waiting
    * for the callback.
+   *
+   * @throws {RolledBackAtCommitError} the callback has returned, but TypeORM has sent no COMMIT
    */
-  #transaction(original: AnyMethod, args: unknown[]): Promise<unknown> {
+  async #transaction({ queryRunner }: EntityManager, original: AnyMethod, args: unknown[]): Promise<unknown> {
     const { transactions } = this.shared;
+    let startingIn = queryRunner && transactions.of(queryRunner);
+    if (startingIn) startingIn.startingSavepoints += 1;
+    const endStart = (): void => {
+      if (startingIn) startingIn.startingSavepoints -= 1;
+      startingIn = undefined;
+    };
+    let transaction: GuardedTransaction | undefined;
     const wrap =
       (work: Work): Work =>
       (inner) => {
+        endStart();
         const runner = inner.queryRunner;
         if (!runner) return work(inner);
+        transaction = transactions.of(runner);
         const result = transactions.runInside(runner, () => work(inner));
         return transactions.unlessSessionEnds(runner, result);
       };
     // Wrap whichever argument is the callback. It is not always the last: `DataSource.transaction(work)` passes
     // `undefined` after it.
     const wrapped = args.map((arg) => (typeof arg === 'function' ? wrap(arg as Work) : arg));
-    return this.turns.take(() => transactions.runApart(() => original(...wrapped)));
+    try {
+      const value = await this.turns.take(() => transactions.runApart(() => original(...wrapped)));
+      if (transaction?.isRolledBackAtRelease) throw new RolledBackAtCommitError(SAVEPOINT_LEFT_OPEN);
+      return value;
+    } finally {
+      endStart();
+    }
   }
 }
 
