@@ -322,8 +322,10 @@ export class FencedDatabase<Tx> {
   async #verify(): Promise<void> {
     const fence = await this.#fence.inspect();
     try {
+      // Before the transaction, which may occupy the last session of a pooler.
+      const records = await this.#identifyRecords();
       await this.#transactions.run({ owners: [], idleLimitMs: BOOT_STEP_MS }, ({ session }) =>
-        this.#inspect(session, fence),
+        this.#inspect(session, fence, records),
       );
     } catch (error) {
       if (isLockError(error)) throw error;
@@ -335,16 +337,25 @@ export class FencedDatabase<Tx> {
     await this.#fence.namespaces.sign();
   }
 
-  async #inspect(session: SqlSession, fence: TableIdentity): Promise<void> {
+  async #identifyRecords(): Promise<TableIdentity | undefined> {
+    if (!this.#records) return undefined;
+    const { database, table, pool } = this.#records;
+    return pool.run(BOOT_STEP_MS, (own) => identify(own, database, table));
+  }
+
+  async #inspect(
+    session: SqlSession,
+    fence: TableIdentity,
+    records: TableIdentity | undefined,
+  ): Promise<void> {
     requireSameTable(
       FENCE_TABLE,
       'The option database',
       fence,
       await identify(session, this.#database, FENCE_TABLE),
     );
-    if (this.#records) {
-      const { database, table, pool } = this.#records;
-      const records = await pool.run(BOOT_STEP_MS, (own) => identify(own, database, table));
+    if (this.#records && records) {
+      const { database, table } = this.#records;
       requireSameTable(table, 'The idempotency store', records, await identify(session, database, table));
     }
   }
