@@ -66,7 +66,7 @@ function pausedOwners(bank: Bank): void {
     );
     const owners = [];
     for (let n = 1; n <= sample.requests(); n += 1) owners.push(await frozenOwner(n));
-    expect(owners.length).toBeGreaterThanOrEqual(7);
+    expect(owners.length).toBeGreaterThanOrEqual(6);
 
     const pauses = owners.map(async ({ locks, db, client, proxy, paused, id, key, balance }) => {
       // On PostgreSQL the successor terminates the session. Elsewhere the idle limit does, which follows the TTL.

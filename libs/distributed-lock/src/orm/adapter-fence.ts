@@ -27,6 +27,7 @@ import type { Nesting } from './nesting.js';
 import type { Owners } from './owners.js';
 import { PoolMeter } from './pool-meter.js';
 import { identify, type TableIdentity } from './same-database.js';
+import type { PinExpression } from './session-protocols.js';
 
 export const BOOT_STEP_MS = 15_000;
 const CREATOR = '`npx nestjs-distributed-lock schema` prints the SQL';
@@ -145,6 +146,11 @@ export class AdapterFence extends DatabaseFence {
     if (!isNeeded()) return 'superseded';
     await this.#emitStale(owner);
     throw rejection;
+  }
+
+  /** Like {@link pin}, as part of another statement on PostgreSQL. */
+  pinExpression(owner: PinOwner): PinExpression {
+    return (bind) => this.rows.pinExpression(owner, bind);
   }
 
   /** What tells the write trigger that a transaction runs under these keys. */

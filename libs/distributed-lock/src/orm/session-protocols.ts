@@ -4,6 +4,7 @@
 import type { Lease } from '../core/index.js';
 import {
   advisoryMarks,
+  KEYS_IN_NAME,
   markedNameSql,
   MOST_MARKED_KEYS,
   SERVER_TRANSACTION,
@@ -29,6 +30,9 @@ export interface SessionKeys {
   readonly ifReadCommitted?: string;
 }
 
+/** Builds SQL that locks a fence row. Its value is `pinned` if the row still has its owner. */
+export type PinExpression = (bind: (value: string) => string) => string;
+
 /** Its keys are added to those that the transaction already has. */
 interface SessionSettings extends SessionKeys {
   /** Undefined: the session is neither limited nor marked. */
@@ -36,6 +40,8 @@ interface SessionSettings extends SessionKeys {
   readonly leases: readonly Lease[];
   /** False for a transaction that begins without a lock or a record. */
   readonly isPinned: boolean;
+  /** The pins that come next. A protocol may make the first of them part of its own statement. */
+  readonly pins?: readonly PinExpression[];
 }
 
 /** What the server has said about the transaction. */
@@ -43,6 +49,8 @@ interface SessionFacts {
   /** Whether all reads see one snapshot. */
   readonly oneSnapshot: boolean;
   readonly onServer: ServerTransaction;
+  /** True at the index of each of `pins` that has succeeded. */
+  readonly pinned: readonly boolean[];
 }
 
 /** A protocol does not see the application's statements, or their errors. */
@@ -63,8 +71,7 @@ export interface SessionProtocol {
 
 const MARKER = 'nestjs_distributed_lock.fenced';
 const POSTGRES_KEYS = `concat($1::text, CASE WHEN current_setting('transaction_isolation') LIKE 'read%' THEN $2::text END)`;
-/** In a subquery, so that it runs once, and not for each row. */
-const PUBLISH = `(SELECT set_config('${KEYS_SETTING}', concat(current_setting('${KEYS_SETTING}', true), ${POSTGRES_KEYS}), true) IS NULL)`;
+const PUBLISH = `set_config('${KEYS_SETTING}', concat(current_setting('${KEYS_SETTING}', true), ${POSTGRES_KEYS}), true) IS NULL`;
 const IN_FAILED_TRANSACTION = '25P02';
 
 export const POSTGRES: SessionProtocol = {
@@ -92,18 +99,25 @@ export const POSTGRES: SessionProtocol = {
 
   async limit(
     session,
-    { idleLimitMs, leases, digests, ifReadCommitted = '' },
+    { idleLimitMs, leases, digests, ifReadCommitted = '', pins = [] },
   ): Promise<SessionFacts | undefined> {
     const owners = idleLimitMs === undefined ? [] : leases.slice(0, MOST_MARKED_KEYS);
+    const parameters = [digests, ifReadCommitted];
+    const bind = (value: string): string => `$${parameters.push(value)}::text`;
     let columns = `, current_setting('transaction_isolation') AS level, set_config('${MARKER}', 'on', true) AS marker, ${PUBLISH} AS keys, ${SERVER_TRANSACTION}`;
     if (owners.length > 0)
-      columns += `, set_config('application_name', ${markedNameSql(owners)}, true) AS name`;
+      columns += `, set_config('application_name', ${markedNameSql(owners, bind)}, true) AS name`;
+    // Further keys are marked by the next statement. If one were pinned before that, its next owner could not tell that
+    // a frozen session is stale.
+    const firstPins = pins.slice(0, KEYS_IN_NAME);
+    for (const [index, pin] of firstPins.entries()) columns += `, ${pin(bind)} AS pin${index}`;
     const [row] = (await session.query(
-      ...postgresIdleLimit(idleLimitMs, columns, [digests, ifReadCommitted]),
-    )) as (ServerTransaction & { level: string })[];
+      ...postgresIdleLimit(idleLimitMs, columns, parameters),
+    )) as (ServerTransaction & { level: string; [pin: `pin${number}`]: unknown })[];
     const marks = advisoryMarks(owners);
     if (marks) await session.query(marks);
-    return row && { oneSnapshot: !row.level.startsWith('read'), onServer: row };
+    const pinned = firstPins.map((_pin, index) => row?.[`pin${index}`] === 'pinned');
+    return row && { oneSnapshot: !row.level.startsWith('read'), onServer: row, pinned };
   },
 
   publishOnly: (session, { digests, ifReadCommitted = '' }) =>

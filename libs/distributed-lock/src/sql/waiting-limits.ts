@@ -3,7 +3,7 @@
 
 /**
  * A statement that makes the server end the session if the client sends nothing for `limitMs`, or does not read a
- * response for that long. It lasts for the rest of the transaction, and returns a row for each setting. An existing
+ * response for that long. It lasts for the rest of the transaction, and returns one row. An existing
  * shorter limit stays. Without `limitMs` it changes nothing.
  *
  * @param columns further columns to select, beginning with a comma
@@ -14,16 +14,15 @@ export function postgresIdleLimit(
   columns = '',
   parameters: unknown[] = [],
 ): [sql: string, parameters: unknown[]] {
+  if (limitMs === undefined) return [`SELECT 1${columns}`, parameters];
   const wanted = `$${parameters.length + 1}::text`;
+  // If the server lacks the setting, the condition is NULL.
+  const lowered = (name: string, unit = ''): string =>
+    `CASE WHEN CAST(current_setting('${name}', true)${unit} AS interval) NOT BETWEEN '1ms' AND CAST(${wanted} AS interval) ` +
+    `THEN set_config('${name}', ${wanted}, true) END AS ${name}`;
   // The server shows `tcp_user_timeout` in milliseconds, without a unit.
-  const limit = "CAST(CASE WHEN setting ~ '[a-z]' THEN setting ELSE setting || 'ms' END AS interval)";
-  const shorter = `CASE WHEN ${limit} BETWEEN '1ms' AND CAST(${wanted} AS interval) THEN setting ELSE ${wanted} END`;
-  const sql =
-    `SELECT set_config(name, ${limitMs === undefined ? 'setting' : shorter}, true)${columns} ` +
-    // Not from pg_settings, which builds a row for every setting of the server.
-    "FROM unnest(ARRAY['idle_in_transaction_session_timeout', 'tcp_user_timeout']) AS name, " +
-    'current_setting(name, true) AS setting WHERE setting IS NOT NULL';
-  return [sql, limitMs === undefined ? parameters : [...parameters, `${Math.max(1, Math.floor(limitMs))}ms`]];
+  const limits = `${lowered('idle_in_transaction_session_timeout')}, ${lowered('tcp_user_timeout', " || 'ms'")}`;
+  return [`SELECT ${limits}${columns}`, [...parameters, `${Math.max(1, Math.floor(limitMs))}ms`]];
 }
 
 /**

@@ -1,7 +1,7 @@
 // Reads, raises and pins the rows of `lock_fence`. `DatabaseFence` is its main caller.
 
 import type { Lease } from '../../core/index.js';
-import type { FenceRow } from '../../transaction/index.js';
+import type { FenceRow, PinOwner } from '../../transaction/index.js';
 import { type Dialect, storedKey, type SqlDatabase, type SqlSession } from '../index.js';
 import { FencePurge, type Floor } from './fence-purge.js';
 import {
@@ -131,6 +131,18 @@ export class FenceRows {
     if (this.dialect === 'sqlite') await runner.query(this.#statements.touch, [key]);
     const row = await this.#select(runner, this.#statements.pin, key);
     return row?.token === token && (ownerId === undefined || row.ownerId === ownerId);
+  }
+
+  /**
+   * Like {@link pin}, as an expression for another statement on PostgreSQL. Its value is `pinned` if the row has this owner.
+   *
+   * @param bind adds a text parameter to that statement, and returns its placeholder
+   */
+  pinExpression({ qualifiedKey, token, ownerId }: PinOwner, bind: (value: string) => string): string {
+    let isOwner = `"token" = CAST(${bind(String(token))} AS bigint)`;
+    if (ownerId !== undefined) isOwner += ` AND "owner_id" = ${bind(ownerId)}`;
+    const row = `${this.table} WHERE "key" = ${bind(storedKey(qualifiedKey))}`;
+    return `(SELECT CASE WHEN ${isOwner} THEN 'pinned' END FROM ${row} FOR SHARE)`;
   }
 
   /** Exempts the row of a token that is still in use from the purge, if it is old enough to be removed. */

@@ -6,6 +6,7 @@ export { IDLE_LIMIT_RULE, idleLimitFor, maxIdleMs, runPinned, USUAL_IDLE_LIMIT_M
 export type { PoolLoad } from './raise-gathering.js';
 export {
   advisoryMarks,
+  KEYS_IN_NAME,
   markedNameSql,
   markStatement,
   MOST_MARKED_KEYS,

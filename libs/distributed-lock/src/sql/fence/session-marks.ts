@@ -18,7 +18,7 @@ export interface MarkedSession {
 }
 
 const NAME_BYTES = 63;
-const KEYS_IN_NAME = 2;
+export const KEYS_IN_NAME = 2;
 /**
  * The most lock keys that one transaction records in its session, so that a later owner can identify it as stale. Keys
  * that do not fit into `application_name` take advisory locks. These use shared memory, of which the server reserves 64
@@ -67,9 +67,11 @@ export function replacedName(response: unknown): { name: string; hadMark: boolea
  * A SQL expression for the session's `application_name` with a suffix that names these locks' keys and tokens. It
  * replaces an earlier suffix. Evaluating it takes a snapshot, so use it only where the transaction is allowed to take
  * one.
+ *
+ * @param bind adds a parameter to the statement, and returns its placeholder
  */
-export function markedNameSql(owners: readonly Owner[]): string {
-  return nameWith(`'${markOf(owners)}'`);
+export function markedNameSql(owners: readonly Owner[], bind: (value: string) => string): string {
+  return nameWith(bind(markOf(owners)));
 }
 
 /**

@@ -200,7 +200,7 @@ async function socketOf({ queryRunner }: EntityManager): Promise<Socket | undefi
  */
 const postgresAdvisoryLock: AdvisoryLock = (dataSource, key, { timeoutMs, idleLimitMs }, work) =>
   transactionWithin(dataSource.manager, timeoutMs, async (manager, remainingMs) => {
-    // The limit comes with the lock, which may be taken twice by one transaction.
+    // The limit comes with the lock.
     const take = async (how: string): Promise<boolean> => {
       const statement = postgresIdleLimit(idleLimitMs, `, ${how}(CAST($1 AS bigint)) AS got`, [
         digestOf(key),
