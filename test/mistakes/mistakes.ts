@@ -1,5 +1,6 @@
 import type { SourceChange } from '../../simulation/load-world.js';
 import { JOB_MISTAKES } from './job-mistakes.js';
+import { OUTCOME_MISTAKES } from './outcome-mistakes.js';
 import { PERMIT_MISTAKES } from './permit-mistakes.js';
 import { MONGODB_MISTAKES } from './mongodb-mistakes.js';
 import { STEP_MISTAKES } from './step-mistakes.js';
@@ -48,6 +49,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   ...STEP_MISTAKES,
   ...JOB_MISTAKES,
   ...TRIGGER_MISTAKES,
+  ...OUTCOME_MISTAKES,
   ...MONGODB_MISTAKES,
   {
     name: 'a call runs unprotected although it has seen its record',

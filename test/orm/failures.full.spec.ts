@@ -3,6 +3,8 @@
  * caller's outcome is true, a retry repeats no effect, nothing stays held, and the pool is whole.
  *
  * Each ORM and nesting has one application for all failures. The cells of a failure run concurrently, because some wait for seconds.
+ *
+ * The sweep then lets each message of a call meet each fault. It runs a seeded sample; `SWEEP=1` runs all of it.
  */
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
@@ -10,8 +12,9 @@ import { currentLease, type Lease, memoryStore } from 'nestjs-distributed-lock';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
 import type { DataSource } from 'typeorm';
 
-import { describeOnDatabases, type TestDatabase } from '../support/databases.js';
+import { databases, describeOnDatabases, type TestDatabase } from '../support/databases.js';
 import { eventually, until } from '../support/eventually.js';
+import { describeWithServers } from '../support/servers/describe-with-servers.js';
 import { gate, urlOf } from './bank.js';
 import { type Fault, FaultyNetwork, type Step, STEPS } from './faulty-network.js';
 import { runsOn } from './libraries.js';
@@ -25,6 +28,7 @@ import {
   startPaymentApp,
   type Work,
 } from './payment-app.js';
+import { describeSweep } from './sweep/sweep.js';
 
 const DECLINED = new Error('declined');
 const OUTCOME_UNKNOWN = 'IDEMPOTENCY_OUTCOME_UNKNOWN';
@@ -247,6 +251,13 @@ describeOnDatabases(['postgres', 'mariadb'], 'A locked, idempotent payment', (st
     describe(`in group ${group}`, () => describeCells(orms, start, kind));
   }
 });
+
+describeOnDatabases(['postgres', 'mariadb'], 'The fault sweep', (start, _dialect, kind) =>
+  describeSweep(start, kind),
+);
+describeWithServers(['postgres', 'pgbouncer'], 'The fault sweep, behind a full PgBouncer', () =>
+  describeSweep(() => databases.postgres.start(), 'postgres', { hasFullPooler: true }),
+);
 
 function describeCells(
   orms: readonly string[],

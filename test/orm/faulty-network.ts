@@ -1,7 +1,10 @@
-/* The network between an ORM's pool and its server, which fails at one step of a transaction. failures.full.spec.ts uses it. */
+/* The network between an ORM's pool and its server, which fails at one step of a transaction. The failure specs use it. */
 import { until } from '../support/eventually.js';
 import { startProxy, type TcpProxy } from '../support/servers/tcp-proxy.js';
 
+const POSTGRES_TERMINATE = 0x58;
+const COM_QUIT = 0x01;
+const COM_STMT_CLOSE = 0x19;
 const COM_STMT_PREPARE = 0x16;
 const COM_STMT_EXECUTE = 0x17;
 
@@ -23,12 +26,23 @@ export const STEPS = {
 
 export type Step = keyof typeof STEPS;
 
+/** Selects a request. */
+export type RequestFilter = (chunk: Buffer) => boolean;
+
+/** The server responds neither to a goodbye, nor to the closing of a prepared statement of MySQL. */
+export function expectsResponse(chunk: Buffer): boolean {
+  if (chunk.length === 5 && chunk[0] === POSTGRES_TERMINATE) return false;
+  return chunk.length > 9 || (chunk[4] !== COM_QUIT && chunk[4] !== COM_STMT_CLOSE);
+}
+
 /**
  * - `failure`: the connection breaks, and the server never gets the request.
  * - `lost response`: the server runs the request, and the connection breaks in place of its response.
  * - `freeze`: the request waits, with all other traffic, until {@link FaultyNetwork.thaw}.
+ * - `late response`: like `freeze`, but the server has got the request.
+ * - `silence`: the server runs the request, and that connection never responds again.
  */
-export type Fault = 'failure' | 'lost response' | 'freeze';
+export type Fault = 'failure' | 'lost response' | 'freeze' | 'late response' | 'silence';
 
 export class FaultyNetwork {
   /** Connect here instead of to the server. */
@@ -36,7 +50,7 @@ export class FaultyNetwork {
   /** Whether the fault that was armed last has happened. */
   hasStruck = false;
   #proxy!: TcpProxy;
-  #armed: { readonly fault: Fault; readonly step: Step } | undefined;
+  #armed: { readonly fault: Fault; readonly matches: RequestFilter } | undefined;
 
   private constructor(private readonly serverPort: number) {}
 
@@ -50,13 +64,17 @@ export class FaultyNetwork {
   }
 
   /** The next request of `step` meets `fault`. */
-  arm(fault: Fault, step: Step): void {
+  arm(fault: Fault, step: Step | RequestFilter): void {
     this.hasStruck = false;
-    this.#armed = { fault, step };
+    this.#armed = { fault, matches: typeof step === 'string' ? STEPS[step] : step };
   }
 
   breakConnections(): void {
     this.#proxy.switchTo(this.serverPort);
+  }
+
+  freeze(): void {
+    this.#proxy.freeze();
   }
 
   thaw(): void {
@@ -75,12 +93,14 @@ export class FaultyNetwork {
   }
 
   #onRequest(chunk: Buffer): void {
-    if (!this.#armed || !STEPS[this.#armed.step](chunk)) return;
+    if (!this.#armed?.matches(chunk)) return;
     const { fault } = this.#armed;
     this.#armed = undefined;
     this.hasStruck = true;
     if (fault === 'failure') this.breakConnections();
     else if (fault === 'freeze') this.#proxy.freeze();
+    else if (fault === 'late response') queueMicrotask(() => this.#proxy.freeze());
+    else if (fault === 'silence') this.#proxy.dropReplies(1);
     else void this.#loseResponse();
   }
 

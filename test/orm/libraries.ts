@@ -143,7 +143,12 @@ interface PrismaTx {
   $executeRawUnsafe(sql: string): Promise<number>;
 }
 
-export const prisma: Library = async (url, kind, size) => {
+export const prisma = async (
+  url: string,
+  kind: DatabaseKind,
+  size: number,
+  { connectsFirst = false } = {},
+): Promise<Client> => {
   const { generatedPrismaClient } = await import('./prisma-client.js');
   const { PrismaClient } = await import(generatedPrismaClient(kind === 'postgres' ? 'postgresql' : 'mysql'));
   const adapter =
@@ -155,6 +160,7 @@ export const prisma: Library = async (url, kind, size) => {
         );
   // If this timeout applied to fenced transactions, every test would fail.
   const db = new PrismaClient({ adapter, transactionOptions: { timeout: 1, maxWait: 60_000 } });
+  if (connectsFirst) await db.$connect();
   return client({
     adapter: prismaAdapter<PrismaTx>(db),
     main: db,

@@ -1,5 +1,5 @@
 /* A Nest application that pays under a lock and an idempotency key, on any ORM and in any nesting. failures.full.spec.ts runs it. */
-import { type DynamicModule, Injectable, type ModuleMetadata } from '@nestjs/common';
+import { type DynamicModule, Injectable, type ModuleMetadata, type Type } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import {
   ClsPluginTransactional,
@@ -23,6 +23,7 @@ import {
   FencedBy,
   fencedTransaction,
   LockTokenColumn,
+  typeormIdempotencyStore,
 } from 'nestjs-distributed-lock/typeorm';
 import { Column, DataSource, Entity, type EntityManager, PrimaryColumn } from 'typeorm';
 
@@ -57,6 +58,12 @@ export interface Servers {
   /** The ORM's pool connects here. */
   readonly poolUrl: string;
   readonly lockStore: LockStore;
+  readonly poolSize?: number;
+  readonly idleLimitMs?: number;
+  /** The driver's timeout for each statement of the ORM. See {@link hasQueryTimeout}. */
+  readonly queryTimeoutMs?: number;
+  /** Whether calls with `transactional: true` are possible. */
+  readonly hasTransactionalCalls?: boolean;
 }
 
 /** What TypeORM and the adapters have in common. */
@@ -71,7 +78,11 @@ interface Orm {
   plainTransaction(work: (query: (sql: string) => Promise<unknown>) => Promise<void>): Promise<void>;
 }
 
-interface Wiring extends Orm {
+export interface Wiring extends Orm {
+  readonly recordStore?: ReturnType<typeof typeormIdempotencyStore>;
+  readonly defersWrites?: boolean;
+  add(tx: unknown, id: number, amount: number): PromiseLike<unknown>;
+  nested?(tx: unknown, work: Work): Promise<void>;
   readonly imports: NonNullable<ModuleMetadata['imports']>;
   readonly clsAdapter: ConstructorParameters<typeof ClsPluginTransactional>[0]['adapter'];
   transactionUnderLock(work: Work): Promise<void>;
@@ -79,26 +90,33 @@ interface Wiring extends Orm {
   close(): Promise<void>;
 }
 
-type Wire = (servers: Servers, connectionName: string) => Promise<Wiring>;
+export type Wire = (servers: Servers, connectionName: string) => Promise<Wiring>;
 
 function globalModule(providers: NonNullable<DynamicModule['providers']>): DynamicModule {
   return { module: class DatabaseModule {}, global: true, providers, exports: providers };
 }
 
-const typeorm: Wire = async ({ kind, poolUrl }, connectionName) => {
+const typeorm: Wire = async (servers, connectionName) => {
+  const { kind, poolUrl, poolSize = POOL_SIZE, idleLimitMs = IDLE_LIMIT_MS, queryTimeoutMs } = servers;
+  const timeout =
+    kind === 'postgres'
+      ? { extra: { query_timeout: queryTimeoutMs } }
+      : { enableQueryTimeout: true, maxQueryExecutionTime: queryTimeoutMs };
   const dataSource = await databaseAt(poolUrl.replace('mysql:', `${kind}:`), {
     entities: [Account],
-    poolSize: POOL_SIZE,
+    poolSize,
+    ...(queryTimeoutMs ? timeout : {}),
   }).initialize();
   return {
     main: dataSource.manager,
     fenceUsesPoolUrl: true,
+    recordStore: servers.hasTransactionalCalls ? typeormIdempotencyStore({ dataSource }) : undefined,
     imports: [
       globalModule([{ provide: DataSource, useValue: dataSource }]),
       DistributedLockTypeOrmModule.forRootAsync({
         inject: [getTransactionHostToken(connectionName)],
         useFactory: (host: TransactionHost<TransactionalAdapterTypeOrm>) => ({
-          idleLimitMs: IDLE_LIMIT_MS,
+          idleLimitMs,
           resume: 'explicit',
           currentManager: () => host.tx,
         }),
@@ -107,6 +125,8 @@ const typeorm: Wire = async ({ kind, poolUrl }, connectionName) => {
     clsAdapter: new TransactionalAdapterTypeOrm({ dataSourceToken: DataSource }),
     read: async (tx, id) => (await (tx as EntityManager).findOneBy(Account, { id }))?.balance,
     write: (tx, id, balance) => (tx as EntityManager).update(Account, { id }, { balance }),
+    add: (tx, id, amount) => (tx as EntityManager).increment(Account, { id }, 'balance', amount),
+    nested: (tx, work) => (tx as EntityManager).transaction(work),
     plainTransaction: (work) => dataSource.transaction((manager) => work((sql) => manager.query(sql))),
     transactionUnderLock: (work) => fencedTransaction(work, { dataSource }),
     transactionWithoutLock: (work) => dataSource.transaction(work),
@@ -114,21 +134,29 @@ const typeorm: Wire = async ({ kind, poolUrl }, connectionName) => {
   };
 };
 
-const adapted =
+export const adapted =
   (library: Library): Wire =>
-  async ({ kind, url, poolUrl }) => {
-    const client = await library(poolUrl, kind, POOL_SIZE);
+  async (servers) => {
+    const { kind, url, poolUrl, poolSize = POOL_SIZE, idleLimitMs = IDLE_LIMIT_MS, queryTimeoutMs } = servers;
+    const client = await library(
+      queryTimeoutMs ? `${poolUrl}?query_timeout=${queryTimeoutMs}` : poolUrl,
+      kind,
+      poolSize,
+    );
     const { adapter, main } = client;
-    const options = { adapter, database: url, keys: ['account:<id>'], idleLimitMs: IDLE_LIMIT_MS };
+    const options = { adapter, database: url, keys: ['account:<id>'], idleLimitMs };
     let db: FencedDatabase<unknown>;
-    const useFactory = (locks: LockService) => (db = new FencedDatabase({ ...options, locks }));
+    const useFactory = (locks: LockService, idempotency: IdempotencyService) =>
+      (db = new FencedDatabase({ ...options, locks, ...(servers.hasTransactionalCalls && { idempotency }) }));
     return {
       ...client,
       fenceUsesPoolUrl: false,
+      add: (tx, id, amount) =>
+        client.execute(tx, `UPDATE account SET balance = balance + ${amount} WHERE id = ${id}`),
       imports: [
         globalModule([
           { provide: 'client', useValue: main },
-          { provide: FencedDatabase, inject: [LockService], useFactory },
+          { provide: FencedDatabase, inject: [LockService, IdempotencyService], useFactory },
         ]),
       ],
       clsAdapter: new FencedTransactionalAdapter({ databaseToken: FencedDatabase, clientToken: 'client' }),
@@ -146,6 +174,11 @@ export const ORMS: Readonly<Record<string, Wire>> = {
   'the driver': adapted(driver),
   ...Object.fromEntries(Object.entries(LIBRARIES).map(([name, library]) => [name, adapted(library)])),
 };
+
+/** postgres.js has no such timeout. That of mysql2 is set for each statement, which only TypeORM does by itself. */
+export function hasQueryTimeout(orm: string, kind: DatabaseKind): boolean {
+  return kind === 'postgres' ? !orm.endsWith('postgres.js') : orm === 'TypeORM';
+}
 
 export const NESTINGS = {
   'the lock outside': 'lockOutside',
@@ -167,13 +200,38 @@ export interface PaymentApp {
 
 let lastConnection = 0;
 
+/** nestjs-cls keeps its hosts in a static map, so applications of one process need different names. */
+export function newConnectionName(): string {
+  return `payments-${(lastConnection += 1)}`;
+}
+
+export async function startModule(servers: Servers, wiring: Wiring, connectionName: string, service: Type) {
+  const module = await Test.createTestingModule({
+    imports: [
+      DistributedLockModule.forRoot({
+        store: () => servers.lockStore,
+        defaults: { ttlMs: TTL_MS },
+        idempotency: { store: wiring.recordStore ?? servers.url, defaults: { leaseMs: TTL_MS } },
+      }),
+      ...wiring.imports,
+      ClsModule.forRoot({
+        global: true,
+        plugins: [new ClsPluginTransactional({ connectionName, adapter: wiring.clsAdapter })],
+      }),
+    ],
+    providers: [service],
+  }).compile();
+  await module.init();
+  const host = module.get<TransactionHost>(getTransactionHostToken(connectionName));
+  return { module, host };
+}
+
 export async function startPaymentApp(
   servers: Servers,
   orm: keyof typeof ORMS,
   nesting: keyof typeof NESTINGS,
 ): Promise<PaymentApp> {
-  // nestjs-cls keeps its hosts in a static map, so applications of one process need different names.
-  const connectionName = `payments-${(lastConnection += 1)}`;
+  const connectionName = newConnectionName();
   const wiring = await ORMS[orm]!(servers, connectionName);
   const Lock = Locked('account:<0>');
   const Once = Idempotent('payment:<0>', { fingerprint: false, onCrash: 'reject', waitMs: 0 });
@@ -214,23 +272,7 @@ export async function startPaymentApp(
     }
   }
 
-  const module = await Test.createTestingModule({
-    imports: [
-      DistributedLockModule.forRoot({
-        store: () => servers.lockStore,
-        defaults: { ttlMs: TTL_MS },
-        idempotency: { store: servers.url, defaults: { leaseMs: TTL_MS } },
-      }),
-      ...wiring.imports,
-      ClsModule.forRoot({
-        global: true,
-        plugins: [new ClsPluginTransactional({ connectionName, adapter: wiring.clsAdapter })],
-      }),
-    ],
-    providers: [Payments],
-  }).compile();
-  await module.init();
-  const host = module.get<TransactionHost>(getTransactionHostToken(connectionName));
+  const { module, host } = await startModule(servers, wiring, connectionName, Payments);
   const [locks, payments] = [module.get(LockService), module.get(Payments)];
   return {
     orm: wiring,

@@ -1,0 +1,93 @@
+/*
+ * With `query_timeout`, pg gives up a statement that still runs, and then drops the ROLLBACK that waits behind it. These are
+ * the cases of the fault sweep that each rule exists for. `Replica.check()` has the expectations that they share.
+ */
+import { inspect } from 'node:util';
+
+import { describeOnDatabases } from '../support/databases.js';
+import { type RequestFilter, STEPS } from './faulty-network.js';
+import { prisma } from './libraries.js';
+import { adapted, hasQueryTimeout, ORMS } from './payment-app.js';
+import {
+  BLOCKED_PIN,
+  BLOCKED_ROW,
+  DEAD_CONNECTION,
+  lateResponse,
+  STALL,
+  type SweepFault,
+} from './sweep/faults.js';
+import type { Program } from './sweep/programs.js';
+import { Replica, useSweepDatabase } from './sweep/replica.js';
+import { isPin } from './sweep/sweep.js';
+
+type Case = [behaviour: string, program: Program, fault: SweepFault, at: RequestFilter];
+
+const matching =
+  (pattern: RegExp): RequestFilter =>
+  (chunk) =>
+    pattern.test(String(chunk));
+const isWrite = STEPS['a statement'];
+
+const CASES: Case[] = [
+  ['rejects a payment whose ROLLBACK TO was dropped', 'payment', lateResponse(2), matching(/\+ 1000\b/)],
+  [
+    'writes nothing after a SAVEPOINT has timed out',
+    'caughtSavepoint',
+    lateResponse(1),
+    matching(/savepoint/i),
+  ],
+  ['leaves no write to the next user, under a lock', 'transfer', BLOCKED_ROW, isWrite],
+  ['leaves no write to the next user, without a lock', 'withoutLock', BLOCKED_ROW, isWrite],
+  ['leaves no permission to the next user after a blocked pin', 'transfer', BLOCKED_PIN, isPin],
+  ['leaves nothing to the next user after a stalled BEGIN', 'transfer', STALL, STEPS.BEGIN],
+];
+const REPLACED: Case = ['replaces a dead connection', 'withoutLock', DEAD_CONNECTION, isWrite];
+
+/** The adapter cannot reach the connections of such a client, so it holds them back. */
+const connectedPrisma = adapted((url, kind, size) => prisma(url, kind, size, { connectsFirst: true }));
+
+describeOnDatabases(['postgres'], 'A transaction that meets query_timeout', (start, _dialect, kind) => {
+  const database = useSweepDatabase(start, kind);
+
+  function describeCases(orm: string, cases: Case[], wire = ORMS[orm]): void {
+    describe(`with ${orm}`, () => {
+      let replica: Replica;
+      beforeAll(async () => {
+        replica = await Replica.start(database, orm, wire);
+        await replica.requestsOf('payment'); // no fault must meet a self-test
+      });
+      afterAll(() => replica.close());
+
+      it('needs no further request without a fault', async () => {
+        // BEGIN, the limits with both pins, two writes, the final check and COMMIT. TypeORM has no final check. It sends
+        // each pin by itself, and raises the fence over the same network.
+        const requests = (await replica.requestsOf('transfer')).filter(
+          (request) => !request.includes('INSERT'),
+        );
+        expect(requests).toHaveLength(orm === 'TypeORM' ? 7 : 6);
+      });
+
+      it.each(cases)('%s', async (_behaviour, program, fault, at) => {
+        const { error } = await replica.check(program, fault, at);
+        expect(inspect(error)).toContain('Query read timeout');
+      });
+    });
+  }
+
+  for (const orm of Object.keys(ORMS))
+    if (hasQueryTimeout(orm, kind)) describeCases(orm, [...CASES, REPLACED]);
+  describeCases(
+    'a Prisma client that has connected before its adapter was created',
+    [
+      ...CASES,
+      ['keeps the connection after a RELEASE has timed out', 'caughtSavepoint', STALL, secondRelease()],
+    ],
+    connectedPrisma,
+  );
+});
+
+/** Prisma also releases the savepoint that it has rolled back to. */
+function secondRelease(): RequestFilter {
+  let releases = 0;
+  return (chunk) => chunk.includes('RELEASE') && (releases += 1) === 2;
+}
