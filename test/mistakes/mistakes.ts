@@ -130,7 +130,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'an ORM transaction hides a swallowed error',
     file: 'orm/adapter-transactions.ts',
-    instead: 'await this.#requireIntact(open);',
+    instead: 'await this.protocol.requireIntact(ownSession);',
     write: 'void 0;',
     spec: 'test/orm/fenced-database.both.spec.ts',
     test: 'after a swallowed error',
