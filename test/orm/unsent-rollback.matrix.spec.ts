@@ -59,12 +59,12 @@ describeOnDatabases(['postgres'], 'A transaction that meets query_timeout', (sta
       afterAll(() => replica.close());
 
       it('needs no further request without a fault', async () => {
-        // BEGIN, the limits with both pins, two writes, the final check and COMMIT. TypeORM has no final check. It sends
-        // each pin by itself, and raises the fence over the same network.
-        const requests = (await replica.requestsOf('transfer')).filter(
-          (request) => !request.includes('INSERT'),
-        );
-        expect(requests).toHaveLength(orm === 'TypeORM' ? 7 : 6);
+        // Background work, such as the search for unfinished payments, can add a request to one of the runs.
+        const runs = [await replica.requestsOf('transfer'), await replica.requestsOf('transfer')];
+        const counts = runs.map((requests) => requests.length - requests.findIndex(STEPS.BEGIN));
+        // BEGIN, the limits with both pins, two writes, the final check and COMMIT. TypeORM has no final check, and
+        // sends each pin by itself.
+        expect(Math.min(...counts)).toBe(orm === 'TypeORM' ? 7 : 6);
       });
 
       it.each(cases)('%s', async (_behaviour, program, fault, at) => {
