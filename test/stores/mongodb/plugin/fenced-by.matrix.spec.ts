@@ -167,6 +167,26 @@ describeWithServers(['mongodb'], 'the Mongoose plugin', () => {
       );
     });
 
+    it('advises to list a key only if the transaction has no lock of its template', async () => {
+      const { Entry, Card, fenced, a, b } = await app.scene();
+      await expect(fenced((session) => Entry.create([{ accountId: b }], { session }))).rejects.toThrow(
+        `Lock "account:${b}" before the transaction begins. For a repair`,
+      );
+      await expect(fenced((session) => credit(Card, a, session))).rejects.toThrow(
+        "list 'card:<id>' in the keys",
+      );
+    });
+
+    it('names the listed field whose default save() writes', async () => {
+      const { User, b } = await app.scene();
+      const rename = async () => (await User.findById(b)).set({ name: 'x' }).save();
+      await expect(rename()).rejects.toThrow(
+        'by updateOne() touches the fenced field "credits", and has no session',
+      );
+      await unfenced('backfill', () => User.updateMany({ credits: { $exists: false } }, { credits: 0 }));
+      expect((await rename()).name).toBe('x');
+    });
+
     it('keeps the changes of a rejected document for its next save()', async () => {
       const { Account, fenced, a } = await app.scene();
       const account = changed(await Account.findById(a));

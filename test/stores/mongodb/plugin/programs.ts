@@ -178,6 +178,7 @@ export const RIGHT: Programs = {
     );
   },
   'a field that is not listed': async ({ User, a }) => (await User.findById(a)).set({ name: 'x' }).save(),
+  'an update that repeats the _id': ({ User, a }) => User.findByIdAndUpdate(a, { _id: a, name: 'x' }),
   'a field in an array that is not listed': ({ User }) => User.updateOne({}, { 'items.0.note': 'x' }),
   'a repair': ({ Account }) => unfenced('repair', () => Account.updateMany({}, increment())),
   'a schema without the plugin': ({ fenced, Log, a }) =>

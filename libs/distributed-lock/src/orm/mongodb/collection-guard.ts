@@ -69,7 +69,7 @@ export class CollectionGuard {
       const violation = keys
         ? await this.#violationOf({ writes: checked, options }, keys)
         : { problem: options['session'] ? 'has a session that is not fenced' : 'has no session' };
-      if (violation) this.#enforce(`${method}()`, violation, site?.text);
+      if (violation) this.#enforce(`${method}()`, this.#withField(violation, checked), keys, site?.text);
     }
     const result = await send(...args);
     for (const { filter, inserted } of writes) if (inserted && !filter) keys?.noteInsert(inserted);
@@ -83,12 +83,25 @@ export class CollectionGuard {
     return this.#keysBySession.get(session);
   }
 
-  /** A change of the key always counts. Otherwise anyone could move a document away from its lock. */
   #checksChange({ filter, paths }: Write): boolean {
-    const { fields, keyFields, updatedAt } = this.rule;
+    const { fields, updatedAt } = this.rule;
     if (!paths) return filter !== undefined;
     if (!fields) return paths.some((path) => path !== updatedAt);
-    return [...fields, ...keyFields].some((field) => paths.some((path) => pathsOverlap(field, path)));
+    return this.#fencedFieldIn(paths) !== undefined;
+  }
+
+  /** With `fields`, a change of the key counts too. Otherwise anyone could move a document away from its lock. */
+  #fencedFieldIn(paths: readonly string[]): string | undefined {
+    const { fields, keyFields } = this.rule;
+    if (!fields) return undefined;
+    return [...fields, ...keyFields].find((field) => paths.some((path) => pathsOverlap(field, path)));
+  }
+
+  /** The caller may not know of the field, because `save()` also writes missing defaults. */
+  #withField(violation: Violation, writes: readonly Write[]): Violation {
+    const field = this.#fencedFieldIn(writes.flatMap(({ paths = [] }) => paths));
+    if (field === undefined) return violation;
+    return { ...violation, problem: `touches the fenced field "${field}", and ${violation.problem}` };
   }
 
   #checksInsert({ inserted }: Write): boolean {
@@ -143,12 +156,18 @@ export class CollectionGuard {
   }
 
   /** @param site defined in observing mode */
-  #enforce(path: string, { problem, lock }: Violation, site: string | undefined): void {
+  #enforce(
+    path: string,
+    { problem, lock }: Violation,
+    keys: DocumentKeys | undefined,
+    site: string | undefined,
+  ): void {
     const { name } = this.collection;
     const template = this.rule.template.text;
+    const listing = keys?.hasLock ? '' : `, and list '${template}' in the keys of FencedMongoDatabase`;
     const fixFor = (key: string): string =>
       (lock
-        ? `Lock "${key}" before the transaction begins, and list '${template}' in the keys of FencedMongoDatabase.`
+        ? `Lock "${key}" before the transaction begins${listing}.`
         : `Lock "${key}", and pass the session of db.transaction(), or in an idempotent method that of attempt.transaction().`) +
       " For a repair, a seed or test clean-up, use unfenced('reason', () => …) of nestjs-distributed-lock/mongodb.";
     if (site !== undefined) return reportWrite({ entity: name, path, problem, site, fix: fixFor(template) });
