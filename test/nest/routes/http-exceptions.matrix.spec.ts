@@ -157,6 +157,25 @@ describe.each(['Express', 'Fastify'] as const)('httpExceptions, on %s', (adapter
     expect(response.headers).not.toHaveProperty('retry-after');
   });
 
+  it('keeps what interceptors set on an error, for outer interceptors and for the filter', async () => {
+    type Traced = HttpException & { trace?: string[] };
+    const tracing = (name: string) => ({
+      intercept: (_context: unknown, next: CallHandler) =>
+        next.handle().pipe(tap({ error: (error: Traced) => (error.trace = [...(error.trace ?? []), name]) })),
+    });
+    const filter = {
+      catch: (error: Traced, host: ArgumentsHost) =>
+        void host.switchToHttp().getResponse().status(error.getStatus()).send({ trace: error.trace }),
+    };
+    const app = await apps.start([Shop], {
+      options,
+      configure: (nest) =>
+        nest.useGlobalInterceptors(tracing('outer'), tracing('inner')).useGlobalFilters(filter),
+    });
+    await LockTesting.holdElsewhere('secret-key');
+    expect(await app.send('/locked')).toMatchObject({ status: 423, text: '{"trace":["inner","outer"]}' });
+  });
+
   it('keeps the default body where no filter of the application sends one, and in other applications', async () => {
     const expected = await failuresOf(await apps.start([Shop]));
     expect(await failuresOf(await apps.start([Shop], { options }))).toEqual(expected);

@@ -36,6 +36,27 @@ export function redacted(error: LockError): LockError {
   });
 }
 
+/**
+ * Lets an interceptor set properties on `copy`, such as a request id. Each later copy is made from the original, so
+ * {@link unredacted} first writes those properties to it.
+ */
+export function keepingChanges<Copy extends Error>(copy: Copy, original: LockError): Copy {
+  const known = new Map<PropertyKey, unknown>();
+  const takeChanges = (): PropertyKey[] => {
+    const changed = Reflect.ownKeys(copy).filter(
+      (key) => key !== ORIGINAL && known.get(key) !== Reflect.get(copy, key),
+    );
+    for (const key of changed) known.set(key, Reflect.get(copy, key));
+    return changed;
+  };
+  takeChanges();
+  const get = (): LockError => {
+    for (const key of takeChanges()) Reflect.set(original, key, known.get(key));
+    return original;
+  };
+  return Object.defineProperty(copy, ORIGINAL, { get });
+}
+
 export function unredacted(error: LockError): LockError {
   return (error as { readonly [ORIGINAL]?: LockError })[ORIGINAL] ?? error;
 }

@@ -19,7 +19,7 @@ import { catchError } from 'rxjs/operators';
 import { isLockError, type LockError } from '../../core/index.js';
 import { logFault } from '../errors/error-log.js';
 import { isServerFault, LockHttpException, toHttpException } from '../errors/lock-problem.js';
-import { redacted, unredacted } from '../errors/redacted-error.js';
+import { keepingChanges, redacted, unredacted } from '../errors/redacted-error.js';
 import {
   beforeHttpFilters,
   wrapBaseFilter,
@@ -101,7 +101,7 @@ function throwForInterceptor(error: unknown): never {
   const original = unredacted(error);
   if (isServerFault(original)) throw original;
   // A lock that the interceptor holds corrects the outcome. The response is made from the original.
-  throw Object.defineProperty(asHttpException(original), 'outcome', {
+  throw Object.defineProperty(keepingChanges(asHttpException(original), original), 'outcome', {
     get: () => original.outcome,
     set: (outcome: unknown) => Object.assign(original, { outcome }),
   });
