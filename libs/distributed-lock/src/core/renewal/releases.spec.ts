@@ -19,9 +19,9 @@ describe('a grant that no call uses', () => {
 
   it('because its response came too late is released at the timeout, and again when the response arrives', async () => {
     const { clock, store, locks } = lockBench();
-    store.onAcquire = (_, forward) => after(clock, 1_500, forward); // takes the key long after the first release
+    store.onAcquire = (_, forward) => after(clock, 2_000, forward); // takes the key long after the first release
     const call = outcomeOf(locks.acquire(KEY, CALL));
-    await clock.advance(1_499);
+    await clock.advance(1_999);
     expect(await call).toMatchObject({ code: 'STORE_UNAVAILABLE' });
     expect(store.releases).toHaveLength(1);
     await clock.advance(1);
@@ -81,7 +81,7 @@ describe('a grant that no call uses', () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = noResponse;
     store.onRelease = noResponse;
-    await Promise.all([outcomeOf(locks.acquire(KEY, CALL)), clock.advance(1_000)]);
+    await Promise.all([outcomeOf(locks.acquire(KEY, CALL)), clock.advance(1_500)]);
     await clock.advance(5_000);
     const sent = store.releases.length;
     await clock.advance(60_000);
