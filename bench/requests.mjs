@@ -1,25 +1,14 @@
-// Measures the README's examples over HTTP: routes without a database, a locked update, the write trigger, permits and
+// Measures the README's examples over HTTP: routes without a database, a locked update, fenced transactions, permits and
 // two kinds of payment. Each is compared with a baseline that does the same work.
+import { TABLES } from './requests/comparisons.mjs';
 import { withDeployments } from './requests/deployment.mjs';
+import { generatePrismaClient } from './setup/prisma.mjs';
 import { figureOf, interleave, median, warmUp, warmUpText } from './setup/rounds.mjs';
 
 /** @typedef {import('./setup/results.mjs').Result} Result */
 /** @typedef {import('./setup/rounds.mjs').Effort} Effort */
-/**
- * @typedef {object} Comparison
- * @property {import('./requests/deployment.mjs').Workload} workload
- * @property {string} baseline
- * @property {Record<string, string>} labels by the names of `requests/application.mjs`. Those of this library are bold
- * @property {Record<string, string>} [readme] the labels of the contenders that the README shows
- */
-/**
- * @typedef {object} Table Its comparisons share their applications and servers.
- * @property {string} block
- * @property {string} title
- * @property {boolean} hasDatabase
- * @property {number} warmUpFactor multiplies the time limit of the warm-up. Slow requests need longer to make their code hot
- * @property {Comparison[]} comparisons
- */
+/** @typedef {import('./requests/comparisons.mjs').Comparison} Comparison */
+/** @typedef {import('./requests/comparisons.mjs').Table} Table */
 /**
  * @typedef {object} Row One contender in one comparison.
  * @property {string} label
@@ -30,110 +19,9 @@ import { figureOf, interleave, median, warmUp, warmUpText } from './setup/rounds
  * @property {import('./setup/rounds.mjs').WarmUp} warmUp
  */
 
-/** The number of order lines in the body. They make up 2 KB in the request, and again in the response. */
-const lines = 20;
-const baseline = 'plain_routes';
-
-/** @type {Table[]} */
-const TABLES = [
-  {
-    block: 'route',
-    title: 'Routes without a database',
-    hasDatabase: false,
-    warmUpFactor: 1,
-    comparisons: [
-      {
-        workload: { path: 'undecorated', lines },
-        baseline,
-        labels: { routes: '**No decorator**', plain_routes: 'Without this library' },
-      },
-      {
-        workload: { path: 'locked', lines },
-        baseline,
-        labels: { routes: '**`@Locked`**', plain_routes: 'redis-semaphore' },
-        readme: { routes: 'Locked method' },
-      },
-      {
-        workload: { path: 'idempotent', lines, isIdempotent: true },
-        baseline,
-        labels: { routes: '**`@Idempotent`**', plain_routes: 'node-idempotency' },
-        readme: { routes: 'Idempotent route' },
-      },
-      {
-        workload: { path: 'idempotent', lines, isIdempotent: true, isReplay: true },
-        baseline,
-        labels: { routes: '**`@Idempotent`, replay**', plain_routes: 'node-idempotency, replay' },
-        readme: { routes: 'Its replay' },
-      },
-    ],
-  },
-  {
-    block: 'update',
-    title: 'A locked update',
-    hasDatabase: true,
-    warmUpFactor: 1.25,
-    comparisons: [
-      {
-        workload: { path: 'pay', lines: 0 },
-        baseline: 'plain_update',
-        labels: {
-          update: '**`@Locked`, fenced**',
-          prepared_update: '**With `preparedStatements`**',
-          plain_update: 'redis-semaphore',
-        },
-        readme: { update: 'Fenced update' },
-      },
-    ],
-  },
-  {
-    block: 'trigger',
-    title: 'The write trigger',
-    hasDatabase: true,
-    warmUpFactor: 1,
-    comparisons: [
-      {
-        workload: { path: 'pay', lines: 0 },
-        baseline: 'fenced_transaction',
-        labels: { with_trigger: '**With the trigger**', fenced_transaction: '**Without the trigger**' },
-      },
-    ],
-  },
-  {
-    block: 'permits',
-    title: 'Permits',
-    hasDatabase: true,
-    warmUpFactor: 1,
-    comparisons: [
-      {
-        workload: { path: 'pay', lines: 0 },
-        baseline: 'redis_permits',
-        labels: { postgres_permits: '**On PostgreSQL**', redis_permits: '**On Redis**' },
-      },
-    ],
-  },
-  {
-    block: 'payments',
-    title: 'A payment',
-    hasDatabase: true,
-    warmUpFactor: 3.5,
-    comparisons: [
-      {
-        workload: { path: 'pay', lines: 0, isIdempotent: true },
-        baseline: 'plain_pending_row',
-        labels: {
-          steps: '**Steps**',
-          pending_row: '**Pending row**',
-          plain_pending_row: 'Hand-made pending row',
-          row_lock: 'Row lock',
-        },
-        readme: { steps: 'Payment with steps', pending_row: 'Pending payment' },
-      },
-    ],
-  },
-];
-
 /** @param {Effort} effort @returns {Promise<Result[]>} */
 export async function measure(effort) {
+  generatePrismaClient();
   const [results, allRows] = [[], []];
   for (const table of TABLES) {
     const rows = await measureTable(table, effort);
@@ -145,26 +33,28 @@ export async function measure(effort) {
 }
 
 /** @param {Table} table @param {Effort} effort @returns {Promise<Row[]>} */
-function measureTable({ hasDatabase, warmUpFactor, comparisons }, effort) {
+export function measureTable({ hasDatabase, warmUpFactor, comparisons }, effort) {
   const names = comparisons.flatMap(({ labels }) => Object.keys(labels));
   // With a database, each round runs in one piece instead of several short slices. A client would spend a large part of
   // each slice waiting for its first response.
   const own = { ...effort, warmUpMs: effort.warmUpMs * warmUpFactor, ...(hasDatabase && { slices: 1 }) };
+  const fewestRequests = hasDatabase ? 0 : effort.routeWarmUp;
   return withDeployments(names, { hasDatabase }, async (deployments) => {
     const rows = [];
-    for (const comparison of comparisons) rows.push(...(await compare(comparison, deployments, own)));
+    for (const comparison of comparisons)
+      rows.push(...(await compare(comparison, deployments, own, fewestRequests)));
     return rows;
   });
 }
 
 /**
  * @param {Comparison} comparison @param {Record<string, import('./requests/deployment.mjs').Deployment>} deployments
- * @param {Effort} effort @returns {Promise<Row[]>}
+ * @param {Effort} effort @param {number} fewestRequests of each warm-up @returns {Promise<Row[]>}
  */
-async function compare({ workload, baseline, labels, readme }, deployments, effort) {
+async function compare({ workload, baseline, labels, readme }, deployments, effort, fewestRequests) {
   const contenders = Object.keys(labels).map((name) => deployments[name]);
   const run = (deployment, forMs) => deployment.run(workload, forMs);
-  const warmUps = await warmUp(contenders, effort, run);
+  const warmUps = await warmUp(contenders, effort, run, fewestRequests);
   const samples = await interleave(contenders, effort, run);
   for (const { verify } of contenders) await verify(workload);
   const rateOf = (name) => Math.round(median(samples[name].map(({ rate }) => rate)));

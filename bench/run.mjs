@@ -12,11 +12,29 @@ import { describeMachine } from './setup/machine.mjs';
 import { installPeers } from './setup/peers.mjs';
 
 /** The measurements whose results the documentation shows. They run by default. */
-const PUBLISHED = ['requests', 'no-locks'];
-const MEASUREMENTS = [...PUBLISHED, 'payload', 'memory'];
+const PUBLISHED = ['requests', 'no-locks', 'ticks'];
+const MEASUREMENTS = [...PUBLISHED, 'idempotent-route', 'payload', 'memory'];
 /** @type {import('./setup/rounds.mjs').Effort} */
-const EFFORT = { rounds: 5, roundMs: 1_500, slices: 4, warmUpMs: 11_000, memoryRequests: 1_000_000 };
-const SMOKE_TEST = { rounds: 2, roundMs: 100, slices: 2, warmUpMs: 15, memoryRequests: 2_000 };
+const EFFORT = {
+  rounds: 5,
+  roundMs: 1_500,
+  slices: 4,
+  warmUpMs: 11_000,
+  routeWarmUp: 40_000,
+  warmUpTicks: 22,
+  ticks: 9,
+  memoryRequests: 1_000_000,
+};
+const SMOKE_TEST = {
+  rounds: 2,
+  roundMs: 100,
+  slices: 2,
+  warmUpMs: 15,
+  routeWarmUp: 500,
+  warmUpTicks: 1,
+  ticks: 2,
+  memoryRequests: 2_000,
+};
 
 const { options, measurements, effort } = readArguments();
 const node = parseInt(process.versions.node);
@@ -25,11 +43,18 @@ mkdirSync(dirname(file), { recursive: true });
 installPeers();
 
 /** @type {import('./report/tables.mjs').Run} */
-const run = { machine: describeMachine(), effort, isSmokeTest: options.smoke === true, results: [] };
+const run = {
+  machine: describeMachine(),
+  effort,
+  isSmokeTest: options.smoke === true,
+  tookMs: 0,
+  results: [],
+};
 for (const measurement of measurements) {
   const { measure } = await import(`./${measurement}.mjs`);
   const results = await measure(effort);
   run.results.push(...results);
+  run.tookMs = performance.now();
   writeFileSync(file, JSON.stringify(run, null, 2)); // after each measurement, so that an interrupted run keeps its results
   await print(...results.flatMap((result) => [`### ${result.title}`, tableOf(result)]));
 }

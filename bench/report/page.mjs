@@ -18,13 +18,17 @@ const CHART = 'public/benchmarks.svg';
  * @param {import('./tables.mjs').Run} run @param {string} root the repository, or a folder with copies of the pages
  * @returns {Promise<void>}
  */
-export async function writePages({ machine, effort, isSmokeTest, results }, root) {
+export async function writePages({ machine, effort, isSmokeTest, tookMs, results }, root) {
   if (resolve(root) === ROOT && isSmokeTest)
     throw new Error('The times of a smoke test mean nothing, and cannot be published. Run without --smoke.');
   const published = results.filter(({ block }) => block);
   if (published.length === 0) throw new Error('The pages show none of these measurements.');
   const blocks = new Map(published.map((result) => [result.block, tableOf(result)]));
-  blocks.set('machine', `${machine} ${effort.rounds} rounds of ${effort.roundMs} ms.`);
+  const minutes = (tookMs / 60_000).toFixed(1);
+  blocks.set(
+    'machine',
+    `${machine} ${effort.rounds} rounds of ${effort.roundMs} ms. The run took ${minutes} minutes.`,
+  );
   const charted = results.filter(({ bars }) => bars);
   if (charted.length > 0) blocks.set('chart', writeChart(charted, join(root, 'docs')));
   for (const page of PAGES) {

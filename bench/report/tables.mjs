@@ -6,6 +6,7 @@
  * @property {string} machine
  * @property {import('../setup/rounds.mjs').Effort} effort
  * @property {boolean} isSmokeTest
+ * @property {number} tookMs
  * @property {Result[]} results
  */
 

@@ -9,13 +9,19 @@ import {
   lockKey,
   LockService,
 } from 'nestjs-distributed-lock';
-import { FencedDatabase, installWriteTriggerSql, pgAdapter } from 'nestjs-distributed-lock/orm';
+import {
+  FencedDatabase,
+  installWriteTriggerSql,
+  pgAdapter,
+  prismaAdapter,
+} from 'nestjs-distributed-lock/orm';
 import { sqlDatabase } from 'nestjs-distributed-lock/sql';
 import { DistributedLockTypeOrmModule, lockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
 import { decorate } from '../setup/decorate.mjs';
-import { chargeCard, effects, markPaid, order, payWithPendingRow, reserve } from './work.mjs';
+import { pgLayer, prismaLayer } from './data-layers.mjs';
+import { chargeCard, markPaid, order, payWithPendingRow, reserve } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
 /** @typedef {import('./application.mjs').Urls} Urls */
@@ -31,9 +37,15 @@ class CardDeclined extends Error {}
 export const CONTENDERS = {
   update: ({ redis }) => locked(redis, markPaid),
   prepared_update: ({ redis }) => locked(redis, markPaid, { preparedStatements: true }),
-  fenced_transaction: (urls) => inFencedTransaction(urls, []),
+  fenced_pg: (urls) => inFencedTransaction(urls, pgLayer, pgAdapter),
+  fenced_prisma: (urls) => inFencedTransaction(urls, prismaLayer, prismaAdapter),
   with_trigger: (urls) =>
-    inFencedTransaction(urls, installWriteTriggerSql('postgres', 'invoice', { key: 'invoice:<id>' })),
+    inFencedTransaction(
+      urls,
+      pgLayer,
+      pgAdapter,
+      installWriteTriggerSql('postgres', 'invoice', { key: 'invoice:<id>' }),
+    ),
   redis_permits: ({ redis }) => withPermit(redis),
   postgres_permits: ({ database }) => withPermit({ url: database, createTables: true }),
   pending_row: ({ redis }) => locked(redis, payWithPendingRow),
@@ -86,20 +98,24 @@ function locked(store, work, guardOptions) {
   return fenced(Invoices, [libraryModule(store)], guardOptions);
 }
 
-/** The update of `markPaid()`, through the driver `pg`. @param {Urls} urls @param {string[]} migration @returns {Contender} */
-function inFencedTransaction(urls, migration) {
+/**
+ * @param {Urls} urls @param {import('./data-layers.mjs').DataLayerOn} layerOn @param {(client: object) => object} adapterOf
+ * @param {string[]} [migration] @returns {Contender}
+ */
+function inFencedTransaction(urls, layerOn, adapterOf, migration = []) {
   const handlerOf = async (app) => {
     const [pool, locks] = [app.get(DataSource).driver.master, app.get(LockService)];
     const database = sqlDatabase(urls.database, { createTables: true });
-    const db = new FencedDatabase({ adapter: pgAdapter(pool), database, keys: ['invoice:<id>'], locks });
+    const layer = layerOn(pool);
+    const db = new FencedDatabase({
+      adapter: adapterOf(layer.client),
+      database,
+      keys: ['invoice:<id>'],
+      locks,
+    });
     await db.open();
     for (const statement of migration) await pool.query(statement);
-    return (id) =>
-      locks.withLock(invoiceKey({ id }), async () => {
-        effects.count += 1;
-        await db.transaction((tx) => tx.query("UPDATE invoice SET status = 'PAID' WHERE id = $1", [id]));
-        return { id };
-      });
+    return (id) => locks.withLock(invoiceKey({ id }), () => db.transaction((tx) => layer.markPaid(tx, id)));
   };
   return { imports: [libraryModule(urls.redis)], routes: { pay: { handlerOf } } };
 }

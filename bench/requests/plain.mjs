@@ -4,6 +4,7 @@ import { Redis } from 'ioredis';
 import { DataSource } from 'typeorm';
 
 import { requirePeer } from '../setup/peers.mjs';
+import { pgLayer, prismaLayer } from './data-layers.mjs';
 import { chargeCard, markPaid, order, payWithPendingRow } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
@@ -12,6 +13,8 @@ import { chargeCard, markPaid, order, payWithPendingRow } from './work.mjs';
 /** @type {Record<string, (urls: import('./application.mjs').Urls) => Contender>} */
 export const CONTENDERS = {
   plain_update: ({ redis }) => withDatabase((database) => underMutex(redis, markPaid.bind(null, database))),
+  plain_pg: ({ redis }) => inOwnTransaction(redis, pgLayer),
+  plain_prisma: ({ redis }) => inOwnTransaction(redis, prismaLayer),
   plain_pending_row: ({ redis }) =>
     withDatabase((database) => underMutex(redis, payWithPendingRow.bind(null, database))),
 
@@ -40,6 +43,14 @@ export const CONTENDERS = {
 /** @param {(database: DataSource) => Handler} handlerOf @returns {Contender} */
 function withDatabase(handlerOf) {
   return { routes: { pay: { handlerOf: (app) => handlerOf(app.get(DataSource)) } } };
+}
+
+/** @param {string} url of Redis @param {import('./data-layers.mjs').DataLayerOn} layerOn @returns {Contender} */
+function inOwnTransaction(url, layerOn) {
+  return withDatabase((database) => {
+    const layer = layerOn(database.driver.master);
+    return underMutex(url, (id) => layer.transaction((tx) => layer.markPaid(tx, id)));
+  });
 }
 
 /** @param {string} url of Redis @param {Handler} work @returns {Handler} */

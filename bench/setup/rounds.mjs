@@ -6,7 +6,10 @@
  * @property {number} rounds
  * @property {number} roundMs
  * @property {number} slices per round. The speed of a shared machine changes within a second, so contenders should alternate faster
- * @property {number} warmUpMs the longest warm-up of one contender
+ * @property {number} warmUpMs the longest warm-up of one contender, once it has had its fewest calls
+ * @property {number} routeWarmUp the fewest requests that warm up a route without a database
+ * @property {number} warmUpTicks they fill a job's history, and outlast the boot's search for missed ticks
+ * @property {number} ticks
  * @property {number} memoryRequests
  */
 /** @typedef {{ figure: number, low: number, high: number }} Figure A median with its quartiles. */
@@ -24,16 +27,19 @@ const TOLERANCE = 0.03;
 
 /**
  * Warms up the contenders, which take turns running. A contender is finished when its cost no longer falls, or after
- * `warmUpMs`.
+ * `warmUpMs`, but never before it has had `fewestCalls`. Its cost can stay level for thousands of calls, and then fall again.
  * @template {{ name: string }} Contender
  * @param {Contender[]} contenders
  * @param {Effort} effort
  * @param {(contender: Contender, forMs: number) => Promise<Cost>} run
+ * @param {number} [fewestCalls]
  * @returns {Promise<Record<string, WarmUp>>}
  */
-export async function warmUp(contenders, { warmUpMs }, run) {
+export async function warmUp(contenders, { warmUpMs }, run, fewestCalls = 0) {
   const turns = new Map(contenders.map((contender) => [contender, []]));
-  const needsMore = ([, own]) => !hasStoppedFalling(own) && sum(own.map(({ tookMs }) => tookMs)) < warmUpMs;
+  const total = (own, field) => sum(own.map((turn) => turn[field]));
+  const needsMore = ([, own]) =>
+    total(own, 'sent') < fewestCalls || (!hasStoppedFalling(own) && total(own, 'tookMs') < warmUpMs);
   while ([...turns].some(needsMore)) {
     for (const [contender, own] of [...turns].filter(needsMore)) {
       const startedAtMs = performance.now();
@@ -41,7 +47,7 @@ export async function warmUp(contenders, { warmUpMs }, run) {
       own.push({ ...cost, tookMs: performance.now() - startedAtMs });
     }
   }
-  const outcomeOf = (own) => ({ sent: sum(own.map(({ sent }) => sent)), isWarm: hasStoppedFalling(own) });
+  const outcomeOf = (own) => ({ sent: total(own, 'sent'), isWarm: hasStoppedFalling(own) });
   return Object.fromEntries([...turns].map(([{ name }, own]) => [name, outcomeOf(own)]));
 }
 

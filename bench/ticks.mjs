@@ -1,0 +1,94 @@
+// Counts what one tick of a scheduled job sends to Redis. Two replicas share a short job that runs every second.
+import 'reflect-metadata';
+
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { NestFactory } from '@nestjs/core';
+import { Cron, ScheduleModule } from '@nestjs/schedule';
+import { Redis } from 'ioredis';
+import { DistributedLockModule, Locked } from 'nestjs-distributed-lock';
+
+import { decorate } from './setup/decorate.mjs';
+import { startContenders, stop } from './setup/processes.mjs';
+import { startRedis } from './setup/redis-server.mjs';
+import { median } from './setup/rounds.mjs';
+
+/** @typedef {import('./setup/rounds.mjs').Effort} Effort */
+
+/** The options of `@Locked`, by label. */
+const JOBS = { 'Default options': {}, "`onBusy: 'skip'`": { onBusy: 'skip' } };
+const REPLICAS = ['replica-1', 'replica-2'];
+const JOB_MS = 20;
+
+/** @param {Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
+export async function measure(effort) {
+  // Nothing is timed, so the jobs can run together, each on its own server.
+  const rows = await Promise.all(
+    Object.entries(JOBS).map(async ([label, options]) => [label, ...(await countPerTick(options, effort))]),
+  );
+  return [
+    {
+      block: 'ticks',
+      title: 'One tick of a job',
+      head: ['Job', 'Requests', 'Commands inside scripts'],
+      rows,
+    },
+  ];
+}
+
+/** @param {object} options @param {Effort} effort @returns {Promise<[requests: number, scripted: number]>} medians */
+async function countPerTick(options, { warmUpTicks, ticks }) {
+  const redis = await startRedis();
+  const url = `redis://127.0.0.1:${redis.port}`;
+  let replicas = [];
+  let monitor;
+  try {
+    monitor = await new Redis(url, { lazyConnect: true }).monitor();
+    replicas = await startContenders(import.meta.filename, REPLICAS, url, options);
+    const firstSecond = Math.ceil(Date.now() / 1_000) + warmUpTicks;
+    const counts = Array.from({ length: ticks }, () => ({ requests: 0, scripted: 0, runs: 0 }));
+    const count = (second, field) => {
+      const tick = counts[Math.floor(second) - firstSecond];
+      if (tick) tick[field] += 1;
+    };
+    monitor.on('monitor', (second, _args, source) =>
+      count(second, source === 'lua' ? 'scripted' : 'requests'),
+    );
+    await sleep((firstSecond + ticks) * 1_000 - Date.now());
+    for (const { call } of replicas) for (const second of await call('plannedSeconds')) count(second, 'runs');
+    if (counts.some(({ runs }) => runs !== 1))
+      throw new Error(
+        `Each tick should run once. Their runs were: ${counts.map(({ runs }) => runs).join(', ')}.`,
+      );
+    return ['requests', 'scripted'].map((field) => median(counts.map((tick) => tick[field])));
+  } finally {
+    monitor?.disconnect();
+    await stop(...replicas, redis);
+  }
+}
+
+/** @param {string} name of the replica @param {string} store @param {object} options of `@Locked` */
+export async function contender(name, store, options) {
+  const plannedSeconds = [];
+  class Sweeper {
+    async sweep(plannedAt) {
+      plannedSeconds.push(plannedAt.getTime() / 1_000);
+      await sleep(JOB_MS);
+    }
+  }
+  const decorators = [
+    Cron('* * * * * *', { threshold: 900 }),
+    Locked('sweep', options),
+    Reflect.metadata('design:paramtypes', [Date]),
+  ];
+  decorate(Sweeper, 'sweep', decorators, []);
+  const imports = [
+    ScheduleModule.forRoot(),
+    DistributedLockModule.forRoot({ store, name, namespace: 'shop', strict: '0.8' }),
+  ];
+  await NestFactory.createApplicationContext(
+    { module: class Shop {}, imports, providers: [Sweeper] },
+    { logger: ['error'] },
+  );
+  return { plannedSeconds: () => plannedSeconds };
+}
