@@ -45,6 +45,19 @@ describe.each(['decorated', 'dynamic'])('a %s job', (kind) => {
     expect(ownErrors().map(([text]) => text)).toEqual([expect.stringContaining('[RUN_FAILED]')]);
   });
 
+  it('gives advice that works if runNow() of a succeeded tick fails', async () => {
+    const work = jest.fn();
+    const { jobs } = await boot(work);
+    const runNow = () => settled(jobs.runNow('report', { confirmed: true }));
+    await advance(MINUTE);
+    work.mockImplementationOnce(fail);
+    await expect(runNow()).rejects.toThrow('no paper');
+    await expect(settled(jobs.repeat('report', TICK))).rejects.toThrow('has succeeded');
+    expect(cluster.logged('RUN_FAILED')).toEqual([expect.stringMatching(/stays done.+runNow\(\)/)]);
+    await runNow();
+    expect(work).toHaveBeenCalledTimes(3);
+  });
+
   it('logs the stack of its error once', async () => {
     await boot(fail);
     await advance(MINUTE);
@@ -86,6 +99,12 @@ describe.each(['decorated', 'dynamic'])('a %s job', (kind) => {
     expect([cluster.logged('JOB_SHUTDOWN_CAUGHT').length, ownErrors().length]).toEqual([1, 1]);
     await settled(app.jobs.repeat('report', TICK));
     expect(await lastState(app)).toBe('done');
+  });
+
+  it('that collects the error of a shutdown fails, and is told why nobody takes over', async () => {
+    const { app, takeover } = await deployDuring((error) => Promise.reject(new AggregateError([error])));
+    expect([await lastState(app), takeover.mock.calls.length]).toEqual(['failed', 0]);
+    expect([cluster.logged('JOB_SHUTDOWN_CAUGHT').length, ownErrors().length]).toEqual([1, 1]);
   });
 
   it('that rethrows the error of a shutdown is taken over', async () => {

@@ -14,6 +14,8 @@ export interface BodyProgress {
   hasThrown?: boolean;
   /** True if the body has returned although `shutdownSignal.throwIfAborted()` has thrown in it. */
   hasCaughtShutdown?: boolean;
+  /** True if the body has thrown any error after `shutdownSignal.throwIfAborted()` has thrown in it. */
+  hasThrownAfterStop?: boolean;
   /** Set until the body starts. Checks whether the job is paused, or a newer tick has superseded a catch-up. */
   isDropped?: ((jobLease: Lease) => Promise<boolean>) | undefined;
   /** Called if the body returns, and could not have noticed a loss of its lock. It has then done all its work. */
@@ -71,6 +73,7 @@ export async function runJobBody<T>(
     return value;
   } catch (error) {
     progress.hasThrown = true;
+    progress.hasThrownAfterStop = stopsOfCurrentRun() > stopsBefore;
     throw error;
   } finally {
     stopListening();

@@ -291,6 +291,7 @@ export class TickRun {
     const endedAs = (result: EndedRun['result'], error?: unknown): EndedRun => ({
       result,
       error,
+      isRerun: this.#isRerun,
       retentionMs: records.retentionMs ?? null,
       durationMs: locks.clock.monotonicMs() - startedAtMs,
     });
@@ -328,7 +329,10 @@ export class TickRun {
     else if (!failure && body.hasCaughtShutdown)
       await this.#endCaughtShutdown(leases, records, endedAs('failed', new Error(CAUGHT_SHUTDOWN)));
     else if (!failure && body.isSkipped) await this.#skip(leases);
-    else await this.#end(leases, records, endedAs(failure ? 'failed' : 'succeeded', failure?.error));
+    else {
+      if (failure && body.hasThrownAfterStop) warn('JOB_SHUTDOWN_CAUGHT', { name: tick.name });
+      await this.#end(leases, records, endedAs(failure ? 'failed' : 'succeeded', failure?.error));
+    }
     return undefined;
   }
 

@@ -85,6 +85,8 @@ export interface EndedRun {
   readonly result: 'succeeded' | 'failed' | 'interrupted' | 'rejected';
   readonly durationMs: number;
   readonly error?: unknown;
+  /** True if the tick was done before this run, and stays so. */
+  readonly isRerun?: boolean;
   /** The shortest `retentionMs` of the run's `perTick` calls. Null if it made none. */
   readonly retentionMs: number | null;
 }

@@ -99,7 +99,7 @@ export const SCHEDULING_WARNINGS = {
   RUN_FAILED: {
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
       `The run of "${job}" planned for ${plannedAt} has failed: ${reason}.`,
-    fix: 'Repeat it or mark it as handled, in the dashboard or with ScheduledJobs.',
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
     level: 'error',
   },
   RUN_HANDLED: {

@@ -81,6 +81,9 @@ const READ_TIMEOUT_MS = 5_000;
 const MAX_HOLD_TEXT =
   'The run exceeded maxHoldMs and lost its lock. It may still be running, so check that before you repeat it. If the job needs that long, raise maxHoldMs';
 const NO_END_TEXT = 'The run has left no result. Its replica has exited, or could not reach the store';
+const REPEAT_ADVICE = 'Repeat it or mark it as handled, in the dashboard or with ScheduledJobs.';
+const RERUN_ADVICE =
+  'The tick was done before, and stays done. To try again, use "Run now" in the dashboard, or runNow(), before the next tick.';
 
 export class RunLog implements TickLog {
   #started: StoredRun | undefined;
@@ -173,7 +176,7 @@ export class RunLog implements TickLog {
     return this.#loggedErrors.has(error);
   }
 
-  async addRun({ result, durationMs, error, retentionMs }: EndedRun): Promise<void> {
+  async addRun({ result, durationMs, error, retentionMs, isRerun }: EndedRun): Promise<void> {
     const { locks, tick } = this;
     const isOverLimit = hasCode(error, 'LEASE_LOST') && (error as LeaseLostError).reason === 'max-hold';
     const text = isOverLimit ? MAX_HOLD_TEXT : errorLine(error);
@@ -181,7 +184,12 @@ export class RunLog implements TickLog {
       this.#loggedErrors.add(error);
       warn(
         'RUN_FAILED',
-        { job: tick.name, plannedAt: tick.plannedAt.toISOString(), reason: text },
+        {
+          job: tick.name,
+          plannedAt: tick.plannedAt.toISOString(),
+          reason: text,
+          advice: isRerun ? RERUN_ADVICE : REPEAT_ADVICE,
+        },
         this.settings.logsStack ? error : undefined,
       );
     }
