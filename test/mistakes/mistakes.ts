@@ -435,7 +435,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   },
   {
     name: 'Redis lets any owner settle a record',
-    file: 'stores/redis/redis-idempotency-store.ts',
+    file: 'stores/redis/record-scripts.ts',
     instead: "if found[2] ~= ARGV[1] then return 'refused' end",
     write: '',
     spec: 'test/stores/redis/conformance-idempotency.spec.ts',

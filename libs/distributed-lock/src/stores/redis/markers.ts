@@ -1,6 +1,6 @@
 // Writes and reads the markers of scheduled ticks on Redis, several in one command. The Redis store calls it.
 
-import { script, ScriptBatches, wholeMs, type RedisScript, type ScriptRunner } from './server/scripts.js';
+import { script, ScriptBatches, wholeMs, type RedisScript, type ScriptRunner } from './server/index.js';
 
 /** KEYS: owner keys. ARGV: the TTL in ms of each. Returns `marked` or `taken` for each. */
 const MARK = script(`

@@ -1,5 +1,4 @@
-// The idempotency store for Redis, with its Lua scripts. Applications and `storesAt()` create it, and
-// `IdempotencyService` calls it.
+// The idempotency store for Redis. Applications and `redisStore()` create it, and `IdempotencyService` calls it.
 
 import { inspect } from 'node:util';
 
@@ -28,6 +27,7 @@ import {
 import { LossDetector } from './loss-detector.js';
 import { pairableLockStores, RedisPairedStores, serverOf } from './paired-scripts.js';
 import { scanRecords } from './record-scan.js';
+import { CLAIM, FORGET, READ, RENEW, RESOLVE, SETTLE, SETTLE_ALL } from './record-scripts.js';
 import { RedisJournal } from './redis-journal.js';
 import {
   ALLOW_EVICTION_RULE,
@@ -36,7 +36,6 @@ import {
   connectTo,
   messageOf,
   requireAccepted,
-  script,
   ScriptBatches,
   ScriptRunner,
   touchKey,
@@ -111,231 +110,6 @@ export function recordStoreOn(
       ),
   );
 }
-
-/**
- * A record is one hash, KEYS[1], whose TTL is the record's retention. The lease is a field of the hash, and not its
- * TTL: a record that expired with its lease would lose the fact that an attempt had started.
- *
- * - `state` is running, done, abandoned or absent. An absent record only stores the count of failed attempts.
- * - `answer` is the body of the result. It exists if and only if the record is done.
- * - `how` is the outcome and the codec, separated by a space. It is omitted for the default ones, so that the reply to
- * a replay is just the body.
- *
- * Scripts return words and decimal strings, for the reasons given in redis-store.ts.
- */
-const PRELUDE = `
-  local time = redis.call('TIME')
-  local nowUs = time[1] * 1000000 + time[2]
-  local nowMs = math.floor(nowUs / 1000)
-  local function text(number) return string.format('%.0f', number) end
-`;
-
-/**
- * Claims several records. KEYS: one record for each claim. ARGV: one string for each claim, since every argument costs
- * time. The string has these fields, separated by spaces: fingerprint (without spaces), owner, lease in ms, retention
- * in ms, whether to take over (1 or 0), maximum attempts and label.
- *
- * Returns one entry for each claim. For a done record with the default encoding and exactly this fingerprint, it is the
- * stored body. Otherwise it is a list. A key that holds foreign data does not fail the other claims.
- *
- * Replicas share the server's one thread, so the script avoids what is slow in Lua: commands, tables, patterns and the
- * conversion of numbers.
- */
-const CLAIM = script(`
-  local find, sub = string.find, string.sub
-  local nowUs, nowMs, firstClaim
-  local rules, leaseEndsMs, keepMs, takeOver, most, label
-
-  local function text(number) return string.format('%.0f', number) end
-
-  local function isExact(fingerprint, terms) return sub(terms, 1, #fingerprint + 1) == fingerprint .. ' ' end
-
-  local function differs(fingerprint, terms)
-    if isExact(fingerprint, terms) then return false end
-    return sub(fingerprint, 1, 2) == sub(string.match(terms, '^%S*'), 1, 2)
-  end
-
-  -- Returns fingerprint and owner. The other terms are parsed only if they differ from those of the previous claim.
-  local function read(terms)
-    if not nowUs then
-      local time = redis.call('TIME')
-      nowUs = time[1] * 1000000 + time[2]
-      nowMs = math.floor(nowUs / 1000)
-      firstClaim = { 'claimed', text(nowUs), '1', '0' }
-    end
-    local first = find(terms, ' ', 1, true)
-    local second = find(terms, ' ', first + 1, true)
-    local rest = sub(terms, second + 1)
-    if rest ~= rules then
-      local lease, keep
-      lease, keep, takeOver, most, label = string.match(rest, '^(%S+) (%S+) (%S+) (%S+) (.*)$')
-      rules, leaseEndsMs, keepMs = rest, text(nowMs + lease), text(lease + keep)
-    end
-    return sub(terms, 1, first - 1), sub(terms, first + 1, second - 1)
-  end
-
-  local function grant(key, fingerprint, owner, reply)
-    redis.call('HSET', key, 'state', 'running', 'owner', owner, 'fence', reply[2], 'attempt', reply[3],
-      'fingerprint', fingerprint, 'leaseEndsMs', leaseEndsMs, 'takenOver', reply[4], 'label', label)
-    redis.call('PEXPIRE', key, keepMs)
-    return reply
-  end
-
-  local function claimAgain(key, terms)
-    local found = redis.call('HMGET', key, 'state', 'owner', 'fence', 'attempt', 'fingerprint', 'leaseEndsMs', 'takenOver')
-    if not found[1] then return { 'foreign' } end
-    local fingerprint, owner = read(terms)
-    local state, attempt, takenOver = found[1], tonumber(found[4] or '0'), '0'
-    if state == 'running' and found[2] == owner then
-      redis.call('HSET', key, 'leaseEndsMs', leaseEndsMs)
-      redis.call('PEXPIRE', key, keepMs)
-      return { 'claimed', found[3], found[4], found[7] }
-    end
-    if state ~= 'absent' then
-      if state == 'abandoned' then return { 'abandoned' } end
-      local remainingMs = found[6] - nowMs
-      local changed = differs(found[5], terms)
-      if remainingMs > 0 then return changed and { 'mismatch' } or { 'running', text(remainingMs) } end
-      if takeOver == '0' or attempt >= tonumber(most) then
-        redis.call('HSET', key, 'state', 'abandoned')
-        redis.call('HDEL', key, 'owner', 'leaseEndsMs')
-        redis.call('PEXPIRE', key, keepMs)
-        return { 'abandoned' }
-      end
-      takenOver = changed and '2' or '1'
-    end
-    local fence = math.max(tonumber(found[3] or '0') + 1, nowUs)
-    return grant(key, fingerprint, owner, { 'claimed', text(fence), text(attempt + 1), takenOver })
-  end
-
-  local function claim(key, terms)
-    if redis.call('EXISTS', key) == 0 then
-      local fingerprint, owner = read(terms)
-      return grant(key, fingerprint, owner, firstClaim)
-    end
-    local found = redis.pcall('HMGET', key, 'answer', 'fingerprint', 'how')
-    if found.err then return { 'foreign', found.err } end
-    if not found[1] then return claimAgain(key, terms) end
-    if isExact(found[2], terms) then return found[3] and { 'done', found[1], found[3], 'exact' } or found[1] end
-    return differs(found[2], terms) and { 'mismatch' } or { 'done', found[1], found[3] or '' }
-  end
-
-  local replies = {}
-  for i = 1, #KEYS do replies[i] = claim(KEYS[i], ARGV[i]) end
-  return replies
-`);
-
-/** Extends the lease of a running record. ARGV: owner, lease in ms, retention in ms. Returns `renewed` or `lost`. */
-const RENEW = script(`${PRELUDE}
-  local found = redis.call('HMGET', KEYS[1], 'state', 'owner')
-  if found[1] ~= 'running' or found[2] ~= ARGV[1] then return 'lost' end
-  redis.call('HSET', KEYS[1], 'leaseEndsMs', text(nowMs + ARGV[2]))
-  redis.call('PEXPIRE', KEYS[1], text(ARGV[2] + ARGV[3]))
-  return 'renewed'
-`);
-
-/**
- * Records how an attempt has ended. ARGV: owner, the kind of `RecordEnding` (such as `done` or `abandoned`), how many
- * attempts to subtract from the count, retention in ms, result body, and the result's encoding (`how`) unless it is the
- * default. Returns `settled` or `refused`.
- */
-const SETTLE = script(`
-  local found = redis.call('HMGET', KEYS[1], 'state', 'owner', 'attempt', 'takenOver')
-  if found[2] ~= ARGV[1] then return 'refused' end
-  if found[1] == 'done' and ARGV[2] == 'done' then return 'settled' end
-  if ARGV[2] == 'answered' then
-    if found[1] ~= 'done' then return 'refused' end
-    redis.call('HSET', KEYS[1], 'answer', ARGV[5])
-    if ARGV[6] then redis.call('HSET', KEYS[1], 'how', ARGV[6]) else redis.call('HDEL', KEYS[1], 'how') end
-    return 'settled'
-  end
-  if found[1] ~= 'running' then return 'refused' end
-  local attempt = found[3] - ARGV[3]
-  if ARGV[2] == 'done' then
-    redis.call('HSET', KEYS[1], 'state', 'done', 'answer', ARGV[5])
-    if ARGV[6] then redis.call('HSET', KEYS[1], 'how', ARGV[6]) end
-    redis.call('HDEL', KEYS[1], 'leaseEndsMs')
-  elseif ARGV[2] == 'abandoned' then
-    redis.call('HSET', KEYS[1], 'state', 'abandoned')
-    redis.call('HDEL', KEYS[1], 'owner', 'leaseEndsMs')
-  elseif ARGV[2] == 'lapsed' then
-    redis.call('HSET', KEYS[1], 'leaseEndsMs', '0', 'attempt', attempt)
-    redis.call('HDEL', KEYS[1], 'owner')
-    return 'settled'
-  elseif found[4] ~= '0' then -- the attempt before has crashed, and still nobody knows what it did
-    redis.call('HSET', KEYS[1], 'leaseEndsMs', '0', 'attempt', attempt)
-    redis.call('HDEL', KEYS[1], 'owner')
-  elseif attempt > 0 then
-    redis.call('HSET', KEYS[1], 'state', 'absent', 'attempt', attempt)
-    redis.call('HDEL', KEYS[1], 'owner', 'leaseEndsMs', 'fingerprint')
-  else
-    redis.call('DEL', KEYS[1])
-    return 'settled'
-  end
-  redis.call('PEXPIRE', KEYS[1], ARGV[4])
-  return 'settled'
-`);
-
-/**
- * Runs {@link SETTLE} for each record in KEYS. ARGV has three entries for each record:
- * 1. The kind of `RecordEnding`, the attempts to subtract, the retention and the owner, separated by spaces.
- * 2. The result body.
- * 3. The result's encoding (`how`), which is empty for the default.
- *
- * Returns `settled`, `refused` or `failed` for each. An error of one record does not stop the others.
- */
-const SETTLE_ALL = script(`
-  local function settle(KEYS, ARGV) ${SETTLE.text} end
-  local replies = {}
-  for i, key in ipairs(KEYS) do
-    local ending, uncounted, keepMs, owner = string.match(ARGV[3 * i - 2], '^(%S+) (%S+) (%S+) (.*)$')
-    local how = ARGV[3 * i] ~= '' and ARGV[3 * i] or nil
-    local ok, reply = pcall(settle, { key }, { owner, ending, uncounted, keepMs, ARGV[3 * i - 1], how })
-    -- A claim that is undone may never have succeeded. A key of another type has no owner.
-    if not ok and ending == 'freed' and uncounted == '1' and redis.pcall('HMGET', key, 'owner').err then
-      ok, reply = true, 'refused'
-    end
-    replies[i] = ok and reply or 'failed'
-  end
-  return replies
-`);
-
-/**
- * Stores a result for a record that was abandoned, or whose lease has expired. ARGV: retention in ms, result body, and
- * the result's encoding (`how`) unless it is the default. Returns `resolved` or `refused`.
- */
-const RESOLVE = script(`${PRELUDE}
-  local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs')
-  local lapsed = found[1] == 'running' and tonumber(found[2]) <= nowMs
-  if not lapsed and found[1] ~= 'abandoned' then return 'refused' end
-  redis.call('HSET', KEYS[1], 'state', 'done', 'answer', ARGV[2])
-  if ARGV[3] then redis.call('HSET', KEYS[1], 'how', ARGV[3]) end
-  redis.call('HDEL', KEYS[1], 'owner', 'leaseEndsMs')
-  redis.call('PEXPIRE', KEYS[1], ARGV[1])
-  return 'resolved'
-`);
-
-/** Clears a record, unless its call is still running. Returns `forgotten`, `running` or `absent`. */
-const FORGET = script(`${PRELUDE}
-  local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs')
-  if not found[1] then return 'absent' end
-  if found[1] == 'running' and tonumber(found[2]) > nowMs then return 'running' end
-  redis.call('DEL', KEYS[1])
-  return 'forgotten'
-`);
-
-/**
- * Reads a record. Returns state, attempt, fence, fingerprint, label, remaining lease in ms, remaining TTL in ms, result
- * body and the result's encoding (`how`). The list is empty if there is no record.
- */
-const READ = script(`${PRELUDE}
-  local fields = { 'state', 'attempt', 'fence', 'fingerprint', 'label', 'leaseEndsMs', 'answer', 'how' }
-  local found = redis.call('HMGET', KEYS[1], unpack(fields))
-  if not found[1] then return {} end
-  local leaseMs = text((found[6] or nowMs) - nowMs)
-  local expiresInMs = text(redis.call('PTTL', KEYS[1]))
-  return { found[1], found[2], found[3], found[4] or '', found[5], leaseMs, expiresInMs, found[7] or '', found[8] or '' }
-`);
 
 class RedisIdempotencyStore implements PairableStore {
   readonly kind = 'redis';
