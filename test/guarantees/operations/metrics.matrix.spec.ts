@@ -146,7 +146,7 @@ describe('the metrics of locks', () => {
     });
   });
 
-  it('show a paused job', async () => {
+  it('show a paused job, until a reset ends the pause', async () => {
     const jobs = app.app.get(ScheduledJobs);
     const work = jest.fn();
     const onTick = jobs.oncePerTick('sync', work, { everyMs: 60_000 });
@@ -155,6 +155,8 @@ describe('the metrics of locks', () => {
     });
     await onTick();
     expect(work).not.toHaveBeenCalled();
+    await LockTesting.reset();
+    expect((await jobs.list())[0]).not.toHaveProperty('paused');
   });
 
   it('show the locks of @Locked methods with 0 from the boot on', async () => {

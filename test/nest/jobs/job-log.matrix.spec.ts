@@ -108,7 +108,9 @@ describe.each(['decorated', 'dynamic'])('a %s job', (kind) => {
   });
 
   it('that rethrows the error of a shutdown is taken over', async () => {
-    const { app, takeover } = await deployDuring((error) => Promise.reject(error as Error));
+    const { app, takeover } = await deployDuring((error) => {
+      throw error;
+    });
     expect([await lastState(app), takeover.mock.calls.length]).toEqual(['done', 1]);
     expect(cluster.logged('JOB_SHUTDOWN_CAUGHT')).toEqual([]);
   });

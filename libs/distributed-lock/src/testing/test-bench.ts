@@ -113,6 +113,7 @@ export class TestBench {
     for (const lease of this.heldLeases()) await this.lose(lease, 'session-ended');
     await Promise.all(elsewhere.map((lease) => lease.release()));
     for (const store of Object.values(this.stores)) store.forgetTokens();
+    for (const store of Object.values(this.stores)) store.forgetPauses();
     this.records.forgetAll();
     this.interruptions.clear();
   }

@@ -33,6 +33,7 @@ export class TestStore implements LockStore {
   readonly minTtlMs = 1;
   readonly keepsReleasedKeys = true;
   readonly offersPermits = true;
+  pauseRegistry = memoryStore().board;
   readonly #store: LockStore;
   readonly #lastTokens = new Map<string, number>();
   #outages = 0;
@@ -48,6 +49,10 @@ export class TestStore implements LockStore {
 
   forgetTokens(): void {
     this.#lastTokens.clear();
+  }
+
+  forgetPauses(): void {
+    this.pauseRegistry = memoryStore().board;
   }
 
   /** Returns the function that ends the outage. */

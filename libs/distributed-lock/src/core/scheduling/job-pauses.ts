@@ -155,7 +155,7 @@ class ListNote<Entry> {
     const { locks } = this;
     const { store = DEFAULT_STORE, tenant } = this.place;
     const lockStore = locks.storeNamed(this.place.store);
-    const notes = notesOf(lockStore);
+    const notes = notesOf({ board: lockStore.board ?? lockStore.pauseRegistry });
     if (!notes)
       throw new LockConfigInvalidError(
         `The ${lockStore.kind} store cannot keep a pause, so the job goes on. Disable it in your code, or move it to a Redis, SQL or MongoDB store.`,

@@ -14,7 +14,7 @@ interface NoteUpdate {
 }
 
 /** Undefined if the store keeps no notes. */
-export function notesOf({ board }: LockStore): Notes | undefined {
+export function notesOf({ board }: Pick<LockStore, 'board'>): Notes | undefined {
   return board?.readNote && board.swapNote ? (board as Notes) : undefined;
 }
 

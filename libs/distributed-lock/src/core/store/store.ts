@@ -109,6 +109,8 @@ export interface LockStore {
   watchWaitQueue?(key: string, listener: (state: WaitQueueState | undefined) => void): KeyWatch;
   /** The registry in which processes publish the locks that they hold and wait for. Optional. */
   readonly board?: ProcessRegistry;
+  /** @internal Keeps the pauses of jobs for the store of `LockTesting`, which has no {@link board}. */
+  readonly pauseRegistry?: ProcessRegistry | undefined;
   /** @internal For `LockTesting`: creates the store's tables if a test has dropped them. */
   resetForTest?(): Promise<void>;
   /** Closes only what the store itself opened. Safe to call twice. */

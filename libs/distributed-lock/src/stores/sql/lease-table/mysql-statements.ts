@@ -38,7 +38,7 @@ export function mysqlStatements(name: string): LeaseStatements {
       if (found?.['engine'] !== 'InnoDB') return `its engine is ${String(found?.['engine'])}, not InnoDB`;
       return found['primary_key'] === 'key' ? null : 'its primary key is not the column key';
     },
-    async tryAcquire(session, claim) {
+    async tryAcquire(session, claim: LockClaim) {
       const { key, ownerId } = claim;
       await session.query(acquireStatement(table, 1), parametersOf(claim));
       const sql = `SELECT ${holderColumns(table)} FROM ${table} AS held WHERE \`key\` = ?`;
