@@ -3,7 +3,7 @@ import { setTimeout as pause } from 'node:timers/promises';
 
 import { memoryStore } from 'nestjs-distributed-lock';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
-import type { DataSource } from 'typeorm';
+import { type DataSource, QueryFailedError } from 'typeorm';
 
 import type { DatabaseKind, TestDatabase } from '../../support/databases.js';
 import { eventually } from '../../support/eventually.js';
@@ -148,7 +148,7 @@ export class Replica {
     this.#stage = 'The next user of the rows';
     const balances = await this.#balances(from, to);
     const reported = result.error ? String(result.error) : 'success';
-    expect(allowedBalances(result.error).map((allowed) => `${allowed} after ${reported}`)).toContain(
+    expect(allowedBalances(program, result.error).map((allowed) => `${allowed} after ${reported}`)).toContain(
       `${balances} after ${reported}`,
     );
 
@@ -241,7 +241,10 @@ export class Replica {
   }
 }
 
-function allowedBalances(error: Failure | undefined): string[] {
+function allowedBalances(program: Program, error: Failure | undefined): string[] {
   if (!error) return [ALL];
-  return error.outcome === 'unknown' ? [NOTHING, ALL] : [NOTHING];
+  // The TypeORM guard leaves an error unchanged if no lock or record depends on its transaction.
+  const isPlainCommit =
+    program === 'withoutLock' && error instanceof QueryFailedError && error.query === 'COMMIT';
+  return error.outcome === 'unknown' || isPlainCommit ? [NOTHING, ALL] : [NOTHING];
 }

@@ -3,7 +3,7 @@ import type { DatabaseKind, TestDatabase } from '../../support/databases.js';
 import { seededRandom } from '../../support/seed.js';
 import { startPgBouncer } from '../../support/servers/pgbouncer-server.js';
 import { type RequestFilter, STEPS } from '../faulty-network.js';
-import { runsOn } from '../libraries.js';
+import { LIBRARIES, runsOn } from '../libraries.js';
 import { hasQueryTimeout, ORMS } from '../payment-app.js';
 import {
   BLOCKED_PIN,
@@ -42,6 +42,14 @@ export function describeSweep(
     hasFullPooler ? hasQueryTimeout(orm, kind) : runsOn(orm, kind),
   );
   const counts = { cases: 0, struck: 0 };
+
+  // Loading an ORM blocks the event loop. On a busy machine, that would expire the real timeouts of a running sweep.
+  beforeAll(async () => {
+    for (const orm of orms) {
+      const client = await LIBRARIES[orm]?.(database.url, kind, 1);
+      await client?.close();
+    }
+  });
 
   async function sweep(orm: string, through: SweepDatabase): Promise<string[]> {
     const replica = await Replica.start(through, orm);
