@@ -2,12 +2,11 @@
  * The newest stable releases of the drivers and ORMs of which the lock files have an older one. Some need a newer Node
  * than the repository does, so they are installed in a cache folder. Compare them with `npm view` before a release.
  */
-import { execFileSync } from 'node:child_process';
-import { createHash } from 'node:crypto';
-import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { join } from 'node:path';
 
 import { buildSync } from 'esbuild';
+
+import { installPinned } from '../support/pinned-packages.js';
 
 const RELEASES = {
   'better-sqlite3': '13.2.0',
@@ -32,7 +31,7 @@ export function describeWithNewest(names: readonly Name[], define: () => void): 
     it.todo(`${title}: needs Node 22`);
     return;
   }
-  const folder = installed();
+  const folder = installPinned('newest', RELEASES, bundleEsModules);
   const loaded = new Set<Name>();
   for (const name of names)
     // The other tests use libsql in the place of better-sqlite3.
@@ -59,32 +58,15 @@ function fileOf(folder: string, entry: string): string {
   return join(folder, 'node_modules', entry);
 }
 
-function installed(): string {
-  const manifest = JSON.stringify({ dependencies: RELEASES });
-  const digest = createHash('sha256').update(manifest).digest('hex').slice(0, 12);
-  const folder = join(import.meta.dirname, `../../node_modules/.cache/newest-${digest}`);
-  if (existsSync(folder)) return folder;
-  mkdirSync(dirname(folder), { recursive: true });
-  const draft = mkdtempSync(`${folder}-`);
-  try {
-    writeFileSync(join(draft, 'package.json'), manifest);
-    const flags = ['--no-audit', '--ignore-scripts', '--legacy-peer-deps'];
-    execFileSync('npm', ['install', '--prefix', draft, ...flags], { cwd: draft, stdio: 'pipe' });
-    for (const name of ES_MODULES)
-      buildSync({
-        absWorkingDir: draft,
-        entryPoints: [name],
-        outfile: fileOf(draft, name),
-        bundle: true,
-        platform: 'node',
-        supported: { 'dynamic-import': false },
-        logLevel: 'error',
-      });
-    renameSync(draft, folder);
-  } catch (error) {
-    if (!existsSync(folder)) throw error; // otherwise another worker was faster
-  } finally {
-    rmSync(draft, { recursive: true, force: true });
-  }
-  return folder;
+function bundleEsModules(folder: string): void {
+  for (const name of ES_MODULES)
+    buildSync({
+      absWorkingDir: folder,
+      entryPoints: [name],
+      outfile: fileOf(folder, name),
+      bundle: true,
+      platform: 'node',
+      supported: { 'dynamic-import': false },
+      logLevel: 'error',
+    });
 }
