@@ -199,7 +199,7 @@ describe('LockDashboardModule', () => {
     };
     expect(await release(reading)).toEqual([
       403,
-      { error: 'This page only reads. Nothing was released.' },
+      { error: 'This dashboard does not allow that. Nothing was released.' },
       false,
     ]);
     expect(await release(await serve({ allowRelease: 'false' as never }))).toMatchObject([403, {}, false]);

@@ -48,7 +48,7 @@ const CONTENT_SECURITY_POLICY =
   "form-action 'none'; frame-ancestors 'self'";
 /** The stream ends after this time. The browser then reconnects, so the guards authorize it again. */
 const MAX_STREAM_MS = 600_000;
-const NO_REPEAT = 'This page only reads. Nothing ran.';
+const NO_REPEAT = 'This dashboard does not allow that. Nothing ran.';
 const NO_JOB_CONTROL =
   'Only a dashboard with allowJobControl may pause, resume or run a job. Nothing was changed.';
 
@@ -121,7 +121,7 @@ export class DashboardRoutes {
   ): Promise<void> {
     const { id, token, reason } = (given ?? {}) as Readonly<Record<string, unknown>>;
     if (!this.#mayChange(headers))
-      return sendJson(response, 403, { error: 'This page only reads. Nothing was released.' });
+      return sendJson(response, 403, { error: 'This dashboard does not allow that. Nothing was released.' });
     if (typeof token !== 'number' || typeof reason !== 'string' || reason.trim() === '')
       return sendJson(response, 400, { error: 'The token or the reason is missing. Nothing was released.' });
     await this.#respond(response, async () => {
@@ -173,7 +173,7 @@ export class DashboardRoutes {
     @Res() response: HttpResponse,
   ): Promise<void> {
     if (!this.#mayChange(headers))
-      return sendJson(response, 403, { error: 'This page only reads. Nothing was changed.' });
+      return sendJson(response, 403, { error: 'This dashboard does not allow that. Nothing was changed.' });
     const body = (given ?? {}) as Readonly<Record<string, unknown>>;
     const [step, result, revision, reason = ''] = ['step', 'result', 'revision', 'reason'].map((name) =>
       textOf(body[name]),
