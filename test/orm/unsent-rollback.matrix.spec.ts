@@ -4,9 +4,11 @@
  */
 import { inspect } from 'node:util';
 
+import { type Kysely, sql } from 'kysely';
+
 import { describeOnDatabases } from '../support/databases.js';
 import { type RequestFilter, STEPS } from './faulty-network.js';
-import { prisma } from './libraries.js';
+import { kysely, prisma } from './libraries.js';
 import { adapted, hasQueryTimeout, ORMS } from './payment-app.js';
 import {
   BLOCKED_PIN,
@@ -46,6 +48,21 @@ const REPLACED: Case = ['replaces a dead connection', 'withoutLock', DEAD_CONNEC
 /** The adapter cannot reach the connections of such a client, so it holds them back. */
 const connectedPrisma = adapted((url, kind, size) => prisma(url, kind, size, { connectsFirst: true }));
 
+/** The `sql` tag passes through Kysely's plugins, which see no error. A compiled query takes another path. */
+const kyselyWithSqlTag = adapted(async (url, kind, size) => ({
+  ...(await kysely(url, kind, size)),
+  async nested(tx, work) {
+    const view = (tx as Kysely<unknown>).withSchema('public');
+    await sql`SAVEPOINT mine`.execute(view);
+    try {
+      return await work(tx);
+    } catch (error) {
+      await sql`ROLLBACK TO SAVEPOINT mine`.execute(view);
+      throw error;
+    }
+  },
+}));
+
 describeOnDatabases(['postgres'], 'A transaction that meets query_timeout', (start, _dialect, kind) => {
   const database = useSweepDatabase(start, kind);
 
@@ -76,6 +93,11 @@ describeOnDatabases(['postgres'], 'A transaction that meets query_timeout', (sta
 
   for (const orm of Object.keys(ORMS))
     if (hasQueryTimeout(orm, kind)) describeCases(orm, [...CASES, REPLACED]);
+  describeCases(
+    "Kysely's sql tag",
+    CASES.filter(([, program]) => program === 'payment' || program === 'caughtSavepoint'),
+    kyselyWithSqlTag,
+  );
   describeCases(
     'a Prisma client that has connected before its adapter was created',
     [

@@ -49,6 +49,8 @@ export interface AdapterOptions {
   readonly watch?: (connection: object) => void;
   /** @internal For a library that hides its connection of `pg`, but has a way to close it. Call it before `work`. */
   readonly closeWith?: (close: () => unknown) => void;
+  /** @internal For a library whose `send` returns no promise, so that `guard` cannot see a timeout. */
+  readonly timedOut?: (sql: string, error: unknown) => void;
   /** @internal For a library that shows when the work writes through its main client. */
   readonly bypasses?: BypassListener;
   /** @internal For a library that writes only when it is flushed. Call it before `work`. */

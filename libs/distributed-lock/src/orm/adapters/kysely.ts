@@ -2,6 +2,7 @@
 
 import { randomUUID } from 'node:crypto';
 
+import { isQueryTimeout } from '../../transaction/index.js';
 import {
   type AdapterOptions,
   type AdapterQuery,
@@ -21,7 +22,12 @@ interface KyselyBuilder<Tx> {
   execute(work: (tx: Tx) => Promise<void>): Promise<unknown>;
 }
 
+interface KyselyConnection {
+  executeQuery: (query: { readonly sql: unknown }, ...rest: unknown[]) => Promise<KyselyResult>;
+}
+
 interface KyselyTransaction {
+  getExecutor(): { provideConnection<T>(use: (connection: KyselyConnection) => Promise<T>): Promise<T> };
   withPlugin(plugin: object): KyselyTransaction;
   withoutPlugins(): KyselyTransaction;
   executeQuery(...args: unknown[]): Promise<KyselyResult>;
@@ -69,7 +75,7 @@ export function kyselyAdapter<Tx>(
       const builder = isolation
         ? db.transaction().setIsolationLevel(isolation.toLowerCase())
         : db.transaction();
-      await builder.execute(run);
+      await builder.execute((tx) => reportingTimeouts(tx as KyselyTransaction, options, () => run(tx)));
     },
   };
 }
@@ -83,6 +89,29 @@ function withGuard(tx: KyselyTransaction, guard: AdapterOptions['guard']): Kysel
   // Plugins do not see a query that was compiled earlier.
   view.executeQuery = async (...args) => await guard(() => tx.executeQuery(...args), sqlOf(args[0]));
   return view;
+}
+
+/** A plugin sees no errors, so a ROLLBACK TO that pg has dropped would count as done. */
+async function reportingTimeouts(
+  tx: KyselyTransaction,
+  { timedOut }: AdapterOptions,
+  work: () => Promise<void>,
+): Promise<void> {
+  const connection = await tx.getExecutor().provideConnection((given) => Promise.resolve(given));
+  const { executeQuery } = connection;
+  connection.executeQuery = async (query, ...rest) => {
+    try {
+      return await executeQuery.call(connection, query, ...rest);
+    } catch (error) {
+      if (typeof query.sql === 'string' && isQueryTimeout(error)) timedOut?.(query.sql, error);
+      throw error;
+    }
+  };
+  try {
+    await work();
+  } finally {
+    connection.executeQuery = executeQuery;
+  }
 }
 
 /**
