@@ -29,7 +29,11 @@ interface Case {
   readonly place: string;
 }
 
-export const isPin: RequestFilter = (chunk) => chunk.includes('FOR SHARE');
+const SIMPLE_QUERY = 0x51;
+
+/** The pins that the TypeORM guard pipelines with BEGIN have no text once they are prepared. */
+export const isPin: RequestFilter = (chunk) =>
+  chunk.includes('FOR SHARE') || (chunk.includes('START TRANSACTION') && chunk[0] !== SIMPLE_QUERY);
 
 /** @param options.hasFullPooler the transaction occupies the only session of a PgBouncer, so no other connection can end it */
 export function describeSweep(
