@@ -1,5 +1,5 @@
 // Stores which jobs are paused, and which jobs there are, in notes of the process registry. `ScheduledJobs` and the
-// command line call it. See docs/adr/0053-pausing-a-job.md.
+// command line call it. See docs/adr/0051-pausing-a-job.md.
 
 import type { LockLocation } from '../activity/lock-views.js';
 import { hasCode, isLockError, LockConfigInvalidError, StoreUnavailableError } from '../errors/errors.js';
