@@ -24,7 +24,9 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'beside 0.8', (_start, dia
     replica.do('deposit', bank.url, (await bank.account()).id);
 
   it('a fenced transaction sends no further statement', async () => {
-    expect(await deposit(present)).toEqual(await deposit(old));
+    const [underOuterLock = 0, underInnerLock] = await deposit(old);
+    const saved = dialect === 'postgres' ? 1 : 0; // the statement that sets the limits also pins the key
+    expect(await deposit(present)).toEqual([underOuterLock - saved, underInnerLock]);
   });
 
   it('a trigger with a key replaces that of 0.8, and rejects 0.8 until it is removed', async () => {
