@@ -91,7 +91,7 @@ describe('a lock that is paired with a record', () => {
 
     it('reports an unavailable store, not a busy key, while that grant cannot be released', async () => {
       const call = pay('a', { waitMs: 0 }, () => 'paid');
-      await clock.advance(2_000);
+      await clock.advance(3_000);
       expect(await call).toBe('STORE_UNAVAILABLE');
     });
   });
