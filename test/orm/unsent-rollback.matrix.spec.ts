@@ -45,8 +45,15 @@ const CASES: Case[] = [
 ];
 const REPLACED: Case = ['replaces a dead connection', 'withoutLock', DEAD_CONNECTION, isWrite];
 
-/** The adapter cannot reach the connections of such a client, so it holds them back. */
 const connectedPrisma = adapted((url, kind, size) => prisma(url, kind, size, { connectsFirst: true }));
+
+/** As with another driver adapter than `PrismaPg`, its connections cannot be closed, and are held back. */
+const unreachablePrisma = adapted(async (url, kind, size) => {
+  const client = await prisma(url, kind, size);
+  const transaction = client.adapter.transaction.bind(client.adapter);
+  client.adapter.transaction = (options, work) => transaction({ ...options, closeWith: undefined }, work);
+  return client;
+});
 
 /** The `sql` tag passes through Kysely's plugins, which see no error. A compiled query takes another path. */
 const kyselyWithSqlTag = adapted(async (url, kind, size) => ({
@@ -91,6 +98,12 @@ describeOnDatabases(['postgres'], 'A transaction that meets query_timeout', (sta
     });
   }
 
+  // It comes first, so that no other client has installed the hook.
+  describeCases(
+    'a Prisma client that has connected before its adapter was created',
+    [REPLACED],
+    connectedPrisma,
+  );
   for (const orm of Object.keys(ORMS))
     if (hasQueryTimeout(orm, kind)) describeCases(orm, [...CASES, REPLACED]);
   describeCases(
@@ -99,12 +112,12 @@ describeOnDatabases(['postgres'], 'A transaction that meets query_timeout', (sta
     kyselyWithSqlTag,
   );
   describeCases(
-    'a Prisma client that has connected before its adapter was created',
+    'a Prisma client whose connections cannot be closed',
     [
       ...CASES,
       ['keeps the connection after a RELEASE has timed out', 'caughtSavepoint', STALL, secondRelease()],
     ],
-    connectedPrisma,
+    unreachablePrisma,
   );
 });
 

@@ -1,12 +1,13 @@
 // Lets `prismaAdapter()` close the connection of a transaction on `pg`. Prisma keeps its driver adapter private once it
-// has connected, so this works only for a client that connects later. On any other, the closing statement is harmless.
+// has connected, so the hook is on that adapter's class. With another driver, the closing statement is harmless.
 
+import { hasMethod } from '../adapter.js';
 import { closeSocket, type PgConnection } from '../unresponsive-connection.js';
 
 /** An instance of `PrismaPg`, or of another driver's class. */
 export interface DriverFactory {
   readonly adapterName?: string;
-  connect: (...args: unknown[]) => Promise<Driver>;
+  readonly connect: (this: object) => Promise<Driver>;
 }
 
 interface Driver {
@@ -21,15 +22,28 @@ interface DriverTransaction {
 /** Closes the connection of the transaction that executes it. */
 export const CLOSING_STATEMENT = "SELECT 'nestjs-distributed-lock closes this connection'";
 
-export function enableClosingStatement(factory: DriverFactory | undefined): void {
-  if (factory?.adapterName !== '@prisma/adapter-pg') return;
-  const { connect } = factory;
-  factory.connect = async (...args) => {
-    const driver = await connect.apply(factory, args);
-    const { startTransaction } = driver;
-    driver.startTransaction = async (...options) => closable(await startTransaction.apply(driver, options));
-    return driver;
+const hooked = new WeakSet<Driver>();
+
+/** It waits for no I/O, so it ends before a transaction can begin. */
+export async function enableClosingStatement(factory: DriverFactory | undefined): Promise<void> {
+  if (factory?.adapterName !== '@prisma/adapter-pg' || !('externalPool' in factory)) return;
+  // The package does not export the class, so create an instance. Its pool is never used, and opens no connection.
+  const sample = await basePrototypeOf(factory).connect.call({ config: {} });
+  const prototype = Object.getPrototypeOf(sample) as Driver;
+  if (hooked.has(prototype) || !hasMethod(prototype, 'startTransaction')) return;
+  hooked.add(prototype);
+  const { startTransaction } = prototype;
+  prototype.startTransaction = async function (...options): Promise<DriverTransaction> {
+    return closable(await startTransaction.apply(this, options));
   };
+}
+
+/** Skips the application's subclasses of `PrismaPg`, whose `connect()` may have effects. */
+function basePrototypeOf(factory: DriverFactory): DriverFactory {
+  let base = factory;
+  while (hasMethod(Object.getPrototypeOf(base), 'connect'))
+    base = Object.getPrototypeOf(base) as DriverFactory;
+  return base;
 }
 
 function closable(transaction: DriverTransaction): DriverTransaction {

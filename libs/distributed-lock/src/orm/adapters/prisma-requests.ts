@@ -113,7 +113,8 @@ export class PrismaRequests {
       return nested(this, () => transact.call(this, given));
     };
     reportSavepointTimeouts(client._engine, (id) => this.#open.get(id));
-    enableClosingStatement(client._engineConfig?.adapter);
+    // Without this hook, an unresponsive connection is held back instead.
+    enableClosingStatement(client._engineConfig?.adapter).catch(() => undefined);
   }
 
   get defaultIsolation(): string | undefined {
