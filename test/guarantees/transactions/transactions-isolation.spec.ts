@@ -5,7 +5,7 @@ import type { EntityManager } from 'typeorm';
 import type { Lease } from 'nestjs-distributed-lock';
 import { fencedTransaction, unfenced } from 'nestjs-distributed-lock/typeorm';
 
-import { describeOnEachDatabase } from '../../support/databases.js';
+import { describeOnDatabases } from '../../support/databases.js';
 import { Invoice } from '../../support/invoices.js';
 import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
 
@@ -14,8 +14,7 @@ const unfencedElsewhere = (owner: Owner): Promise<unknown> =>
     unfenced('a repair by hand', () => owner.repository(Invoice).increment({ id: '1' }, 'paid', 1)),
   );
 
-describeOnEachDatabase('A transaction at each isolation level', (start, dialect) => {
-  if (dialect !== 'postgres') return;
+describeOnDatabases(['postgres'], 'A transaction at each isolation level', (start) => {
   let owners: Owners;
   let first: Owner;
   let second: Owner;
