@@ -103,7 +103,7 @@ describeOnEachDialect('Service A holds the lock and calls service B, on one data
         status: 503,
         code: 'FENCED_OUT',
         outcome: 'unknown',
-        detail: expect.stringContaining('Its earlier effects remain'),
+        detail: expect.stringContaining('Earlier effects of this request remain'),
       },
     });
     expect(await rowOf(rows, invoice())).toEqual({ status: 'READY', token: 0 });
