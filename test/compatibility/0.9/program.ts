@@ -1,7 +1,8 @@
 // Written against 0.9, and only compiled: see programs.full.spec.ts. Do not adapt it to a later release.
+import type { DynamicModule } from '@nestjs/common';
 import type { Cluster, Redis } from 'ioredis';
 import {
-  type DistributedLockOptions,
+  DistributedLockModule,
   Idempotent,
   type IdempotentRoutesOptions,
   type LockService,
@@ -16,13 +17,13 @@ import { redisIdempotencyStore, redisStore } from 'nestjs-distributed-lock/redis
 
 const idempotentRoutes: IdempotentRoutesOptions = { header: 'X-Request-Id', onUnavailable: 'run' };
 
-export function withOwnClient(client: Redis | Cluster): DistributedLockOptions {
-  return {
+export function withOwnClient(client: Redis | Cluster): DynamicModule {
+  return DistributedLockModule.forRoot({
     store: redisStore({ client }),
     idempotency: { store: redisIdempotencyStore({ client }), caller: 'anybody' },
     idempotentRoutes,
     httpExceptions: true,
-  };
+  });
 }
 
 export class Orders {
