@@ -27,7 +27,7 @@ export class TransactionScope extends Transaction {
   /** When a statement of the application was last sent or has ended, by `performance.now()`. */
   usedAtMs = performance.now();
   readonly #statements = new Set<Promise<unknown>>();
-  readonly #bodies = new Set<Promise<unknown>>();
+  #runningBodies = 0;
   #wake: (() => void) | undefined;
 
   /** @param classify reads the text of a statement. Omitted for a database whose commands have no text */
@@ -85,19 +85,23 @@ export class TransactionScope extends Transaction {
 
   /** COMMIT and ROLLBACK wait for `statements`. */
   track<T>(statements: Promise<T>): Promise<T> {
-    return track(this.#statements, statements);
+    this.#statements.add(statements);
+    return statements.finally(() => this.#statements.delete(statements));
   }
 
   /** Runs the work, or a nested call that has joined it. If either fails, the whole transaction does. */
   async run<T>(work: () => PromiseLike<T> | T): Promise<T> {
     if (this.isClosed) throw this.#lateError();
+    this.#runningBodies += 1;
     try {
-      return await track(this.#bodies, (async (): Promise<T> => await work())());
+      return await work();
     } catch (error) {
       this.fail(error);
       throw error;
     } finally {
-      if (this.#bodies.size === 0) this.#close();
+      // A body counts until its failure is recorded, or another one could close the scope as if it had succeeded.
+      this.#runningBodies -= 1;
+      if (this.#runningBodies === 0) this.#close();
     }
   }
 
@@ -146,9 +150,4 @@ export class SqlTransactionScope extends TransactionScope {
 
 function isPromise(value: unknown): value is Promise<unknown> {
   return typeof (value as Partial<Promise<unknown>> | undefined)?.finally === 'function';
-}
-
-function track<T>(running: Set<Promise<unknown>>, promise: Promise<T>): Promise<T> {
-  running.add(promise);
-  return promise.finally(() => running.delete(promise));
 }
