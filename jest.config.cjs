@@ -42,8 +42,8 @@ module.exports = {
   testEnvironment: '<rootDir>/test/support/environment.cjs',
   testEnvironmentOptions: { globalsCleanup: 'off' },
   ...(process.env.TEST_SUITE ? QUIET : { reporters: ['default', SUMMARY] }),
-  // Specs often wait for leases and servers, so two cores need more than two workers. Full specs start processes of their own.
-  maxWorkers: ['short', 'matrix'].includes(process.env.TEST_SUITE ?? '') ? 4 : 3,
+  // Specs often wait for leases and servers, so two cores need more than two workers.
+  maxWorkers: 4,
   // A replaced worker must compile all modules and start its shared servers again.
   workerIdleMemoryLimit: '1500MB',
   // On a busy machine, a worker with a large heap needs more than Jest's half second to exit. That is no leak.

@@ -33,7 +33,7 @@ export const TOO_LONG = [
   'test/soak',
 ];
 
-/** How many further specs a CI run samples: two for each of Jest's workers. */
+/** How many further specs a CI run samples. */
 export const ROTATED_SPECS = 6;
 export const ROTATED_MISTAKES = 8;
 

@@ -15,6 +15,7 @@ import {
 import pg from 'pg';
 
 import type { DatabaseKind } from '../support/databases.js';
+import { inRotation } from '../support/rotation.js';
 
 /** A database library, with the table `account` accessed in its own way. */
 export interface Client<Tx = unknown> {
@@ -298,11 +299,15 @@ export function runsOn(name: string, kind: DatabaseKind): boolean {
   return kind === 'postgres' || !name.endsWith('postgres.js');
 }
 
-/** The name of each library, the library, and those of `kinds` that it runs on. */
+/** The name of each library, the library, and those of `kinds` that it runs on. In CI, they take turns on MariaDB and MySQL. */
 export function librariesOn(...kinds: DatabaseKind[]): [string, Library, DatabaseKind[]][] {
+  const onMySql = inRotation(
+    Object.keys(LIBRARIES).filter((name) => runsOn(name, 'mysql')),
+    3,
+  );
   return Object.entries(LIBRARIES).map(([name, library]) => [
     name,
     library,
-    kinds.filter((kind) => runsOn(name, kind)),
+    kinds.filter((kind) => kind === 'postgres' || onMySql.includes(name)),
   ]);
 }

@@ -3,7 +3,9 @@
 const { default: Sequencer } = require('@jest/test-sequencer');
 
 const takesLong = ({ path }) =>
-  /\/(?:conformance|simulated-ticks|\w+-driver\.|newest\/|nest-versions)[^/]*$/.test(path);
+  /\/(?:conformance|simulated-ticks|\w+-driver\.|newest\/|nest-versions|(?:package|contract|transaction-rules)\.full)[^/]*$/.test(
+    path,
+  );
 
 module.exports = class extends Sequencer {
   /** @override */

@@ -5,6 +5,7 @@ import { play } from '../../../simulation/ticks/play.js';
 import { tickStoryOf } from '../../../simulation/ticks/story.js';
 import { VirtualTime } from '../../../simulation/ticks/time.js';
 import { sourcesOf } from '../../compatibility/releases.js';
+import { inRotation } from '../../support/rotation.js';
 import { SEED } from '../../support/seed.js';
 import { leaveToMatrix, programCount } from '../../support/suites.js';
 
@@ -23,7 +24,7 @@ describe('after generated faults', () => {
     (_, i) => i * STORIES_PER_TEST,
   );
 
-  it.each(offsets)(
+  it.each(inRotation(offsets, 8))(
     'each tick is done or listed, and no completed call runs again (from story %i)',
     async (offset) => {
       const count = Math.min(STORIES_PER_TEST, stories - offset);
