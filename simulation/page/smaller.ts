@@ -10,10 +10,10 @@ import type { Plugin } from 'esbuild';
 /**
  * The source files that the page's bundle does not need: simulated users and scenarios other than the account example,
  * and the library's code for `lockAll()`, outer transactions, idempotency, permits, cooldowns, wait queues, warnings,
- * the dashboard and metrics.
+ * jobs, the dashboard and metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue|slot-search|permit-slots|cooldown|lock-order|printable))\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue|slot-search|permit-slots|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
@@ -59,7 +59,7 @@ export const withoutUnused: Plugin = {
  * shows those messages, so the bundle omits them.
  */
 const PROSE =
-  /Error$|^warnDeprecated$|^note$|^expect$|^(?:KEEP_CONTEXT|RAISE_WAIT)_ADVICE$|^PASS_(?:INNER_)?LEASE$|^SAME_LOCK$|^SECOND_PERMIT$/;
+  /Error$|^warnDeprecated$|^note$|^expect$|^shuttingDown$|_ADVICE$|^message$|^PASS_(?:INNER_)?LEASE$|^SAME_LOCK$|^SECOND_PERMIT$/;
 
 /**
  * The methods and fields that the page never uses, by class. They are listed here because a bundler does not remove unused
@@ -83,7 +83,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   Lease: 'extend storeId join resume tokenOf isInside release run toJSON',
   LeaseMonitor: 'extend stopRenewing',
   Lifecycle:
-    'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime noteEffects notePending',
+    'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime holdBack policyFor noteEffects notePending',
   LocalKey: 'lookUpHolder responseWithoutSending nextResponse',
   LockError: 'extensions',
   LockServer: 'failOver keepFor hasSuccessor repeatTo watch',
