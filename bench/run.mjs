@@ -1,5 +1,7 @@
 // npm run bench -- [measurement …] [--rounds N] [--round-ms MS] [--warm-up-ms MS] [--smoke] [--json FILE] [--write]
 // Runs measurements, prints their tables and writes a results file. Exits with 1 only for a wrong result.
+// --warm-up-ms limits the warm-up, and --smoke only checks that the benchmark runs. publish.mjs copies the file of
+// --json into the docs.
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { parseArgs } from 'node:util';

@@ -78,17 +78,16 @@ const INTRODUCTIONS = new Map([
 ]);
 
 /** Options whose details warn of a silent loss of data, or define the default. The page shows their whole docstring. */
-const SHOWN_WHOLE = [
-  'caller',
-  'currentManager',
-  'finalErrors',
-  'idleLimitMs',
-  'findLegacyRecords',
-  'name',
+const SHOWN_WHOLE = ['caller', 'finalErrors', 'findLegacyRecords', 'name', 'required', 'transactional'];
 
-  'required',
-  'transactional',
-];
+/** Options whose details are on another page. This page shows their first paragraph, and links there. */
+const DETAILS_AT = new Map([
+  ['currentManager', 'docs/fencing/transactional.md'],
+  ['idleLimitMs', 'docs/fencing/transactions.md#idle-transactions'],
+]);
+
+/** Options that mean the same beside a store's URL and in its factory, although their docstrings differ. */
+const DESCRIBED_ONCE = ['allowEviction', 'minReplicas', 'tokenOffset'];
 
 const HIDDEN_TAGS = ['deprecated', 'internal'];
 const TYPE_FORMAT = ts.TypeFormatFlags.NoTruncation | ts.TypeFormatFlags.UseSingleQuotesForStringLiteralType;
@@ -155,10 +154,11 @@ function section(heading, options, described) {
     const isDuration = option.endsWith('Ms') && type === 'number';
     const notes = [!isDuration && inlineCode(shownType), isRequired && 'required'].filter(Boolean).join(', ');
     const entry = `- **\`${option}\`**${notes && ` (${notes})`}: ${text}`;
-    const earlier = described.get(entry);
+    const id = DESCRIBED_ONCE.includes(option) ? option : entry;
+    const earlier = described.get(id);
     if (earlier) shared.set(earlier, [...(shared.get(earlier) ?? []), `\`${option}\``]);
     else {
-      described.set(entry, heading);
+      described.set(id, heading);
       entries.push(entry);
     }
   }
@@ -190,9 +190,16 @@ function optionsOf(checker, symbol, name) {
       type: [...new Set(variants.flatMap((property) => alternativesOf(checker, property)))].join(' | '),
       isRequired:
         variants.length === forms.length && variants.every(({ flags }) => !(flags & ts.SymbolFlags.Optional)),
-      text: render(SHOWN_WHOLE.includes(option) ? partsOf(text) : summaryOf(partsOf(text))),
+      text: render(shownParts(option, partsOf(text))),
     };
   });
+}
+
+/** @param {string} option @param {string[]} parts of its docstring @returns {string[]} */
+function shownParts(option, parts) {
+  const page = DETAILS_AT.get(option);
+  if (page) return [...parts.slice(0, 1), `See ${page}.`];
+  return SHOWN_WHOLE.includes(option) ? parts : summaryOf(parts);
 }
 
 /** @param {string} docstring @returns {string[]} its paragraphs and list items, each on one line */

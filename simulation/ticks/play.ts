@@ -1,4 +1,11 @@
-// Plays a story: faults strike a billing job, and an operator repairs what is listed. Checks the invariants of ticks.
+// Plays a story: faults strike a billing job, and an operator repairs what is listed. Checks these invariants:
+//
+// - Each tick that began is done, or is listed and can be repeated.
+// - No tick is `running` without a holder.
+// - No completed `perTick` call runs again, or is rejected.
+// - A repeat that has not succeeded is in the history.
+// - No replica of this release starts a tick in a pause, or runs a tick of the pause after it.
+// - A tick that a pause has skipped can be repeated.
 import type { JobHistory, ScheduledJobs } from 'nestjs-distributed-lock';
 
 import { Cluster, type Releases, type Replica } from './cluster.js';
