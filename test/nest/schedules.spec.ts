@@ -4,8 +4,6 @@ import { Test } from '@nestjs/testing';
 import { Locked, LockService } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-import { eventually } from '../support/eventually.js';
-
 /** A third-party decorator, such as `@SentryCron()`. */
 function Monitored(handsOnArguments = true): MethodDecorator {
   return (_target, _name, descriptor) => {
@@ -92,6 +90,11 @@ describe('a scheduled method with @Locked', () => {
   let close: () => Promise<void>;
 
   beforeAll(async () => {
+    // On the real clock, a stall of the machine skips ticks, which are then logged as missed.
+    jest.useFakeTimers({
+      now: new Date('2026-03-01T06:00:00.500Z'),
+      doNotFake: ['nextTick', 'queueMicrotask'],
+    });
     const module = await Test.createTestingModule({
       imports: [LockTesting.module(), ScheduleModule.forRoot()],
       providers: [Jobs],
@@ -100,23 +103,23 @@ describe('a scheduled method with @Locked', () => {
     jobs = module.get(Jobs);
     registry = module.get(SchedulerRegistry);
     close = () => module.close();
+    await jest.advanceTimersByTimeAsync(2_000);
   });
 
   afterAll(async () => {
-    await close();
+    await Promise.all([close(), jest.advanceTimersByTimeAsync(1_000)]);
+    jest.useRealTimers();
     errors.mockRestore();
   });
 
-  it('runs for the time of its tick, in both orders of the decorators and beneath those of others', async () => {
+  it('runs for the time of its tick, in both orders of the decorators and beneath those of others', () => {
     const tickOf = (job: string): RegExp => new RegExp(`^${job} Jobs\\.${job} @ \\d{4}-.*:\\d\\d\\.\\d00Z$`);
-    await eventually(() => {
-      for (const job of ['above', 'below', 'beneath', 'interval'])
-        expect(jobs.seen[job]?.[0]).toEqual([
-          job,
-          expect.stringMatching(/ \(.+\) @ /),
-          expect.stringMatching(tickOf(job)),
-        ]);
-    });
+    for (const job of ['above', 'below', 'beneath', 'interval'])
+      expect(jobs.seen[job]?.[0]).toEqual([
+        job,
+        expect.stringMatching(/ \(.+\) @ /),
+        expect.stringMatching(tickOf(job)),
+      ]);
   });
 
   it('always runs when it is called by hand, also through its job', async () => {
@@ -125,7 +128,8 @@ describe('a scheduled method with @Locked', () => {
     await jobs.byHand();
     expect(byHand()).toBe(2);
     await registry.getCronJob('by hand').fireOnTick();
-    await eventually(() => expect(byHand()).toBe(3));
+    await jest.advanceTimersByTimeAsync(100);
+    expect(byHand()).toBe(3);
   });
 
   it('runs a tick once if `cron` fires twice for it, after a stall', async () => {
@@ -140,20 +144,18 @@ describe('a scheduled method with @Locked', () => {
       stall.mockRestore();
       return -5;
     });
-    await eventually(() =>
-      expect(missed).toHaveBeenCalledWith(expect.stringMatching(/"stalled".*Executing immediately/)),
-    );
+    await jest.advanceTimersByTimeAsync(1_000);
+    expect(missed).toHaveBeenCalledWith(expect.stringMatching(/"stalled".*Executing immediately/));
     missed.mockRestore();
     const runs = jobs.seen['stalled']?.length ?? 0;
-    await eventually(() => expect(jobs.seen['stalled']?.length).toBeGreaterThan(runs));
+    await jest.advanceTimersByTimeAsync(1_000);
+    expect(jobs.seen['stalled']).toHaveLength(runs + 1);
     expect(jobs.plannedTimes).toEqual([...new Set(jobs.plannedTimes)].filter((time) => time !== undefined));
   });
 
-  it('says so if another decorator keeps it from knowing that a schedule has called it', async () => {
-    await eventually(() =>
-      expect(errors).toHaveBeenCalledWith(
-        expect.stringMatching(/Jobs\.dropped .*every process runs.*original\.apply\(this, args\)/),
-      ),
+  it('says so if another decorator keeps it from knowing that a schedule has called it', () => {
+    expect(errors).toHaveBeenCalledWith(
+      expect.stringMatching(/Jobs\.dropped .*every process runs.*original\.apply\(this, args\)/),
     );
     expect(errors.mock.calls.filter(([text]) => !/Jobs\.dropped/.test(String(text)))).toEqual([]);
   });
