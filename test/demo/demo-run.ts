@@ -55,11 +55,11 @@ export class DemoRun {
   stdout = '';
   stderr = '';
 
-  constructor(args: readonly string[]) {
+  constructor(args: readonly string[], variables: NodeJS.ProcessEnv = {}) {
     const program = join(REPOSITORY, HARNESS, 'main.js');
     this.#child = spawn(process.execPath, [program, ...args], {
       cwd: REPOSITORY,
-      env: { ...process.env, TMPDIR: this.#folder },
+      env: { ...process.env, ...variables, TMPDIR: this.#folder },
       stdio: ['ignore', 'pipe', 'pipe'],
     });
     this.#child.stdout?.on('data', (chunk) => (this.stdout += String(chunk)));
@@ -121,11 +121,23 @@ export class DemoRun {
 export async function withDemo<T>(
   args: readonly string[],
   look: (run: DemoRun) => Promise<T> | T,
+  variables?: NodeJS.ProcessEnv,
 ): Promise<T> {
-  const run = new DemoRun(args);
+  const run = new DemoRun(args, variables);
   try {
     return await look(run);
   } finally {
     await run.end();
   }
+}
+
+/**
+ * For a test that counts the faults. A stall of a busy machine can outlast the demo's short lease. A recovery then
+ * finishes the payment, and its planned fault never strikes.
+ */
+export function withLongLeaseDemo<T>(
+  args: readonly string[],
+  look: (run: DemoRun) => Promise<T>,
+): Promise<T> {
+  return withDemo(args, look, { DEMO_LEASE_MS: '8000' });
 }

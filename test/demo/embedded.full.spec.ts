@@ -4,7 +4,7 @@ import { join } from 'node:path';
 
 import { planFaults } from '../../apps/demo-harness/src/faults/fault-plan.js';
 import { anyRuns, descendants } from '../support/servers/process-tree.mjs';
-import { COMPILE_TIMEOUT_MS, compileDemo, SAMPLE, withDemo } from './demo-run.js';
+import { COMPILE_TIMEOUT_MS, compileDemo, SAMPLE, withDemo, withLongLeaseDemo } from './demo-run.js';
 import { expectDuplicatesToBeReplayed, expectToAddUp } from './expect-account.js';
 
 /** Seconds, and minutes on a busy machine. */
@@ -27,7 +27,7 @@ describe('the demo on embedded SQLite', () => {
   it(
     'charges the sample once while each message comes twice and workers are paused, killed and left without responses',
     () =>
-      withDemo(['--json', '--seed', '20'], async (run) => {
+      withLongLeaseDemo(['--json', '--seed', '20'], async (run) => {
         await expectToAddUp(run, SAMPLE);
         expectDuplicatesToBeReplayed(run, 12);
         const { pauses, kills, staleWritesRejected, duplicatesPrevented, takeOvers } = run.account;

@@ -2,7 +2,7 @@ import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 import { planFaults } from '../../apps/demo-harness/src/faults/fault-plan.js';
-import { withDemo } from './demo-run.js';
+import { withLongLeaseDemo } from './demo-run.js';
 import { expectDuplicatesToBeReplayed, expectToAddUp } from './expect-account.js';
 
 const IDS = ['A', 'a', 'B', 'C', 'D', 'E'];
@@ -28,7 +28,7 @@ export function expectToAddUpOn(store: string, folder: string): Promise<void> {
   const lines = IDS.map((id, i) => `${id},t,c,${i + 1}.05,EUR,2025-01-01\n`);
   writeFileSync(file, `id,tenant,customer,amount,currency,due_date\n${lines.join('')}`);
   const args = ['--store', store, '--input', file, '--seed', String(SEED), '--json'];
-  return withDemo(args, async (run) => {
+  return withLongLeaseDemo(args, async (run) => {
     await expectToAddUp(run, file);
     expectDuplicatesToBeReplayed(run, 3);
     const { pauses, kills, staleWritesRejected, takeOvers, duplicatesPrevented } = run.account;

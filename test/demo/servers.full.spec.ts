@@ -2,7 +2,14 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { describeWithServers, startPostgres, type TestServer } from '../support/servers/index.js';
 import { documentedPermissions, startSecuredRedis } from '../support/servers/secured-stores.js';
-import { COMPILE_TIMEOUT_MS, compileDemo, LARGEST_FILE, SAMPLE, withDemo } from './demo-run.js';
+import {
+  COMPILE_TIMEOUT_MS,
+  compileDemo,
+  LARGEST_FILE,
+  SAMPLE,
+  withDemo,
+  withLongLeaseDemo,
+} from './demo-run.js';
 import { expectDuplicatesToBeReplayed, expectToAddUp } from './expect-account.js';
 import { leftInPostgres } from './leftovers.js';
 
@@ -36,7 +43,7 @@ describe.each([
       it(
         'charges every invoice once while each message comes twice and workers are paused and killed',
         () =>
-          withDemo(
+          withLongLeaseDemo(
             ['--input', LARGEST_FILE, '--store', urlOf(server), '--seed', '5', '--json'],
             async (run) => {
               await expectToAddUp(run, LARGEST_FILE);

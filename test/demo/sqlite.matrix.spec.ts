@@ -6,7 +6,6 @@ import { COMPILE_TIMEOUT_MS, compileDemo } from './demo-run.js';
 import { expectToAddUpOn } from './few-faults.js';
 
 const folder = mkdtempSync(join(tmpdir(), 'demo-spec-'));
-process.env['DEMO_LEASE_MS'] = '8000';
 beforeAll(() => compileDemo(), COMPILE_TIMEOUT_MS);
 afterAll(() => rmSync(folder, { recursive: true }));
 
