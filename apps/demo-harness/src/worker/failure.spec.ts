@@ -54,7 +54,7 @@ describe('a failed attempt', () => {
     [new IdempotencyOutcomeUnknownError('ask an operator', {}), true],
     [new UnfencedWriteError('no token', {}), true],
     [new RequestRejectedError('no such currency'), true],
-  ])('by %s is delivered again or given up', (error, permanent) => {
+  ])('by %p is delivered again or given up', (error, permanent) => {
     expect(describeFailure(error).permanent).toBe(permanent);
   });
 
