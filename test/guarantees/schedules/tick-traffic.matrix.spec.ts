@@ -3,6 +3,7 @@ import { Cron, ScheduleModule } from '@nestjs/schedule';
 import { Test } from '@nestjs/testing';
 import { DistributedLockModule, Locked, LockService } from 'nestjs-distributed-lock';
 
+import { Job } from '../../../libs/distributed-lock/test/job-internals.js';
 import { eventually } from '../../support/eventually.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
 import { startProxy } from '../../support/servers/tcp-proxy.js';
@@ -29,13 +30,16 @@ class Poller {
 }
 
 describeWithServers(['redis'], 'A short tick on two replicas', () => {
-  it.each<[string, number, Type]>([
-    ['a locked job', 19, LockedJob],
-    ['a poller', 4, Poller],
+  afterEach(() => jest.restoreAllMocks());
+
+  it.each<[string, number, Type, number]>([
+    ['a locked job', 19, LockedJob, 2],
+    ['a poller', 4, Poller, 0],
   ])(
     'of %s takes at most %i requests',
-    async (_, limit, job) => {
+    async (_, limit, job, searches) => {
       runs = [];
+      const search = jest.spyOn(Job.prototype, 'recover');
       const requests: number[] = [];
       const redis = await startRedis();
       const proxy = await startProxy(redis.port, (chunk) =>
@@ -52,14 +56,18 @@ describeWithServers(['redis'], 'A short tick on two replicas', () => {
       const apps = [await boot(), await boot()];
       try {
         for (const app of apps) await app.init();
-        await eventually(() => expect(runs.length).toBeGreaterThan(8), SLOW_MS / 2);
+        // After its boot, each replica searches for missed ticks. Those requests belong to no tick.
+        await eventually(() => expect(search).toHaveBeenCalledTimes(searches), SLOW_MS / 2);
+        await Promise.all(search.mock.results.map(({ value }) => value));
+        runs = [];
+        await eventually(() => expect(runs.length).toBeGreaterThan(6), SLOW_MS / 2);
       } finally {
         for (const app of apps) await app.close();
         await proxy.stop();
         await redis.stop();
       }
-      // The first ticks share their seconds with the boot's search for missed ticks.
-      const counts = runs.slice(3, 8).map((second) => requests.filter((one) => one === second).length);
+      // The first tick may share its second with the boot, and the last with the shutdown.
+      const counts = runs.slice(1, 6).map((second) => requests.filter((one) => one === second).length);
       const median = counts.sort((a, b) => a - b)[2];
       expect(median).toBeGreaterThan(1);
       expect(median).toBeLessThanOrEqual(limit);

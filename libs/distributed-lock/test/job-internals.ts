@@ -1,0 +1,3 @@
+// What the tests of scheduled jobs need of the library's internals.
+
+export { Job } from '../src/nest/jobs/job.js';
