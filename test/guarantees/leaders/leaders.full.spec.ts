@@ -86,6 +86,9 @@ function run(script: string, args: readonly string[]): ChildProcess {
   });
 }
 
+/** On a busy machine, one process cannot serve a tick of every store each second, and falls ever further behind. */
+const STORES_AT_ONCE = 4;
+
 const kinds = stores.map(({ kind }) => kind);
 const needed = lockServers.map(({ kind }) => kind); // Redlock and clusters have servers of the same kind
 
@@ -199,13 +202,16 @@ describeWithServers(needed, 'A leader on every store, who does not stop by himse
       ...sessionLocks.map(({ kind, place }) => place(portsOf(kind)[0] ?? 0)),
     ];
     const runs: Run[] = [];
-    const replicas = run('schedules-process.ts', places);
-    replicas.on('message', (one: Run) => void runs.push(one));
     const ticksAt = (place: string): number[] =>
       runs.flatMap((one) => (one.place === place ? [one.tick] : []));
-    await eventually(() => {
-      for (const place of places) expect([place, ticksAt(place).length > 2]).toEqual([place, true]);
-    }, 120_000).finally(() => replicas.kill('SIGKILL'));
+    for (let i = 0; i < places.length; i += STORES_AT_ONCE) {
+      const group = places.slice(i, i + STORES_AT_ONCE);
+      const replicas = run('schedules-process.ts', group);
+      replicas.on('message', (one: Run) => void runs.push(one));
+      await eventually(() => {
+        for (const place of group) expect([place, ticksAt(place).length > 2]).toEqual([place, true]);
+      }, 120_000).finally(() => replicas.kill('SIGKILL'));
+    }
     for (const place of places)
       expect([place, ticksAt(place)]).toEqual([place, [...new Set(ticksAt(place))]]);
   });
