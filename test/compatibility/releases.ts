@@ -16,6 +16,7 @@ export const COMMITS = {
   '0.7': 'b1f9b0bf',
   '0.8': '6475e2a3',
   '0.9': '761bbbe9',
+  '0.10': 'c31fd394',
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];
