@@ -32,13 +32,13 @@ export interface DistributedLockOptions {
    */
   readonly store?: StoreSource | undefined;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'0.8'` in a new application.
+   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'1.0'` in a new application.
    *
    * Each value names a fixed list of checks, and includes those of the lower values. docs/reference/strict.md lists the
    * checks. An explicit option, such as `readBeforeLock: 'warn'`, overrides the check of the same mistake. Default:
    * none, so that existing programs keep working.
    */
-  readonly strict?: '0.5' | '0.6' | '0.7' | '0.8' | false | undefined; // not `StrictVersion`, so that a compiler error lists the sets
+  readonly strict?: '0.5' | '0.6' | '0.7' | '0.8' | '1.0' | false | undefined; // not `StrictVersion`, so that a compiler error lists the sets
   /**
    * More lock stores by name, such as `{ jobs: 'redis://jobs:6379' }`. Select one with
    * `@Locked(key, { store: 'jobs' })`.

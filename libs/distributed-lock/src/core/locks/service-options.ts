@@ -19,7 +19,7 @@ export interface LockServiceOptions extends KeySpaceOptions {
   /** The stores by name. `default` is used when a call names none. */
   readonly stores: Readonly<Record<string, LockStore>>;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'0.8'` in a new application.
+   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'1.0'` in a new application.
    *
    * Each value names a fixed list of checks, and includes those of the lower values. docs/reference/strict.md lists the
    * checks. An explicit option, such as `readBeforeLock: 'warn'`, overrides the check of the same mistake. Default:

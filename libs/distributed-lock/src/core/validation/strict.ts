@@ -7,7 +7,7 @@ import { WarnOnce } from '../warnings/warn-once.js';
 import { raise, warningText, type Warning, type WarningCode } from '../warnings/index.js';
 
 /** A value of the option `strict`: the release that introduced a set of rules. */
-export type StrictVersion = '0.5' | '0.6' | '0.7' | '0.8';
+export type StrictVersion = '0.5' | '0.6' | '0.7' | '0.8' | '1.0';
 
 const RULES_OF_0_5: readonly WarningCode[] = [
   'BUSINESS_KEY_SHARED',
@@ -48,14 +48,22 @@ const RULES_OF_0_7: readonly WarningCode[] = [
   'TYPEORM_HOOK_MISSING',
 ];
 
+const RULES_OF_0_8: readonly WarningCode[] = [
+  ...RULES_OF_0_7,
+  'FINGERPRINT_INCOMPLETE',
+  'TRANSACTION_UNTRACKED',
+];
+
 /** The warning codes that each value of `strict` turns into errors. A released set never changes: add a new one. */
 export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>> = {
   '0.5': RULES_OF_0_5,
   '0.6': RULES_OF_0_6,
   '0.7': RULES_OF_0_7,
-  '0.8': [...RULES_OF_0_7, 'FINGERPRINT_INCOMPLETE', 'TRANSACTION_UNTRACKED'],
+  '0.8': RULES_OF_0_8,
+  '1.0': [...RULES_OF_0_8],
 };
-export const NEWEST_STRICT: StrictVersion = '0.8';
+export const NEWEST_STRICT: StrictVersion = '1.0';
+const OLDEST_FIRST = Object.keys(STRICT_SETS);
 
 /** Whether any set rejects this warning. Each set contains the earlier ones. */
 export function isStrictRule(code: WarningCode): boolean {
@@ -107,6 +115,15 @@ export class Strictness {
 
   has(rule: WarningCode): boolean {
     return this.version !== undefined && STRICT_SETS[this.version].includes(rule);
+  }
+
+  /**
+   * Whether the program has chosen this set or a later one. It selects a behaviour that has no warning code.
+   *
+   * @internal
+   */
+  isAtLeast(set: StrictVersion): boolean {
+    return this.version !== undefined && OLDEST_FIRST.indexOf(this.version) >= OLDEST_FIRST.indexOf(set);
   }
 
   /** Warns of mistakes in the setup. @throws {LockConfigInvalidError} a rule forbids one of them */

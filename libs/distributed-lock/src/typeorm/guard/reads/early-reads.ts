@@ -54,6 +54,7 @@ export const RULE_PARAMETERS: Readonly<Record<EarlyReadRule, RuleParameters>> = 
   '0.6': { comparesFirst: true, reads: 'every', anyColumn: 'all', partlyProtected: 'reject' },
   '0.7': { comparesFirst: true, reads: 'latest', anyColumn: 'none', partlyProtected: 'reject' },
   '0.8': { comparesFirst: true, reads: 'latest', anyColumn: 'none', partlyProtected: 'reject' },
+  '1.0': { comparesFirst: true, reads: 'latest', anyColumn: 'none', partlyProtected: 'reject' },
 };
 
 /** Extra facts about a write that the stale-read check needs, besides its values and criteria. */
