@@ -259,9 +259,8 @@ export class TickMarkers {
     const store = this.#store;
     const facts: Fact[] = [...this.#doneMarkers, 'succeeded', 'ended'];
     const keys = facts.map((fact) => this.#keyOf(fact));
-    const found = await withinTime<readonly unknown[] | undefined>(
-      this.locks.clock,
-      this.#timeoutMs,
+    const found = await this.#send<readonly unknown[] | undefined>(
+      'read',
       async () => store.areTaken?.(keys, this.#timeoutMs) ?? store.lookAtSlots?.(keys, this.#timeoutMs),
     );
     return this.#derive(
@@ -343,16 +342,9 @@ export class TickMarkers {
   }
 
   #has(fact: Fact): Promise<boolean> {
-    return withinTime(this.locks.clock, this.#timeoutMs, async () =>
+    return this.#send('read', async () =>
       Boolean(await this.#store.look?.(this.#keyOf(fact), this.#timeoutMs)),
-    ).catch((cause: unknown) => {
-      if (isLockError(cause)) throw cause;
-      const { name, store = DEFAULT_STORE } = this.tick;
-      throw new StoreUnavailableError(`Could not read the ticks of "${name}": ${String(cause)}`, {
-        store,
-        cause,
-      });
-    });
+    );
   }
 
   /** Returns false if the marker already existed. */
@@ -367,7 +359,7 @@ export class TickMarkers {
       ttlMs: this.#storable(lifetimeMs),
     }));
     const mark = this.#store.mark?.bind(this.#store);
-    if (mark) return withinTime(this.locks.clock, this.#timeoutMs, () => mark(markers, this.#timeoutMs));
+    if (mark) return this.#send('write', () => mark(markers, this.#timeoutMs));
     const areNew: boolean[] = [];
     for (const { key, ttlMs } of markers) areNew.push(await this.#acquireAndLeave(key, ttlMs));
     return areNew;
@@ -376,13 +368,25 @@ export class TickMarkers {
   #acquireAndLeave(key: string, ttlMs: number): Promise<boolean> {
     const store = this.#store;
     const owner = { key, ownerId: newOwnerId() };
-    return withinTime(this.locks.clock, this.#timeoutMs, async () => {
+    return this.#send('write', async () => {
       const { kind } = await store.tryAcquire({ ...owner, ttlMs }, this.#timeoutMs);
       // Release with `keepForMs`, so that the key stays taken but has no owner. Some stores hold a session lock for
       // each owner, and a marker needs no such lock.
       if (kind === 'granted' && store.keepsReleasedKeys)
         await store.release({ ...owner, keepForMs: ttlMs }, this.#timeoutMs);
       return kind === 'granted';
+    });
+  }
+
+  /** Every request for a marker goes through here, so that no error of a driver reaches the caller. */
+  #send<T>(verb: 'read' | 'write', command: () => Promise<T>): Promise<T> {
+    return withinTime(this.locks.clock, this.#timeoutMs, command).catch((cause: unknown) => {
+      if (isLockError(cause)) throw cause;
+      const { name, store = DEFAULT_STORE } = this.tick;
+      throw new StoreUnavailableError(`Could not ${verb} the ticks of "${name}": ${String(cause)}`, {
+        store,
+        cause,
+      });
     });
   }
 }

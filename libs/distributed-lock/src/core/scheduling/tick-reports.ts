@@ -1,5 +1,6 @@
 // Emits the events of ticks that were missed, interrupted or shared. `ScheduledJobs` logs them.
 
+import { hasCode, StoreUnavailableError } from '../errors/errors.js';
 import type { LockEventDetails } from '../events/events.js';
 import type { LockService } from '../locks/lock-service.js';
 import { DEFAULT_STORE } from '../options/options.js';
@@ -30,4 +31,14 @@ export function reportTick(
   details: LockEventDetails,
 ): void {
   locks.events.tell({ key: name, template: name, store, tenant }, () => details);
+}
+
+/** The error of a run whose success could not be stored. The job has run, so its outcome is never `not-started`. */
+export function successNotStored({ name, plannedAt, store = DEFAULT_STORE }: Tick, error: unknown): Error {
+  const cause = (hasCode(error, 'STORE_UNAVAILABLE') && (error as Error).cause) || error;
+  return new StoreUnavailableError(
+    `The run of "${name}" planned for ${plannedAt.toISOString()} has succeeded, but the store has not confirmed that: ` +
+      `${String(cause)}. If the tick is listed as unresolved, mark it as handled.`,
+    { store, cause, outcome: 'unknown' },
+  );
 }

@@ -11,7 +11,7 @@ import { warn } from '../warnings/channel.js';
 import { requireRepeatable } from './confirmation.js';
 import { trackBody, type BodyProgress } from './job-body.js';
 import { LATE_SHARE, TickMarkers } from './tick-markers.js';
-import { abandon, reportMissed, reportTick } from './tick-reports.js';
+import { abandon, reportMissed, reportTick, successNotStored } from './tick-reports.js';
 import { publicState } from './tick-state.js';
 import type { EndedRun, Tick } from './tick.js';
 
@@ -403,7 +403,7 @@ export class TickRun {
       ));
     await this.tick.log?.addRun(run);
     if (run.result === 'failed') throw run.error;
-    if (unmarked) throw unmarked.error;
+    if (unmarked) throw successNotStored(this.tick, unmarked.error);
   }
 
   async #markFailed(leases: readonly Lease[], records: TickRecords): Promise<unknown> {
