@@ -159,23 +159,21 @@ export const MISTAKES: readonly Mistake[] = [
     rule: 'a claim without a response is released',
     firstSeed: 6,
     file: 'core/acquisition/attempts.ts',
-    instead:
-      'this.releaseUnused(pending.claim, cause instanceof ResponseTimeoutError ? command : undefined);',
+    instead: 'this.releaseUnused(pending, cause instanceof ResponseTimeoutError ? command : undefined);',
     write: ';',
   },
   {
     rule: 'a claim that arrives after its release is released once more',
     file: 'core/acquisition/attempts.ts',
-    instead:
-      'this.releaseUnused(pending.claim, cause instanceof ResponseTimeoutError ? command : undefined);',
-    write: 'this.releaseUnused(pending.claim);',
+    instead: 'this.releaseUnused(pending, cause instanceof ResponseTimeoutError ? command : undefined);',
+    write: 'this.releaseUnused(pending);',
     among: { payments: 0, ttlMs: 60_000, calmAtMs: 40_000, faults: { 'request-late': 0.1 } },
   },
   {
     rule: 'a grant whose caller no longer waits is released',
     firstSeed: 18,
     file: 'core/acquisition/attempts.ts',
-    instead: "if (kind === 'granted') this.releaseUnused(pending.claim);",
+    instead: "if (kind === 'granted') this.releaseUnused(pending);",
     write: '',
     among: { payments: 0, keys: 3, ttlMs: 60_000, latencyMs: 40, workShare: 0.01, calmAtMs: 40_000 },
   },

@@ -22,8 +22,8 @@ export const PERMIT_MISTAKES = [
     ...ON_POSTGRES,
     name: 'a search without a response does not release its slot',
     file: 'core/acquisition/attempts.ts',
-    instead: 'this.releaseUnused(pending.claim, cause',
-    write: 'this.releaseUnused(claim, cause',
+    instead: 'this.releaseUnused(pending, cause',
+    write: 'this.releaseUnused({ ...pending, claim }, cause',
     test: 'the response to a grant is lost',
   },
 ];

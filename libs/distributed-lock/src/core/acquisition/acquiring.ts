@@ -6,7 +6,7 @@
 // 2. If other replicas want the key too, wait for this replica's turn in the store's wait queue (wait-queue.ts).
 // 3. Send an attempt with a new owner id, or inherit the attempt that an earlier caller has left in flight.
 // 4. If the attempt failed or timed out, release it in the background, because the store may have granted it
-//    (attempts.ts).
+//    (attempts.ts). If the key is busy, first rule out that such a grant of this process holds it (leftover-grants.ts).
 // 5. With a grant, create the `Hold`. From now on its lease is renewed (../renewal/lease-monitor.ts).
 // 6. Without one, pause until a release notification or the next poll, and go back to step 2. After `waitMs`, throw
 //    `LOCK_TIMEOUT` if the key was busy, or `STORE_UNAVAILABLE` if the last attempt failed (acquire-policy.ts).
@@ -58,7 +58,7 @@ import type { Fences } from './fence.js';
 import { LastAttempts } from './last-attempts.js';
 import { LocalKey, type AcquireCommand, type PendingAttempt } from './local-key.js';
 import { RESUMABLE } from './retained-locks.js';
-import { WaitQueues } from './wait-queue.js';
+import { WaitQueues, type QueuePlace } from './wait-queue.js';
 
 /**
  * The name of the {@link EventLoopPacer} queue for callers that have finished waiting for their local turn. The other
@@ -105,7 +105,18 @@ export class StoreLocks {
     const { activity } = this;
     const terminations = new Terminations(clock, store);
     const renewals = new Renewals(store, clock);
-    this.#dependencies = { store, events, fences, releases, activity, renewals, lifecycle, terminations };
+    const { leftovers } = this.#attempts;
+    this.#dependencies = {
+      store,
+      events,
+      fences,
+      releases,
+      leftovers,
+      activity,
+      renewals,
+      lifecycle,
+      terminations,
+    };
     lifecycle.afterGrace(() => this.#releaseAll());
     this.reporter = new Reporter(clock, store, shared, this.activity, this);
   }
@@ -162,9 +173,11 @@ export class StoreLocks {
       while (!hold) {
         throwIfAborted(request);
         policy.tries += 1;
-        const place = key.pending ? undefined : this.#queues.placeFor(policy);
-        const notDue = place?.isDue === false ? await place.checkTurn(policy) : undefined; // step 2
-        const outcome = notDue ?? (await this.#attempt(policy, key)); // steps 3 to 5
+        const outcome = await this.#attempt(
+          policy,
+          key,
+          key.pending ? undefined : this.#queues.placeFor(policy),
+        ); // steps 2 to 5
         if (outcome instanceof Hold) hold = outcome;
         else if (outcome !== 'retry') await this.#pauseAfter(outcome, policy, key, pauses); // step 6
       }
@@ -268,7 +281,7 @@ export class StoreLocks {
       // At shutdown, no later caller will use this acquire attempt that is still in flight. If the store grants it,
       // release the lock.
       this.#attempts.leaveToNext(pending, key);
-      if (pending.sentAt) this.#attempts.releaseUnused(pending.claim, pending.response);
+      if (pending.sentAt) this.#attempts.releaseUnused(pending, pending.response);
     }
     const held = this.holds;
     for (const hold of held) hold.lose('session-ended');
@@ -392,12 +405,13 @@ export class StoreLocks {
     this.#endWait(policy, key);
     return (key.lastAttempts ??= new LastAttempts(this.shared.clock, permits)).run(policy, async () => {
       const own = this.#keyForPermit(newOwnerId(), key.mode);
-      policy.tries += 1;
-      const outcome = await this.#attempt(policy, own);
+      let outcome: Hold | Busy | FailedAttempt | 'retry' = 'retry';
+      for (; outcome === 'retry' && !isAborted(policy.request); policy.tries += 1)
+        outcome = await this.#attempt(policy, own);
       if (outcome instanceof Hold) return outcome;
       own.pass();
       throwIfAborted(policy.request);
-      return outcome as Busy | FailedAttempt; // On a key of its own, only an aborted call gets 'retry'.
+      return outcome as Busy | FailedAttempt; // Only an aborted call leaves the loop with 'retry'.
     });
   }
 
@@ -405,21 +419,27 @@ export class StoreLocks {
    * Sends an acquire attempt to the store, or reuses the one that an earlier caller of the key has left in flight.
    * Returns `'retry'` if the response says nothing about the key's present state. The caller then tries again without a
    * pause.
+   *
+   * @param place no attempt is sent while it is another replica's turn in this wait queue
    */
-  async #attempt(policy: AcquirePolicy, key: LocalKey): Promise<Hold | Busy | FailedAttempt | 'retry'> {
+  async #attempt(
+    policy: AcquirePolicy,
+    key: LocalKey,
+    place?: QueuePlace,
+  ): Promise<Hold | Busy | FailedAttempt | 'retry'> {
     const { request } = policy;
+    const version = this.#attempts.leftovers.versionOf(request.qualifiedKey);
+    const notDue = place?.isDue === false ? await place.checkTurn(policy) : undefined;
+    if (notDue) return this.#attempts.leftovers.check(notDue, version, policy);
     throwIfAborted(request);
     const isInherited = key.pending !== undefined;
-    const mayMeetOwnGrant = this.#attempts.discarded.has(key.name);
     const pending = key.pending ?? this.#attempts.start(request, policy, key);
     const response = await this.#attempts.responseTo(pending, isInherited, policy, key);
     if (!pending.isUnwanted) key.pending = undefined;
     if (response.kind === 'granted') return this.#accept(pending, response, policy, key) ?? 'retry';
     // This attempt was inherited from an earlier caller, so its response may be outdated. Send a new attempt at once.
     if (isInherited && !pending.isUnwanted) return 'retry';
-    if (mayMeetOwnGrant && response.kind === 'busy')
-      return (await this.#attempts.discarded.released(policy)) ?? 'retry';
-    return response;
+    return response.kind === 'busy' ? this.#attempts.leftovers.check(response, version, policy) : response;
   }
 
   /** Pauses before the next attempt. Throws if the call must not make another one. */
@@ -460,9 +480,8 @@ export class StoreLocks {
     const isUsable = claim.ttlMs === request.timing.ttlMs && !isStale && !isAborted(request);
     if (isUsable && !this.#queues.isOutOfTurn(grant, policy))
       return this.#newHold(request, pending, grant, policy, key);
-    this.#attempts.releaseUnused(claim);
+    this.#attempts.releaseUnused(pending);
     if (isUsable) this.#queues.stay(policy);
-    else if (isAhead) this.#attempts.discarded.add(claim.key);
     return undefined;
   }
 

@@ -10,9 +10,10 @@ import { ResponseTimeoutError, withinTime } from '../runtime/wait.js';
 import { hasSlots } from '../store/permit-slots.js';
 import type { Busy, Grant, LockClaim, LockStore } from '../store/store.js';
 import { requireAcquireResponse } from '../store/store-responses.js';
+import { wasUnsent } from '../store/unsent.js';
 import type { AcquirePolicy, FailedAttempt, LockRequest } from './acquire-policy.js';
-import { DiscardedAttempts } from './discarded-attempts.js';
 import type { Fences } from './fence.js';
+import { LeftoverGrants } from './leftover-grants.js';
 import type { AcquireCommand, LocalKey, PendingAttempt } from './local-key.js';
 import { SEARCH_COMMANDS, SlotSearches } from './slot-search.js';
 
@@ -20,7 +21,7 @@ import { SEARCH_COMMANDS, SlotSearches } from './slot-search.js';
 const NEVER = new Promise<never>(() => undefined);
 
 export class Attempts {
-  readonly discarded: DiscardedAttempts;
+  readonly leftovers: LeftoverGrants;
   readonly #searches: SlotSearches | undefined;
 
   constructor(
@@ -34,7 +35,7 @@ export class Attempts {
     },
     private readonly dropIfIdle: (key: LocalKey) => void,
   ) {
-    this.discarded = new DiscardedAttempts(shared.clock, store, shared.releases);
+    this.leftovers = new LeftoverGrants(shared.clock, store, shared.releases);
     if (hasSlots(store)) this.#searches = new SlotSearches(store);
   }
 
@@ -55,6 +56,7 @@ export class Attempts {
     const claim: LockClaim = { key: qualifiedKey, ownerId, ttlMs: timing.ttlMs, permits: mode.permits };
     if (mode.isFenced) this.shared.fences.beforeClaim(request, claim);
     const pending: PendingAttempt = {
+      qualifiedKey,
       claim,
       sentAt: undefined,
       response: NEVER,
@@ -111,19 +113,14 @@ export class Attempts {
     void pending.response.then(({ kind }) => {
       if (!pending.isUnwanted || key.pending !== pending) return;
       key.pending = undefined;
-      if (kind === 'granted') this.releaseUnused(pending.claim);
+      if (kind === 'granted') this.releaseUnused(pending);
       this.dropIfIdle(key);
     });
   }
 
-  /**
-   * @param underWay the claim's command, if it is still in flight and may yet take the key. The release is repeated
-   * when it settles.
-   */
-  releaseUnused({ key, ownerId, ttlMs, permits }: LockClaim, underWay?: Promise<unknown>): void {
-    this.shared.releases.sendInBackground(this.store, { key, ownerId, keepForMs: 0, permits }, ttlMs, {
-      underWay,
-    });
+  /** @param underWay as for {@link LeftoverGrants.release} */
+  releaseUnused({ qualifiedKey, claim, hasResponse }: PendingAttempt, underWay?: Promise<unknown>): void {
+    this.leftovers.release(qualifiedKey, claim, !hasResponse, underWay);
   }
 
   /**
@@ -154,9 +151,8 @@ export class Attempts {
     };
     const recover = (cause: unknown): FailedAttempt => {
       pending.hasFailed = true;
-      if (pending.sentAt)
-        this.releaseUnused(pending.claim, cause instanceof ResponseTimeoutError ? command : undefined);
-      if (through) this.discarded.add(claim.key);
+      if (pending.sentAt && !wasUnsent(cause))
+        this.releaseUnused(pending, cause instanceof ResponseTimeoutError ? command : undefined);
       return { kind: 'failed', cause };
     };
     if (through)

@@ -20,6 +20,7 @@ const LOOKUP_TIMEOUT_MS = 250;
  * one inherits the response.
  */
 export interface PendingAttempt {
+  readonly qualifiedKey: string;
   /** A search for a permit replaces it with its claim on a slot. */
   claim: LockClaim;
   /** Undefined while the claim is queued behind the store's concurrency limit. */
@@ -97,9 +98,10 @@ export class LocalKey implements LocalTurn {
    * @param attemptTimeoutMs how long that caller would have waited for a response
    */
   responseWithoutSending(clock: Clock, attemptTimeoutMs: number): Busy | FailedAttempt | undefined {
-    if (this.hold) return this.#heldHere;
-    const sentAt = this.pending?.sentAt;
-    const inFlightMs = sentAt ? clock.monotonicMs() - sentAt.monotonicMs : 0;
+    // A holder whose release is in flight no longer makes the key busy.
+    const sentAtMs = this.hold ? this.hold.releasedAtMs : this.pending?.sentAt?.monotonicMs;
+    if (this.hold && sentAtMs === undefined) return this.#heldHere;
+    const inFlightMs = sentAtMs === undefined ? 0 : clock.monotonicMs() - sentAtMs;
     if (inFlightMs >= attemptTimeoutMs)
       return { kind: 'failed', cause: new ResponseTimeoutError(inFlightMs) };
     // An exclusive lock that was released since then is due to the first waiter. A semaphore may have more to give.

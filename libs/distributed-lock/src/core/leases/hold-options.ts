@@ -10,7 +10,7 @@ import type { LockMode } from '../options/lock-mode.js';
 import type { LockTiming } from '../options/options.js';
 import type { Instant } from '../runtime/clock.js';
 import type { LockEventHub, LockSubject } from '../events/events.js';
-import type { LockClaim, LockStore } from '../store/store.js';
+import type { LockClaim, LockStore, ReleaseRequest } from '../store/store.js';
 import type { Terminations } from './termination.js';
 
 /** What the caller has requested. */
@@ -36,6 +36,7 @@ export interface HoldDependencies {
   readonly store: LockStore;
   readonly renewals: Renewals;
   readonly releases: Releases;
+  readonly leftovers: { noteFailedRelease(qualifiedKey: string, release: ReleaseRequest): void };
   readonly events: LockEventHub;
   readonly lifecycle: Lifecycle;
   readonly fences: { readonly ambient: AmbientTransactions };

@@ -19,7 +19,7 @@ import {
   type LossReason,
 } from '../errors/errors.js';
 import type { LockEventDetails, LockSubject } from '../events/events.js';
-import type { LockClaim, LockStore, ReleaseAnswer } from '../store/store.js';
+import type { LockClaim, LockStore, ReleaseAnswer, ReleaseRequest } from '../store/store.js';
 import type {
   HoldDependencies,
   HoldGrant,
@@ -87,6 +87,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
    * it to store an idempotent result and release the lock in one command.
    */
   releaseCommand: LockStore['release'] | undefined = undefined;
+  /** @internal The monotonic time at which the release was sent. */
+  releasedAtMs: number | undefined = undefined;
   /**
    * The value of the {@link execution} getter. For a lock that is not nested in another call, it is created on first
    * use, to save memory while the lock is held.
@@ -342,12 +344,14 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     this.dependencies.terminations.forget(this);
     this.#monitor.release();
     const keepForMs = this.#minHoldMs && Math.max(0, Math.ceil(this.#minHoldMs - this.heldMs));
+    const release = { key: this.#claimedKey, ownerId, keepForMs, permits: this.#claimedPermits };
+    this.releasedAtMs = this.clock.monotonicMs();
     return this.dependencies.releases.send<ReleaseResult | Error>(
       this.lockStore,
-      { key: this.#claimedKey, ownerId, keepForMs, permits: this.#claimedPermits },
+      release,
       longestTtlMs,
       (response) => this.#onReleaseResponse(response, state),
-      (cause) => this.#onReleaseFailure(cause, state),
+      (cause) => this.#onReleaseFailure(cause, state, release),
       state.kind === 'acquired' || state.kind === 'renewing' ? this.releaseCommand : undefined,
     );
   }
@@ -368,7 +372,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     return 'already-gone';
   }
 
-  #onReleaseFailure(cause: unknown, state: LeaseState): Error {
+  #onReleaseFailure(cause: unknown, state: LeaseState, release: ReleaseRequest): Error {
+    this.dependencies.leftovers.noteFailedRelease(this.qualifiedKey, release);
     this.#releaseSettled = true;
     this.#passTurn();
     // Treat the lease as lost. The machine may have slept past the lease's deadline, and without the store's response

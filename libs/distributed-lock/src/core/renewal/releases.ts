@@ -95,7 +95,7 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
     { forMs = ttlMs, onResponse, underWay }: ReleaseAttemptOptions<Response> = {},
   ): void {
     if (this.#giveUp.signal.aborted) return;
-    const again = (): void => this.sendInBackground(store, request, ttlMs, { forMs });
+    const again = (): void => this.sendInBackground(store, request, ttlMs, { forMs, onResponse });
     underWay?.then(again, again);
     const keys = this.#queues.get(store) ?? new Map<string, KeyQueue<Request, Response>>();
     this.#queues.set(store, keys);

@@ -1,10 +1,15 @@
 // Undoes claims that reach the store after their first undo. `RecordLeases` registers each claim whose undo found
 // nothing.
 
-import { commandTimeoutMs, Wait, wasUnsent, withinTime, type Clock } from '../../core/index.js';
+import {
+  commandTimeoutMs,
+  LATEST_ARRIVAL_MS,
+  Wait,
+  wasUnsent,
+  withinTime,
+  type Clock,
+} from '../../core/index.js';
 
-/** The longest interval between two TCP retransmissions on Linux. */
-const LATEST_ARRIVAL_MS = 120_000;
 const MIN_INTERVAL_MS = 250;
 /** Bounds memory during an outage. */
 const MAX_CLAIMS = 10_000;

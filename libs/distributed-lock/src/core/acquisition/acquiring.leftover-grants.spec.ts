@@ -1,0 +1,166 @@
+import { runInNewContext } from 'node:vm';
+import { gate, lockBench, outcomeOf, settled, type LockBench } from '../../../test/lock-bench.js';
+import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
+import { markUnsent } from '../store/unsent.js';
+
+const KEY = 'invoice:1';
+const SKIP = { onBusy: 'skip', ttlMs: 3_000 } as const;
+
+function skipping({ locks }: LockBench): Promise<unknown> {
+  return outcomeOf(locks.withLock(KEY, SKIP, () => 'ran'));
+}
+
+function recover({ store }: LockBench): void {
+  store.onAcquire = (_, forward) => forward();
+  store.onRelease = (_, forward) => forward();
+}
+
+/** Lets a call fail. Its request is still on its way, and reaches the store when the returned function is called. */
+async function abandonAttempt(bench: LockBench): Promise<() => Promise<unknown>> {
+  let deliver!: () => Promise<unknown>;
+  bench.store.onAcquire = (_, forward) => {
+    deliver = forward;
+    return connectionRefused();
+  };
+  expect(await skipping(bench)).toMatchObject({ code: 'STORE_UNAVAILABLE' });
+  await settled();
+  return deliver;
+}
+
+describe('a skipping call runs although its own process has left a lock behind', () => {
+  it('by an attempt whose release has not been confirmed', async () => {
+    const bench = lockBench();
+    bench.store.onRelease = connectionRefused;
+    const deliver = await abandonAttempt(bench);
+    await deliver();
+    recover(bench);
+    expect(await skipping(bench)).toBe('ran');
+  });
+
+  it('by an attempt that arrived after its release', async () => {
+    const bench = lockBench();
+    const deliver = await abandonAttempt(bench);
+    expect(bench.store.releases).toHaveLength(1);
+    await deliver();
+    recover(bench);
+    expect(await skipping(bench)).toBe('ran');
+  });
+
+  it('by an attempt that arrived after a stall of many TTLs', async () => {
+    const bench = lockBench();
+    bench.store.onRelease = noResponse;
+    const deliver = await abandonAttempt(bench);
+    await bench.clock.advance(600_000);
+    await deliver();
+    recover(bench);
+    expect(await skipping(bench)).toBe('ran');
+  });
+
+  it('by a second attempt that arrives when the first one has been released', async () => {
+    const bench = lockBench();
+    const deliveries = [await abandonAttempt(bench), await abandonAttempt(bench)];
+    recover(bench);
+    bench.store.onAcquire = async (_, forward) => {
+      await deliveries.pop()?.();
+      return forward();
+    };
+    expect(await skipping(bench)).toBe('ran');
+  });
+
+  it('by a release that has failed, and awaits its retry', async () => {
+    const bench = lockBench();
+    bench.store.onRelease = connectionRefused;
+    expect(await skipping(bench)).toBe('ran');
+    await bench.clock.advance(1_000);
+    recover(bench);
+    expect(await skipping(bench)).toBe('ran');
+  });
+
+  it('by a release that is still in flight', async () => {
+    const bench = lockBench();
+    bench.store.onRelease = (_, forward) => after(bench.clock, 500, forward);
+    const first = skipping(bench);
+    await bench.clock.advance(100);
+    const second = skipping(bench);
+    await bench.clock.advance(1_000);
+    expect(await Promise.all([first, second])).toEqual(['ran', 'ran']);
+  });
+
+  it('by the grant of an aborted call, whose release is slow', async () => {
+    const bench = lockBench();
+    const { clock, store, locks } = bench;
+    const response = gate();
+    const aborter = new AbortController();
+    store.onAcquire = (_, forward) => response.passed.then(forward);
+    store.onRelease = (_, forward) => after(clock, 500, forward);
+    const aborted = outcomeOf(locks.acquire(KEY, { signal: aborter.signal }));
+    await settled();
+    aborter.abort('gone');
+    expect(await aborted).toBe('gone');
+    response.open();
+    await settled();
+    const call = skipping(bench);
+    await clock.advance(1_000);
+    expect(await call).toBe('ran');
+  });
+});
+
+describe('a busy key after an outage', () => {
+  it('is skipped if another owner holds it, and stays with that owner', async () => {
+    const bench = lockBench();
+    await abandonAttempt(bench);
+    recover(bench);
+    await bench.store.giveToAnother(KEY);
+    expect(await skipping(bench)).toBeUndefined();
+    expect(await bench.store.taken(KEY)).toBe(true);
+  });
+
+  it('counts as an unavailable store while the own release fails', async () => {
+    const bench = lockBench();
+    bench.store.onRelease = connectionRefused;
+    await skipping(bench);
+    const call = skipping(bench);
+    await bench.clock.advance(1_500);
+    expect(await call).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started' });
+  });
+
+  it('costs no further release once no request can be on its way', async () => {
+    const bench = lockBench();
+    await abandonAttempt(bench);
+    recover(bench);
+    await bench.store.giveToAnother(KEY);
+    await skipping(bench);
+    await bench.clock.advance(120_000);
+    await skipping(bench);
+    const { acquires, releases } = bench.store;
+    const before = [acquires.length + 1, releases.length];
+    await skipping(bench);
+    expect([acquires.length, releases.length]).toEqual(before);
+  });
+
+  it('costs a bounded number of releases, however many calls have failed', async () => {
+    const bench = lockBench();
+    for (let i = 0; i < 100; i += 1) await abandonAttempt(bench);
+    recover(bench);
+    await bench.store.giveToAnother(KEY);
+    bench.store.releases.length = 0;
+    expect(await skipping(bench)).toBeUndefined();
+    expect(new Set(bench.store.releases.map(({ ownerId }) => ownerId)).size).toBe(32);
+  });
+});
+
+describe('a failed attempt', () => {
+  it('is not released if it never left the process', async () => {
+    const bench = lockBench();
+    bench.store.onAcquire = () => Promise.reject(markUnsent(new Error('not connected')));
+    expect(await skipping(bench)).toMatchObject({ code: 'STORE_UNAVAILABLE' });
+    await settled();
+    expect(bench.store.releases).toEqual([]);
+  });
+
+  it('has its error quoted if that comes from another VM context, as under Jest', async () => {
+    const bench = lockBench();
+    bench.store.onAcquire = () => Promise.reject(runInNewContext('new Error("ECONNREFUSED")') as Error);
+    expect(await skipping(bench)).toHaveProperty('message', expect.stringContaining('failed: ECONNREFUSED'));
+  });
+});
