@@ -5,5 +5,7 @@ jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 describeWithTypeOrm03(
   '../guarantees/fences/fence.both',
   '../guarantees/guarded-writes/guarded-writes.both',
+  '../guarantees/guarded-writes/bulk-writes.both',
+  '../guarantees/guarded-writes/inserted-rows.both',
   'module.both',
 );

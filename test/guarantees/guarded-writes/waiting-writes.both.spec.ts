@@ -4,6 +4,7 @@ import type { EntityManager, QueryRunner } from 'typeorm';
 import { type Lease, type LockOptions } from 'nestjs-distributed-lock';
 import { readAndFence } from 'nestjs-distributed-lock/typeorm';
 
+import { SlowStatements } from '../../../libs/distributed-lock/src/sql/fence/slow-statements.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
@@ -148,6 +149,38 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
     await report.commitTransaction();
 
     expect(await written).toMatchObject({ affected: 1 });
+  });
+
+  describe('among many writes that were sent at once', () => {
+    const many: Write = (m, row) =>
+      m.transaction((inner) => Promise.all(Array.from({ length: 30 }, () => update(inner, row))));
+
+    it('is the only one that is checked while it waits', async () => {
+      const watch = jest.spyOn(SlowStatements.prototype, 'watch');
+      opened.atEnd(async () => watch.mockRestore());
+      const { call } = await begin(async (m, row) => {
+        watch.mockClear();
+        return many(m, row);
+      }, LONG);
+      await until('the write waits', () => isWaiting(id));
+
+      // PostgreSQL also looks for a stale owner that blocks the statement.
+      expect(watch).toHaveBeenCalledTimes(dialect === 'postgres' ? 2 : 1);
+      await report.commitTransaction();
+      expect(await call).toHaveLength(30);
+    });
+
+    it('is cancelled although it was not the first', async () => {
+      const behindOthers: Write = (m, row) =>
+        m.transaction((inner) =>
+          Promise.all(
+            [-1, -2, 0].map((paid) => inner.update(Bill, { id: paid < 0 ? 'none' : row }, { paid })),
+          ),
+        );
+      const { written } = await begin(behindOthers, SHORT);
+
+      expect(await written).toMatchObject(LOST);
+    });
   });
 
   describe('on a query runner that it shares', () => {

@@ -14,7 +14,14 @@
 // - writes/single-saves.ts omits BEGIN and COMMIT from a `save()` that sends only one UPDATE.
 // - transactions/transactions.ts tracks which transaction a write goes into, and rejects it in the wrong one.
 
-import type { DataSource, EntityManager, EntityMetadata, QueryRunner } from 'typeorm';
+import type {
+  DataSource,
+  EntityManager,
+  EntityMetadata,
+  InsertEvent,
+  ObjectLiteral,
+  QueryRunner,
+} from 'typeorm';
 
 import {
   type OptionRules,
@@ -74,6 +81,7 @@ import { IdleLimits } from './transactions/idle-transactions.js';
 import { Transactions } from './transactions/transactions.js';
 import { BuilderGuards } from './writes/builder-guards.js';
 import { EntityManagers } from './writes/entity-managers.js';
+import { entitySubscriber } from './writes/entity-subscriber.js';
 import type { GuardDependencies } from './writes/guard-dependencies.js';
 import { JunctionGuard } from './writes/junction-guard.js';
 import { FencedReads, RowStamps } from './writes/row-stamps.js';
@@ -442,13 +450,10 @@ function install(
   const singleSaves = new SingleSaves(shared, singleStatementSave, () => idleLimits.isDirect);
   const foreignSubscribers = new Set(dataSource.subscribers);
   if (policy.observing) tolerateFailedRaises(fence);
-  const { stamps, builders, check } = putGuardsIntoWrites(shared, singleSaves);
+  const { stamps, check } = putGuardsIntoWrites(shared, singleSaves);
   new EntityManagers(shared, sqlite?.turns ?? noTurns, singleSaves).intercept();
   exemptMigrations(dataSource, entities);
-  guardStatements(
-    shared,
-    new RunnerGuard(shared, { check, builders, idleLimits, staleSessions, prepared, sqlite }),
-  );
+  guardStatements(shared, new RunnerGuard(shared, { check, idleLimits, staleSessions, prepared, sqlite }));
   singleSaves.ignoreSubscribers(dataSource.subscribers.filter((one) => !foreignSubscribers.has(one)));
   bypassQueryCacheUnderLocks(dataSource);
   const reads = new FencedReads(shared, stamps);
@@ -483,7 +488,6 @@ function putGuardsIntoWrites(
   singleSaves: SingleSaves,
 ): {
   stamps: RowStamps;
-  builders: BuilderGuards;
   check: StatementCheck;
 } {
   const { dataSource, entities, entityOf } = shared;
@@ -493,8 +497,11 @@ function putGuardsIntoWrites(
   const writeGuards = entities.map((entity) => new WriteGuard(entity, shared, tokenValues, stamps, access));
   const junctions = new JunctionGuard(shared, stamps, access);
   const builders = new BuilderGuards(shared, access, tokenValues, junctions);
-  dataSource.subscribers.unshift(tokenChangeFilter(entityOf));
-  dataSource.subscribers.push(...writeGuards, junctions);
+  dataSource.subscribers.unshift({
+    ...tokenChangeFilter(entityOf),
+    afterInsert: (event: InsertEvent<ObjectLiteral>) => builders.afterInsert(event),
+  });
+  dataSource.subscribers.push(entitySubscriber(writeGuards), junctions);
   interceptBuilders(dataSource, {
     write: (builder, method) => builders.intercept(builder, method),
     read: (builder, query) => {
@@ -511,7 +518,7 @@ function putGuardsIntoWrites(
     },
     relation: (...change) => junctions.changeRelation(...change),
   });
-  return { stamps, builders, check: new StatementCheck(shared, builders, access.probes) };
+  return { stamps, check: new StatementCheck(shared, builders, access.probes) };
 }
 
 /** Makes `runners` intercept every statement of the DataSource. */

@@ -21,7 +21,7 @@
 
 import type { QueryRunner } from 'typeorm';
 
-import { FencedOutError, isLive } from '../../core/index.js';
+import { FencedOutError, isLive, type Lease } from '../../core/index.js';
 import {
   cut,
   type DriverQuery,
@@ -49,7 +49,6 @@ import { Rollbacks } from './transactions/rollbacks.js';
 import { TransactionOwners } from './transactions/transaction-owners.js';
 import type { Isolation } from './transactions/transactions.js';
 import { WaitingWrites } from './transactions/waiting-writes.js';
-import type { BuilderGuards } from './writes/builder-guards.js';
 import type { GuardDependencies } from './writes/guard-dependencies.js';
 import type { StatementCheck } from './writes/statement-check.js';
 
@@ -59,7 +58,6 @@ type Start = (isolation?: Isolation) => Promise<void>;
 
 interface RunnerGuardOptions {
   readonly check: StatementCheck;
-  readonly builders: BuilderGuards;
   readonly idleLimits: IdleLimits;
   readonly staleSessions: StaleSessions;
   /** Sends statements as prepared statements. Set only on PostgreSQL, if the application has enabled them. */
@@ -304,11 +302,9 @@ export class RunnerGuard {
       return send(this.#owners.beginning(transaction, idleLimits.beginning(sql), statement.leases));
     const leases = transaction?.owners ?? statement.leases;
     if ((transaction?.owners.size ?? statement.leases.length) === 0) return send(sql);
-    return staleSessions.unblock(
-      runner,
-      () => [...leases].filter(({ state }) => isLive(state)),
-      () => send(sql),
-    );
+    const response = send(sql);
+    const owners = (): readonly Lease[] => [...leases].filter(({ state }) => isLive(state));
+    return statement.watchInTurn(response, () => staleSessions.unblock(runner, owners, () => response));
   }
 
   #guardedWrite(statement: Statement): GuardedWrite | undefined {
@@ -423,14 +419,14 @@ export class RunnerGuard {
    */
   #explained(statement: Statement, error: unknown): unknown {
     const { expressions, violations, writeTokens } = this.shared;
-    const { check, builders } = this.options;
+    const { check } = this.options;
     if (isMissingTable(error)) return withResetAdvice(error);
-    const isRejectedDelete = builders.isRejection(error);
-    if (!isRejectedDelete && !isNotNullViolation(error) && !isLaxSession(error)) return error;
+    const hasGuardFailed = expressions.isRejection(error);
+    if (!hasGuardFailed && !isNotNullViolation(error) && !isLaxSession(error)) return error;
     const entity = check.guardedEntity(statement);
     if (!entity) return error;
     if (isLaxSession(error)) return violations.laxSession(entity, error);
-    if (!isRejectedDelete && !isAboutToken(entity, error)) return error;
+    if (!hasGuardFailed && !isAboutToken(entity, error)) return error;
     return expressions.markIn(statement.sql) === 'free'
       ? violations.keyWasLocked(entity, error)
       : violations.byDatabase(entity, writeTokens.carriedTo(entity), error);

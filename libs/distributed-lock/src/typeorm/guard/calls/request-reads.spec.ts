@@ -1,8 +1,15 @@
 import { AsyncResource } from 'node:async_hooks';
 
-import { LockService } from '../../../core/index.js';
+import { contextLeases, type Lease, LockService } from '../../../core/index.js';
 import { memoryStore } from '../../../stores/memory/index.js';
-import { readsOf, rememberRead, trackHttpRequests, trackQuery } from './request-reads.js';
+import {
+  readsOf,
+  rememberRead,
+  rereadOf,
+  type RowSnapshot,
+  trackHttpRequests,
+  trackQuery,
+} from './request-reads.js';
 
 const read = (...ids: string[]) =>
   trackQuery('Invoice', async () => {
@@ -21,6 +28,33 @@ describe('The memory for reads', () => {
     expect(readsOf('one row').all).toHaveLength(4);
     for (let i = 0; i < 100; i += 1) await read('polled');
     expect(readsOf('polled').all).toHaveLength(15);
+  });
+
+  it('keeps one reread for a whole multi-key lock, and finds the latest for each of its keys', async () => {
+    const locks = new LockService({ stores: { default: memoryStore() } });
+    const keys = Array.from({ length: 50 }, (_, i) => `account:${i}`);
+    let loadedAt = 0;
+    const readUnder = (atWork: readonly Lease[]): RowSnapshot => {
+      const reading = { at: 0, loadedAt: ++loadedAt, under: atWork, atWork, site: undefined };
+      const snapshot = { reading, values: [] };
+      rememberRead('account', snapshot);
+      return snapshot;
+    };
+    await locks.withLock(keys, () => {
+      const all = contextLeases();
+      const first = readUnder([]);
+      const set = jest.spyOn((first.rereads = new WeakMap()), 'set');
+      const latest = () => all.slice(0, 2).map((lease) => rereadOf(first, lease)?.reading.loadedAt);
+
+      readUnder(all);
+      expect(set).toHaveBeenCalledTimes(1);
+      expect(latest()).toEqual([2, 2]);
+      readUnder(all.slice(0, 1));
+      expect(latest()).toEqual([3, 2]);
+      readUnder(all);
+      expect(latest()).toEqual([4, 4]);
+    });
+    await locks.close();
   });
 
   it('is bounded for a job, and is dropped when the job ends', async () => {

@@ -4,7 +4,14 @@
 import { channel } from 'node:diagnostics_channel';
 import type { ServerResponse } from 'node:http';
 
-import { currentJob, currentRequest, type Lease, whenSettled } from '../../../core/index.js';
+import {
+  currentJob,
+  currentRequest,
+  type Lease,
+  leasesOn,
+  oncePerList,
+  whenSettled,
+} from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { CallSite } from '../../../transaction/index.js';
 import { ContextSlot } from '../hooks/context-slot.js';
@@ -48,8 +55,8 @@ export interface RowSnapshot {
   readonly rowId?: string | undefined;
   /** The JSON of each object among the values, taken at the read, because the application may edit the object later. */
   readonly texts?: readonly (string | undefined)[] | undefined;
-  /** Later reads of the same row: for each lock, the latest read that was made under it. */
-  rereads?: WeakMap<Lease, RowSnapshot>;
+  /** Later reads of the same row: for each lock, the latest read that was made under it. See {@link rereadOf}. */
+  rereads?: WeakMap<object, RowSnapshot>;
   /** True if the loaded entity object may contain related rows, through a to-many or inverse relation. */
   readonly hasRelatedRows?: boolean;
   /** True if the row comes from the stored result of an idempotent call, and not from a query. */
@@ -198,9 +205,32 @@ export function currentQuerySite(): CallSite | undefined {
 export function rememberRead(rowId: string, snapshot: RowSnapshot): void {
   const { reading } = snapshot;
   for (const earlier of reading.atWork.length > 0 ? readsOf(rowId).all : [])
-    for (const lease of reading.atWork) (earlier.rereads ??= new WeakMap()).set(lease, snapshot);
+    for (const lock of locksOf(reading.atWork)) (earlier.rereads ??= new WeakMap()).set(lock, snapshot);
   (requestLog() ?? contexts.getStore()?.queries.at(-1))?.add(rowId, snapshot);
   jobLog()?.add(rowId, snapshot);
+}
+
+/** The latest read of the same row that followed `read`, and was made under `lease`. */
+export function rereadOf({ rereads }: RowSnapshot, lease: Lease): RowSnapshot | undefined {
+  const own = rereads?.get(lease);
+  const shared = isOneOfSeveral(lease) ? rereads?.get(lease.hold.together as object) : undefined;
+  return shared && (!own || arrivalOf(shared) > arrivalOf(own)) ? shared : own;
+}
+
+/** A whole multi-key lock counts as one, or a reread would cost an entry for each of its keys in each row. */
+const locksOf = oncePerList((leases: readonly Lease[]): readonly object[] => {
+  if (!leases.some(isOneOfSeveral)) return leases;
+  const present = new Set(leases);
+  const whole = new Set(leases.map(({ hold }) => hold.together));
+  for (const together of whole)
+    if (!together?.leases.every((one) => present.has(one))) whole.delete(together);
+  const others = leases.filter((lease) => !whole.has(lease.hold.together) || !isOneOfSeveral(lease));
+  return [...(whole as Set<object>), ...others];
+});
+
+function isOneOfSeveral(lease: Lease): boolean {
+  const { together } = lease.hold;
+  return together !== undefined && leasesOn(together.leases, lease.key).includes(lease);
 }
 
 export function readsOf(rowId: string): RowReads {

@@ -19,12 +19,13 @@ export class WriteCall {
   readonly reported = new Set<string>();
   /** The multi-key locks whose fences an earlier guard of this call has checked. */
   readonly checkedLocks = new Set<object>();
-  /** For each row or set of criteria: the locks whose tokens its guard carries. */
+  /** For each row or set of criteria: the locks whose tokens its guard carries. See {@link addLocks}. */
   readonly locks: (readonly Lease[])[] = [];
   over = false;
   /** True when the call failed. */
   rolledBack = false;
   #checks: WriteCheck[] | undefined;
+  #soleLocks: Set<Lease> | undefined;
 
   /**
    * @param path the method, e.g. `save()`
@@ -46,6 +47,16 @@ export class WriteCall {
     } finally {
       this.over = true;
     }
+  }
+
+  /** Rows under the same lock count once, because each statement of a bulk write checks the whole list. */
+  addLocks(leases: readonly Lease[]): void {
+    const [lease] = leases;
+    if (lease && leases.length === 1 && this.locks.length > 0) {
+      if (this.#soleLocks?.has(lease)) return;
+      (this.#soleLocks ??= new Set()).add(lease);
+    }
+    this.locks.push(leases);
   }
 
   /** The check runs before the next write of this call to a fenced table, on its connection. */

@@ -34,6 +34,8 @@ export class Statement {
   leases: readonly Lease[] = [];
   #isUnfenced: boolean | undefined;
   #hasTurn = false;
+  /** Set once the statement is watched, or waits to be. */
+  #response: Promise<unknown> | undefined;
 
   constructor(
     readonly runner: QueryRunner,
@@ -78,6 +80,20 @@ export class Statement {
   /** Counts it among the unanswered statements of its connection, until {@link noteAnswered}. */
   noteSent(): void {
     this.connection.unanswered.push(this);
+  }
+
+  /**
+   * Calls `watch`, which repeats a check while `response` is slow. A bulk `save()` may send thousands of statements at once,
+   * and the session runs one at a time. So a statement behind one with the same locks and transaction waits for its turn.
+   */
+  watchInTurn<T>(response: Promise<T>, watch: () => Promise<T>): Promise<T> {
+    const { unanswered } = this.connection;
+    const ahead = unanswered.at(unanswered.at(-1) === this ? -2 : -1) as Statement | undefined;
+    this.#response ??= response;
+    const isAlike = ahead?.leases === this.leases && ahead.transaction === this.transaction;
+    return isAlike && ahead.#response
+      ? Promise.race([ahead.#response, response]).then(watch, watch)
+      : watch();
   }
 
   noteAnswered(): void {

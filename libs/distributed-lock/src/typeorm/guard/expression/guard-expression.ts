@@ -23,6 +23,8 @@
 // fence row (SQLite has only one writer anyway), so a new owner waits until a write that has passed is committed or
 // rolled back.
 //
+// In an INSERT of several rows, the first row makes the checks of all: see `#checkOfAll()`.
+//
 // A DELETE has no column to set: see writes/row-stamps.ts and writes/builder-guards.ts. A write whose lease is already
 // known to be lost fails before it is sent: see policy/write-tokens.ts.
 
@@ -86,6 +88,17 @@ interface UpdateOptions {
 /** Makes the `WHEN … THEN …` of a guard, each with a space before it. */
 type Cases = (values: ValueWriter) => string;
 
+/** What an inserted row needs: the token of its lock, or keys that have never been locked. */
+type InsertCheck = { readonly writeToken: WriteToken } | { readonly freeKeys: readonly string[] };
+
+interface Guard {
+  readonly mark: string;
+  readonly cases: Cases;
+  readonly insert: InsertCheck | undefined;
+}
+
+/** From 1,000 values on, MariaDB turns a list into a join, which may scan and share-lock the whole fence table. */
+const MOST_KEYS_IN_LIST = 500;
 /** A longer statement is not worth preparing. */
 const MOST_PREPARED_PARAMETERS = 1_000;
 /** The limits of the servers. mysql2 fills in parameters on the client. */
@@ -103,11 +116,13 @@ export class GuardExpressions {
   readonly #nonce = randomBytes(12).toString('hex');
   readonly #held = `/*lock_held_${this.#nonce}*/`;
   readonly #free = `/*lock_free_${this.#nonce}*/`;
+  /** It appears in the database error of {@link orFail}. */
+  readonly #rejection = `lock refused ${this.#nonce}`;
   /** An unfinished guard is this, its index, and the end of the comment. */
   readonly #unfinished = `NULL/*${this.#nonce}_`;
   readonly #literals: ValueWriter;
   /** The guards of the statement that TypeORM is building. */
-  #building: Cases[] | undefined;
+  #building: Guard[] | undefined;
 
   constructor(
     private readonly dialect: Dialect,
@@ -146,10 +161,8 @@ export class GuardExpressions {
           qualifier,
         );
       let cases = '';
-      for (const parts of newRows?.values ?? []) {
-        const spellings = parts.map((part) => [part]);
+      for (const spellings of newRows ? conditionsOf(newRows) : [])
         cases += ` WHEN ${this.#columnsAre(newRows?.columns ?? [], spellings, values, qualifier)} THEN ${column}`;
-      }
       cases += this.#unlessAllAreHeld(tokens, values);
       for (const one of tokens)
         cases += ` WHEN ${hasKey(one)} AND ${column} <= ${values.token(one.token)} AND ${this.#fenceIs(one, values)} THEN ${values.token(one.token)}`;
@@ -171,15 +184,14 @@ export class GuardExpressions {
       (values) =>
         this.#unlessAllAreHeld([writeToken], values) +
         ` WHEN ${this.#fenceIs(writeToken, values)} THEN ${values.token(writeToken.token)}`,
+      { writeToken },
     );
   }
 
   /** For a new row whose lock is not held. It passes only if none of these keys has a row in the fence. */
-  forFreeInsert(qualifiedKeys: readonly string[]): string {
-    return this.#guard(this.#free, (values) => {
-      const keys = qualifiedKeys.map((key) => values.text(storedKey(key))).join(', ');
-      return ` WHEN NOT EXISTS (SELECT 1 FROM ${this.fenceTable} WHERE ${this.#name('key')} IN (${keys})) THEN 0`;
-    });
+  forFreeInsert(freeKeys: readonly string[]): string {
+    const cases: Cases = (values) => ` WHEN NOT ${this.#hasFence(freeKeys, values)} THEN 0`;
+    return this.#guard(this.#free, cases, { freeKeys });
   }
 
   /**
@@ -187,6 +199,20 @@ export class GuardExpressions {
    */
   forGeneratedKey(): string {
     return `${this.#free} 0`;
+  }
+
+  /**
+   * As `guard`, but it raises an error instead of being NULL. It is for places where no NOT NULL constraint would reject that.
+   *
+   * @param column any column of the row. A constant expression may be evaluated before any row is read, and would always fail
+   */
+  orFail(guard: string, column = this.dialect === 'mysql' ? 'RAND()' : 'random()'): string {
+    return `COALESCE(${guard}, ${failingExpression(this.dialect, this.#rejection, column)})`;
+  }
+
+  /** True for the error of {@link orFail}. */
+  isRejection(error: unknown): boolean {
+    return error instanceof Error && error.message.includes(this.#rejection);
   }
 
   /** `held`: the statement has a guard with a token. `free`: it inserts rows without one. Null: it has no guard. */
@@ -205,7 +231,7 @@ export class GuardExpressions {
    */
   buildGuarded(build: () => string, parameters: Record<string, unknown>): string {
     const around = this.#building;
-    const guards: Cases[] = (this.#building = []);
+    const guards: Guard[] = (this.#building = []);
     try {
       const built = build();
       return guards.length === 0 ? built : this.#finish(built, guards, parameters);
@@ -214,13 +240,13 @@ export class GuardExpressions {
     }
   }
 
-  #guard(mark: string, cases: Cases): string {
+  #guard(mark: string, cases: Cases, insert?: InsertCheck): string {
     if (!this.#building) return `${mark} ${this.#case(cases(this.#literals))}`;
-    return `${mark}${this.#unfinished}${this.#building.push(cases) - 1}*/`;
+    return `${mark}${this.#unfinished}${this.#building.push({ mark, cases, insert }) - 1}*/`;
   }
 
   /** With parameters, no key appears in the SQL of logs and traces, and the text is the same under every lock. */
-  #finish(sql: string, guards: readonly Cases[], parameters: Record<string, unknown>): string {
+  #finish(sql: string, guards: readonly Guard[], parameters: Record<string, unknown>): string {
     // mysql2 may take a question mark in the application's own SQL for a placeholder.
     if (this.dialect === 'mysql' && sql.includes('?')) return this.#put(guards, this.#literals, sql);
     const given = Object.values(parameters);
@@ -236,16 +262,39 @@ export class GuardExpressions {
     return guarded;
   }
 
-  #put(guards: readonly Cases[], values: ValueWriter, sql: string, mark = ''): string {
+  #put(guards: readonly Guard[], values: ValueWriter, sql: string, preparedMark = ''): string {
+    const inserts = guards.length > 1 ? guards.flatMap(({ insert }) => insert ?? []) : [];
+    let isChecked = false;
     let finished = '';
     let rest = 0;
     for (let at; (at = sql.indexOf(this.#unfinished, rest)) >= 0;) {
       const end = sql.indexOf('*/', at + this.#unfinished.length);
-      const cases = guards[Number(sql.slice(at + this.#unfinished.length, end))] as Cases;
-      finished += sql.slice(rest, at) + mark + this.#case(cases(values));
+      const { mark, cases, insert } = guards[Number(sql.slice(at + this.#unfinished.length, end))] as Guard;
+      finished += sql.slice(rest, at - mark.length);
+      if (!insert || inserts.length < 2) finished += mark + preparedMark + this.#case(cases(values));
+      else {
+        const token = (): string => ('writeToken' in insert ? values.token(insert.writeToken.token) : '0');
+        finished += isChecked ? token() : this.#checkOfAll(inserts, values, token);
+        isChecked = true;
+      }
       rest = end + '*/'.length;
     }
     return finished + sql.slice(rest);
+  }
+
+  /**
+   * The guard of the first row of a bulk insert. It reads each fence once, because the cost of a subquery in each row
+   * grows with the square of the rows. It fails by itself, because a trigger may skip that row before NOT NULL is checked.
+   */
+  #checkOfAll(inserts: readonly InsertCheck[], values: ValueWriter, token: () => string): string {
+    const tokens = inserts.flatMap((one) => ('writeToken' in one ? one.writeToken : []));
+    const freeKeys = [...new Set(inserts.flatMap((one) => ('freeKeys' in one ? one.freeKeys : [])))];
+    let cases = this.#unlessHeld([...besideOf(tokens), ...tokens], values);
+    for (let at = 0; at < freeKeys.length; at += MOST_KEYS_IN_LIST)
+      cases += ` WHEN ${this.#hasFence(freeKeys.slice(at, at + MOST_KEYS_IN_LIST), values)} THEN NULL`;
+    return (
+      (tokens.length > 0 ? this.#held : this.#free) + this.orFail(this.#case(`${cases} ELSE ${token()}`))
+    );
   }
 
   /** @param spellings for each column, the texts that it may have */
@@ -272,11 +321,23 @@ export class GuardExpressions {
     return `(SELECT ${isToken}${isOwner} FROM ${this.fenceTable} WHERE ${isKey}${SHARE_LOCK[this.dialect]})`;
   }
 
-  /** One `WHEN` for each lock that was taken together with those of `tokens`. SQLite would reject a chain of 1,000 `AND`s. */
+  #hasFence(qualifiedKeys: readonly string[], values: ValueWriter): string {
+    const keys = qualifiedKeys.map((key) => values.text(storedKey(key))).join(', ');
+    const where = `WHERE ${this.#name('key')} IN (${keys})`;
+    // MySQL share-locks each row that it reads here. For EXISTS with a list, it may scan the fences of all other keys.
+    return this.dialect === 'mysql' && qualifiedKeys.length > 1
+      ? `(SELECT COUNT(${this.#name('token')}) > 0 FROM ${this.fenceTable} FORCE INDEX (PRIMARY) ${where})`
+      : `EXISTS (SELECT 1 FROM ${this.fenceTable} ${where})`;
+  }
+
+  /** Checks the locks that were taken together with those of `tokens`. */
   #unlessAllAreHeld(tokens: readonly WriteToken[], values: ValueWriter): string {
-    if (!tokens.some((one) => one.beside?.length)) return '';
-    const beside = [...new Set(tokens.map((one) => one.beside ?? []))].flat();
-    const each = new Map(beside.map((one) => [one.qualifiedKey, one]));
+    return tokens.some((one) => one.beside?.length) ? this.#unlessHeld(besideOf(tokens), values) : '';
+  }
+
+  /** One `WHEN` for each distinct token. SQLite would reject a chain of 1,000 `AND`s. */
+  #unlessHeld(tokens: readonly WriteToken[], values: ValueWriter): string {
+    const each = new Map(tokens.map((one) => [`${one.token} ${one.qualifiedKey}`, one]));
     return [...each.values()]
       .map((one) => ` WHEN ${this.#fenceIs(one, values)} IS NOT TRUE THEN NULL`)
       .join('');
@@ -296,6 +357,28 @@ const SHARE_LOCK: Readonly<Record<Dialect, string>> = {
   sqlite: '',
   mysql: ' LOCK IN SHARE MODE',
 };
+
+function besideOf(tokens: readonly WriteToken[]): readonly WriteToken[] {
+  return [...new Set(tokens.map((one) => one.beside ?? []))].flat();
+}
+
+/** For each condition, the texts of each column. Rows with a one-column key share one list, which the database can index. */
+function conditionsOf({ columns, values }: RowList): readonly (readonly string[])[][] {
+  const isOneList = values.length > 1 && columns.length === 1 && !columns.some(isBoolean);
+  return isOneList ? [[values.flat()]] : values.map((parts) => parts.map((part) => [part]));
+}
+
+/** An SQL number whose evaluation fails, with `message` in the error. */
+function failingExpression(dialect: Dialect, message: string, column: string): string {
+  switch (dialect) {
+    case 'postgres':
+      return `CAST('${message} ' || ${column} AS bigint)`;
+    case 'sqlite':
+      return `json_extract('{}', '${message} ' || ${column})`;
+    case 'mysql': // the error shows the expression that overflowed
+      return `18446744073709551615 + CHAR_LENGTH(CONCAT('${message} ', ${column}))`;
+  }
+}
 
 function isBoolean({ type }: GuardedColumn): boolean {
   return type === Boolean || type === 'boolean' || type === 'bool';

@@ -13,7 +13,7 @@ export interface StatementBuilder {
   readonly alias: string;
   readonly expressionMap: {
     readonly mainAlias?: { readonly hasMetadata: boolean; readonly metadata: EntityMetadata };
-    readonly onUpdate?: { readonly overwrite?: unknown };
+    readonly onUpdate?: { overwrite?: unknown };
     readonly onIgnore: boolean;
     readonly updateEntity: boolean;
     readonly callListeners: boolean;

@@ -105,10 +105,14 @@ export class Violations {
 
   /** Rejects or reports a write that changes a column of the lock key, which would move the row to another lock. */
   keyChange({ entity, path, key }: AttemptedWrite): void {
+    const relation = entity.keyColumns.find(({ relationMetadata }) => relationMetadata)?.relationMetadata;
+    const orphans = relation
+      ? ` To drop a row from its parent's list, set orphanedRowAction: 'delete' on ${entity.name}.${relation.propertyPath}.`
+      : '';
     this.unguarded(
       { entity, path, key },
       `It changes a column of the key '${entity.template.text}', which would move the row to another lock. ` +
-        'Lock both keys. Then load this row, insert a new one and remove this one, in one transaction.',
+        `Lock both keys. Then load this row, insert a new one and remove this one, in one transaction.${orphans}`,
     );
   }
 

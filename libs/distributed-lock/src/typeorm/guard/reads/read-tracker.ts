@@ -12,6 +12,7 @@ import {
   type Reading,
   readsOf,
   rememberRead,
+  rereadOf,
   type RowSnapshot,
   trackQuery,
 } from '../calls/request-reads.js';
@@ -128,9 +129,8 @@ export class ReadTracker {
     const { subscribers } = this.dataSource;
     if (subscribers.length === this.#subscriberCount) return;
     this.#subscriberCount = subscribers.length;
-    // Detect `afterLoad` subscribers of the application. The guard has one for each fenced entity, so any further ones
-    // are the application's.
-    const hasOthers = subscribers.filter((one) => 'afterLoad' in one).length > this.entities.length;
+    // The guard has one `afterLoad` subscriber, so any further ones are the application's.
+    const hasOthers = subscribers.filter((one) => 'afterLoad' in one).length > 1;
     for (const entity of this.entities)
       if (hasOthers || entity.metadata.afterLoadListeners.length > 0) ignoreLoadHooks(entity);
   }
@@ -317,7 +317,7 @@ export class ReadTracker {
     const reads = readsOf(id);
     if (reads.all.length === 0) return;
     const early = reads.all.filter(({ reading }) => !this.#isFresh(reading, leases)).reverse();
-    const later = early.flatMap((read) => leases.flatMap((lease) => read.rereads?.get(lease) ?? []));
+    const later = early.flatMap((read) => leases.flatMap((lease) => rereadOf(read, lease) ?? []));
     const fresh = [...later, ...reads.all].filter(({ reading }) => this.#isFresh(reading, leases));
     // If `values` is a loaded entity object, skip its own read, which requireFresh() checks when the object is saved.
     const own = readings.get(values);

@@ -352,7 +352,7 @@ export class Transactions {
             { key, store },
           ),
       );
-    if (leases.length === tokens.length) currentWriteCall()?.locks.push(leases);
+    if (leases.length === tokens.length) currentWriteCall()?.addLocks(leases);
     // Of several locks, only the database knows which one protects the row. But what was locked together is needed together.
     const transaction = this.of(runner);
     for (const needed of leases.map(neededWith)) {

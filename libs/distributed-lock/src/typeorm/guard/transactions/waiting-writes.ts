@@ -46,12 +46,14 @@ export class WaitingWrites {
   watch<T>(statement: Statement, locks: WriteLocks, response: Promise<T>): Promise<T> {
     const { runner, sql } = statement;
     if (!this.sessions.isDirect) return response;
-    return this.cancellation.watch(response, {
-      sql,
-      connection: () => runner.connect() as Promise<DirectConnection>,
-      reasonToCancel: () => lossOf(locks),
-      ifIsolated: (cancel) => (isIsolated(statement, locks) ? pauseDuring(statement, cancel()) : undefined),
-    });
+    return statement.watchInTurn(response, () =>
+      this.cancellation.watch(response, {
+        sql,
+        connection: () => runner.connect() as Promise<DirectConnection>,
+        reasonToCancel: () => lossOf(locks),
+        ifIsolated: (cancel) => (isIsolated(statement, locks) ? pauseDuring(statement, cancel()) : undefined),
+      }),
+    );
   }
 }
 

@@ -3,9 +3,9 @@
 
 import { randomBytes } from 'node:crypto';
 
-import type { DeleteResult, ObjectLiteral, QueryRunner } from 'typeorm';
+import type { DeleteResult, InsertEvent, ObjectLiteral, QueryRunner } from 'typeorm';
 
-import { asBinaryText, type Dialect } from '../../../sql/index.js';
+import { asBinaryText } from '../../../sql/index.js';
 import { MethodLayer } from '../../database/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall, isUnfenced, type Stamp } from '../calls/call-context.js';
@@ -27,8 +27,8 @@ type PartGuard = (build: Build, entity: FencedEntity, statement: WriteStatement)
 
 /** Only the database knows the rows of these statements, so the guard is added to the SQL while TypeORM builds it. */
 export class BuilderGuards {
-  /** Marks guarded upserts. It also appears in the database error when the guard of a DELETE rejects a row. */
-  readonly #nonce = `lock refused ${randomBytes(12).toString('hex')}`;
+  /** Marks guarded upserts. */
+  readonly #nonce = `lock_conflict_${randomBytes(12).toString('hex')}`;
   readonly #layers: Readonly<Record<WriteMethod, MethodLayer<StatementBuilder>>> = {
     update: this.#layer('update', 'createUpdateExpression', this.#guardUpdate),
     delete: this.#layer('delete', 'createWhereExpression', this.#guardDelete),
@@ -57,9 +57,11 @@ export class BuilderGuards {
     return sql.includes(`/*${this.#nonce}*/`);
   }
 
-  /** True when the database rejected a DELETE or an INSERT IGNORE because of its guard. */
-  isRejection(error: unknown): boolean {
-    return error instanceof Error && error.message.includes(this.#nonce);
+  /** The application's `afterInsert` subscribers run before `insert()` returns, and may update its rows. Call this before them. */
+  afterInsert({ entity: row }: InsertEvent<ObjectLiteral>): void {
+    const statement = currentStatement();
+    const entity = statement?.sql !== undefined && this.#entityOf(statement.builder);
+    if (entity && row === rowsOf(statement.builder)[0]) this.#noteNewRows(entity, statement);
   }
 
   #layer(method: WriteMethod, part: BuiltPart, guard: PartGuard): MethodLayer<StatementBuilder> {
@@ -146,13 +148,16 @@ export class BuilderGuards {
     execute: () => Promise<unknown>,
   ): Promise<unknown> {
     const result = await execute(); // merges generated ids into the values
-    const { builder, runner } = statement;
+    if (!statement.builder.expressionMap.callListeners) this.#noteNewRows(entity, statement);
+    return result;
+  }
+
+  #noteNewRows(entity: FencedEntity, { builder, runner }: WriteStatement): void {
     const { onUpdate, onIgnore, updateEntity } = builder.expressionMap;
     const hasTrueIds = updateEntity || !entity.metadata.primaryColumns.some(({ isGenerated }) => isGenerated);
     if (runner && hasTrueIds && !onUpdate && !onIgnore && this.shared.transactions.of(runner))
       for (const row of rowsOf(builder))
         this.access.newRows.add(runner, entity, row, this.access.keyOf(entity, row));
-    return result;
   }
 
   #guardUpdate(build: Build, entity: FencedEntity, statement: WriteStatement): string {
@@ -185,8 +190,7 @@ export class BuilderGuards {
     const token = this.#unlessStamped(entity, statement, 'DELETE');
     if (token === null) return where;
     const column = this.#name(entity.tokenColumn);
-    const failure = failingExpression(this.shared.dialect, this.#nonce, column);
-    const guard = `COALESCE(${token}, ${failure}) >= 0`;
+    const guard = `${this.shared.expressions.orFail(token, column)} >= 0`;
     const criteria = where.replace(/^\s*WHERE\s/, '').trim();
     if (criteria === '') return ` WHERE ${guard}`;
     return ` WHERE (${criteria}) AND CASE WHEN (${criteria}) THEN ${guard} END`;
@@ -216,6 +220,9 @@ export class BuilderGuards {
     for (const row of rows) this.tokenValues.forget(row);
     if (isUnfenced()) return build();
     const { onIgnore, onUpdate } = statement.builder.expressionMap;
+    // The guard assigns the token column. PostgreSQL rejects a second assignment, and SQLite lets it replace the guard.
+    if (Array.isArray(onUpdate?.overwrite))
+      onUpdate.overwrite = onUpdate.overwrite.filter((name) => name !== entity.tokenColumn.databaseName);
     for (const row of rows) {
       const tokens = writeTokens.forRow(entity, this.access.keyOf(entity, row));
       transactions.checkWrite(statement.runner as QueryRunner, entity, tokens);
@@ -233,12 +240,8 @@ export class BuilderGuards {
 
   /** `ON CONFLICT DO NOTHING` still rejects NULL. MySQL's `INSERT IGNORE` would store 0 instead, but does not ignore an overflow. */
   #guardIgnoring(guard: string): string {
-    const { dialect } = this.shared;
-    const value =
-      dialect === 'mysql'
-        ? `COALESCE(${guard}, ${failingExpression(dialect, this.#nonce, 'RAND()')})`
-        : guard;
-    return `/*${this.#nonce}*/ ${value}`;
+    const { dialect, expressions } = this.shared;
+    return `/*${this.#nonce}*/ ${dialect === 'mysql' ? expressions.orFail(guard) : guard}`;
   }
 
   /**
@@ -327,21 +330,4 @@ function insertAfter(sql: string, at: number, words: string, inserted: string): 
 
 function namesOf(columns: unknown): readonly unknown[] {
   return Array.isArray(columns) ? columns : [];
-}
-
-/**
- * An SQL number whose evaluation fails, with `message` in the error.
- *
- * @param column any column of the row. A constant expression may be evaluated before any row is read, and would always
- * fail
- */
-function failingExpression(dialect: Dialect, message: string, column: string): string {
-  switch (dialect) {
-    case 'postgres':
-      return `CAST('${message} ' || ${column} AS bigint)`;
-    case 'sqlite':
-      return `json_extract('{}', '${message} ' || ${column})`;
-    case 'mysql': // the error shows the expression that overflowed
-      return `18446744073709551615 + CHAR_LENGTH(CONCAT('${message} ', ${column}))`;
-  }
 }
