@@ -238,8 +238,8 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'the guard lets an unlocked INSERT restore a deleted row',
     file: 'typeorm/guard/expression/guard-expression.ts',
-    instead: 'IN (${keys})) THEN 0',
-    write: 'IN (${keys})) OR 1 = 1 THEN 0',
+    instead: '(freeKeys, values)} THEN 0',
+    write: '(freeKeys, values)} OR 1 = 1 THEN 0',
     spec: 'test/guarantees/guarded-writes/guarded-writes.both.spec.ts',
     test: 'bring a removed row back',
     on: 'sqlite',
@@ -265,8 +265,8 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'the guard checks only one of several keys',
     file: 'typeorm/guard/expression/guard-expression.ts',
-    instead: "if (!tokens.some((one) => one.beside?.length)) return '';",
-    write: "return '';",
+    instead: 'return tokens.some((one) => one.beside?.length) ?',
+    write: 'return false ?',
     spec: 'test/guarantees/fences/several-keys.both.spec.ts',
     test: 'has a new owner',
     on: 'sqlite',
@@ -508,8 +508,8 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'INSERT IGNORE ignores its guard',
     file: 'typeorm/guard/writes/builder-guards.ts',
-    instead: 'return `/*${this.#nonce}*/ ${value}`',
-    write: 'return `/*${this.#nonce}*/ ${guard}`',
+    instead: "dialect === 'mysql' ? expressions.orFail(guard) : guard",
+    write: 'guard',
     spec: 'test/guarantees/adoption/ordinary-code.both.spec.ts',
     test: 'but never its guard',
     on: 'mariadb',
