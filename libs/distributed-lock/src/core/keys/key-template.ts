@@ -159,6 +159,8 @@ function textOf(value: unknown): string | null {
 
 /** The reverse of {@link renderKey}: the values in `key`, as text and in order. Null if the template cannot make this key. */
 export function matchKey(template: KeyTemplate, key: string): readonly string[] | null {
+  // Each lock is matched against the templates of all fenced entities, and most of them differ at once.
+  if (!key.startsWith(template.literals[0] ?? '')) return null;
   const matcher = matcherOf(template);
   if (matcher.lastKey !== key) {
     matcher.lastValues = valuesIn(key, matcher.pattern);

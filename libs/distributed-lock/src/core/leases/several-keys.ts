@@ -24,7 +24,7 @@ const KEYS_AT_ONCE = 128;
 export function requireKeyCount(count: number): void {
   if (count <= MAX_KEYS) return;
   throw new LockKeyInvalidError(
-    `A call can run under at most ${MAX_KEYS} keys, and this one has ${count}. The work did not start. Split it into batches.`,
+    `A call can run under at most ${MAX_KEYS} keys, and this one has more. The work did not start. Split it into batches.`,
   );
 }
 

@@ -2,14 +2,29 @@
 
 import type { LockRequest } from '../acquisition/acquire-policy.js';
 import { LockKeyInvalidError } from '../errors/errors.js';
+import type { KeyInput } from '../keys/keys.js';
+import { requireKeyCount } from '../leases/several-keys.js';
 
-/** One request for each distinct key, sorted. All callers acquire keys in the same order, so they cannot deadlock. */
-export function inLockOrder(requests: readonly LockRequest[]): readonly LockRequest[] {
-  if (requests.length === 0)
+/**
+ * One request for each distinct key, sorted. All callers acquire keys in the same order, so they cannot deadlock.
+ *
+ * @param isLimited true rejects the list as soon as it has too many distinct keys
+ */
+export function inLockOrder(
+  keys: readonly KeyInput[],
+  requestFor: (key: KeyInput) => LockRequest,
+  isLimited: boolean,
+): readonly LockRequest[] {
+  if (keys.length === 0)
     throw new LockKeyInvalidError(
       'The list of keys is empty. Nothing was locked, and the work did not run. If the list may be empty, check ' +
         'that in the caller, and skip the call.',
     );
-  const byKey = new Map(requests.map((request) => [request.qualifiedKey, request]));
+  const byKey = new Map<string, LockRequest>();
+  for (const key of keys) {
+    const request = requestFor(key);
+    byKey.set(request.qualifiedKey, request);
+    if (isLimited) requireKeyCount(byKey.size);
+  }
   return [...byKey.keys()].sort().map((key) => byKey.get(key) as LockRequest);
 }

@@ -27,7 +27,7 @@ import type { Hold, Lease } from '../leases/lease.js';
 import { requireLeaseOf } from '../leases/passed-leases.js';
 import { leaseFor, leaseForAll } from '../leases/resumed-lease.js';
 import { inLockOrder } from './lock-order.js';
-import { acquireInOrder, bindTogether, requireKeyCount, runUnderAll } from '../leases/several-keys.js';
+import { acquireInOrder, bindTogether, runUnderAll } from '../leases/several-keys.js';
 import { KeySpace } from '../keys/key-space.js';
 import { isList, labelledKey, type KeyInput, type KeysInput } from '../keys/keys.js';
 import { namedTenant } from '../keys/scope.js';
@@ -549,7 +549,6 @@ export class LockService {
     const holds: Hold[] = [];
     try {
       const requests = this.#requestsFor(keys, options, releasedBy);
-      if (releasedBy === 'library') requireKeyCount(requests.length);
       await acquireInOrder(
         requests,
         holds,
@@ -591,10 +590,11 @@ export class LockService {
 
   #requestsFor(
     keys: readonly KeyInput[],
-    options: LockOptions,
+    options: WithLockOptions,
     releasedBy: HoldOptions['releasedBy'],
   ): readonly LockRequest[] {
-    return inLockOrder(keys.map((key) => this.#requestFor(key, options, releasedBy)));
+    const isLimited = releasedBy === 'library' && options.lease === undefined;
+    return inLockOrder(keys, (key) => this.#requestFor(key, options, releasedBy), isLimited);
   }
 
   /** A reentrant call: runs `work` under the lock whose lease the caller has passed. */
