@@ -30,8 +30,14 @@ export class TransactionScope extends Transaction {
   #runningBodies = 0;
   #wake: (() => void) | undefined;
 
-  /** @param classify reads the text of a statement. Omitted for a database whose commands have no text */
-  constructor(private readonly classify?: (text: string) => ClassifiedSql) {
+  /**
+   * @param classify reads the text of a statement. Omitted for a database whose commands have no text
+   * @param lateAdvice ends the error of a statement that comes too late
+   */
+  constructor(
+    private readonly classify?: (text: string) => ClassifiedSql,
+    private readonly lateAdvice = '',
+  ) {
     super();
   }
 
@@ -136,7 +142,7 @@ export class TransactionScope extends Transaction {
     if (this.sessionError) return this.sessionError;
     return new OutsideTransactionError(
       `A statement was not sent, because its fenced transaction has ${this.failure ? 'failed' : 'ended'}. Await all work inside ` +
-        'transaction(), and do not keep its argument.',
+        `transaction(), and do not keep its argument.${this.lateAdvice}`,
       { cause: this.failure?.error },
     );
   }

@@ -36,6 +36,8 @@ export interface FencedSchemaOptions {
 
 interface Schema {
   readonly discriminatorMapping?: { readonly isRoot: boolean };
+  /** The instance of Mongoose. */
+  readonly base?: { readonly connections: readonly Connection[] };
   on(event: 'init', listener: (model: Model) => void): unknown;
   pathType(path: string): string;
   get(option: 'timestamps'): unknown;
@@ -45,6 +47,13 @@ interface Model extends ObservedModel {
   readonly modelName: string;
   readonly collection: Collection;
   readonly schema: Schema;
+  readonly discriminators?: Readonly<Record<string, Model>>;
+}
+
+interface Connection {
+  readonly models: Readonly<Record<string, Model>>;
+  /** The connections of `useDb()`. */
+  readonly otherDbs?: readonly Connection[];
 }
 
 type Declaration = Omit<CollectionRule, 'keyFields' | 'updatedAt'>;
@@ -60,8 +69,9 @@ const wrappedModels = new WeakSet<Model>();
  * A Mongoose plugin. A document then changes only in a transaction of `FencedMongoDatabase` under its lock. Any other
  * update or delete fails with `UNFENCED_WRITE`, and is not sent.
  *
- * Add it to the schema of a model, before that model is compiled. It has no effect on the schema of a subdocument, and
- * `schema.add()` does not copy it. It guards the whole collection on that connection, including its other models.
+ * Add it to the schema of a model, before or after that model is compiled. It has no effect on the schema of a subdocument,
+ * and `schema.add()`, `pick()` and `omit()` do not copy it. It guards the whole collection on that connection,
+ * including its other models.
  *
  * @example
  * import { Schema } from 'mongoose';
@@ -83,14 +93,16 @@ export function fencedBy(key: string | LockKey, options: FencedSchemaOptions = {
     if (Object.keys(fieldsOf(misplaced)).some((name) => name in RULES))
       throw invalid(`takes its options itself: ${USAGE}`);
     let hasBaseModel = false;
-    (schema as Schema).on('init', (model) => {
+    const guard = (model: Model): void => {
       hasBaseModel ||= model.schema.discriminatorMapping?.isRoot !== false;
       if (!hasBaseModel && !declarations.has(model.collection))
         throw invalid(
           `of the discriminator ${model.modelName} would guard the whole collection. Put it on the base schema`,
         );
       guardModel(model, { template, fields, inserts, observe });
-    });
+    };
+    onEachCompile(schema as Schema, guard);
+    compiledModelsOf(schema as Schema).forEach(guard);
   };
 }
 
@@ -109,11 +121,32 @@ export function unfenced<T>(reason: string, work: () => PromiseLike<T> | T): Pro
   return runUnfenced(reason, async () => await work()); // a query runs only when it is awaited
 }
 
+/** Calls `guard` with each model that is compiled from `schema` from now on. */
+function onEachCompile(schema: Schema, guard: (model: Model) => void): void {
+  schema.on('init', guard);
+  // Another instance of Mongoose compiles a copy of the schema, which does not pass its `init` event on as a clone does.
+  wrapMethod(schema, '_clone', (call) => {
+    const copy = call() as Schema;
+    onEachCompile(copy, guard);
+    return copy;
+  });
+}
+
+/** Another module may have compiled the schema before it got the plugin. */
+function compiledModelsOf(schema: Schema): readonly Model[] {
+  const connections = new Set(schema.base?.connections);
+  for (const { otherDbs = [] } of connections) for (const other of otherDbs) connections.add(other);
+  return [...connections]
+    .flatMap(({ models }) => Object.values(models))
+    .filter((model) => model.schema === schema);
+}
+
 function guardModel(model: Model, declaration: Declaration): void {
   guardCollection(model, declaration);
   if (wrappedModels.has(model)) return;
   wrappedModels.add(model);
   if (declaration.observe) captureSites(model);
+  for (const child of Object.values(model.discriminators ?? {})) guardModel(child, declaration);
   // The schema gets no `init` event for a discriminator, nor for the collection on another connection.
   wrapMethod(model, 'discriminator', (call) => {
     const child = call() as Model;

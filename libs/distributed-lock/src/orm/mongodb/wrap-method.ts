@@ -1,4 +1,4 @@
-// Wraps a method of one Mongoose model, for the plugin.
+// Wraps a method of one Mongoose model or schema, for the plugin.
 
 /** Does nothing if this version of Mongoose lacks the method. `call` runs the original with the caller's arguments. */
 export function wrapMethod(
