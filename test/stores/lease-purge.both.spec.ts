@@ -1,3 +1,5 @@
+import timers from 'node:timers/promises';
+
 import type { LockStore } from 'nestjs-distributed-lock';
 import { createLockTables, typeormStore } from 'nestjs-distributed-lock/typeorm';
 import type { DataSource } from 'typeorm';
@@ -8,11 +10,11 @@ import { describeOnEachDatabase, type TestDatabase } from '../support/databases.
 const DAY_MICROS = 86_400_000_000;
 const TIMEOUT_MS = 30_000;
 const TTL_MS = 60_000;
-const HOUR_MS = 3_600_000;
+const MINUTE_MS = 60_000;
 /** Each hundredth lock of a process checks whether a purge is due. */
 const LOCKS = 100;
 
-describeOnEachDatabase('Lease rows of keys that are no longer locked', (start) => {
+describeOnEachDatabase('Lease rows of keys that are no longer locked', (start, dialect) => {
   let database: TestDatabase;
   let users: DataSource;
   const stores: LockStore[] = [];
@@ -51,10 +53,10 @@ describeOnEachDatabase('Lease rows of keys that are no longer locked', (start) =
   };
   const aDayPasses = (): Promise<unknown> =>
     users.query(`UPDATE lock_lease SET token = token - ${DAY_MICROS}`);
-  /** A process that is an hour old checks at its next lock whether a purge is due. */
+  /** A process that is two minutes old checks at its next lock whether a purge is due. */
   const oldProcess = (): LockStore => {
-    const anHourAgo = performance.now() - HOUR_MS;
-    const clock = jest.spyOn(performance, 'now').mockReturnValue(anHourAgo);
+    const startMs = performance.now() - 2 * MINUTE_MS;
+    const clock = jest.spyOn(performance, 'now').mockReturnValue(startMs);
     const store = process();
     clock.mockRestore();
     return store;
@@ -100,7 +102,36 @@ describeOnEachDatabase('Lease rows of keys that are no longer locked', (start) =
     expect(await keys()).toContain('old');
   });
 
-  it('are removed also where locks are rare: by the first one that a process takes an hour after its start', async () => {
+  it('are left to another process after 15 minutes, unless the purge has reached its end', async () => {
+    const stopped = oldProcess();
+    const [key, expiry, past] = (
+      {
+        postgres: ['key', 'expires_at', 'to_timestamp(0)'],
+        mysql: ['`key`', 'expires_at_us', 0],
+        sqlite: ['key', 'expires_at_ms', 0],
+      } as const
+    )[dialect];
+    const nextPurgeInMs = async (): Promise<number> => {
+      const all = await users.query<Record<string, unknown>[]>('SELECT * FROM lock_lease');
+      const untilMs = Number(all.find((row) => String(row['key']) === '\\purge')?.[expiry]);
+      return untilMs / (dialect === 'mysql' ? 1_000 : 1) - Date.now();
+    };
+    const rows = Array.from({ length: 1_001 }, (_, i) => `('old:${i}', 1, ${past})`);
+    await users.query(`INSERT INTO lock_lease (${key}, token, ${expiry}) VALUES ${rows.join(', ')}`);
+    // The process stops in the pause after the first batch.
+    const paused = new Promise<void>((resolve) =>
+      jest.spyOn(timers, 'setTimeout').mockImplementationOnce(() => stopped.close().then(resolve)),
+    );
+    await acquire(stopped, 'busy');
+    await paused;
+    jest.restoreAllMocks();
+    expect(await nextPurgeInMs()).toBeLessThanOrEqual(15 * MINUTE_MS);
+    await users.query('DELETE FROM lock_lease');
+    await purge();
+    await eventually(async () => expect(await nextPurgeInMs()).toBeGreaterThan(11 * 60 * MINUTE_MS));
+  });
+
+  it('are removed also where locks are rare: by the first one that a process takes two minutes after its start', async () => {
     const store = oldProcess();
     await lock(process(), 'old');
     await aDayPasses();

@@ -13,6 +13,8 @@ const HALF_A_DAY_MICROS = 12 * 3_600_000_000;
 const HOUR_MS = 3_600_000;
 /** Each hundredth lock of a process checks whether a purge is due. */
 const LOCKS = 100;
+/** The `owner_id` of a floor has a third number until its purge has reached the end of the table. */
+const FINISHED = /^\d+ \d+$/;
 
 describeOnEachDatabase('Fence rows of keys that are no longer locked', (start, dialect) => {
   let owners: Owners;
@@ -52,14 +54,21 @@ describeOnEachDatabase('Fence rows of keys that are no longer locked', (start, d
       await owner.dataSource.query(
         `UPDATE lock_fence SET owner_id = '${earlier}' WHERE owner_id = '${before.owner_id}'`,
       );
-    // A guard that is an hour old checks at its next lock whether a purge is due.
+    await lockInNewProcess();
+    await eventually(async () => {
+      const after = (await floor())?.owner_id;
+      expect(after).not.toBe(earlier);
+      expect(after).toMatch(FINISHED);
+    });
+  };
+  /** A guard that is two minutes old checks at its next lock whether a purge is due. */
+  const lockInNewProcess = async (): Promise<void> => {
     const process = await owners.add({ plain: true });
-    const anHourAgo = performance.now() - HOUR_MS;
-    const now = jest.spyOn(performance, 'now').mockReturnValue(anHourAgo);
+    const startMs = performance.now() - 120_000;
+    const now = jest.spyOn(performance, 'now').mockReturnValue(startMs);
     guardDataSource(process.dataSource, process.locks);
     now.mockRestore();
     await process.locks.withLock('invoice:busy', () => undefined);
-    await eventually(async () => expect((await floor())?.owner_id).not.toBe(earlier));
   };
   const aDayPasses = async (): Promise<void> => {
     for (let i = 0; i < 3; i += 1) await purge();
@@ -90,6 +99,24 @@ describeOnEachDatabase('Fence rows of keys that are no longer locked', (start, d
     await isGone('invoice:old-19');
     expect((await keys()).filter((key) => key.startsWith('invoice:old'))).toEqual([]);
     expect((await keys()).filter((key) => key.startsWith('invoice:new'))).toHaveLength(20);
+  });
+
+  it('are removed by the next process if a restart has ended their purge, and the floor stays', async () => {
+    const old = await owner.locks.withLock('invoice:old', ({ token }) => token);
+    await aDayPasses();
+    const { owner_id: finished } = (await floor()) as Fence;
+    const [{ store_id: storeId }] = await owner.dataSource.query(
+      `SELECT store_id FROM lock_fence WHERE owner_id = '${finished}'`,
+    );
+    await owner.dataSource.query(
+      `INSERT INTO lock_fence VALUES ('invoice:old', '${storeId}', ${old}, ''), ('invoice:new', '${storeId}', ${old + 1}, '')`,
+    );
+    await owner.dataSource.query(
+      `UPDATE lock_fence SET owner_id = '${finished} ${old}' WHERE owner_id = '${finished}'`,
+    );
+    await lockInNewProcess();
+    await eventually(async () => expect((await floor())?.owner_id).toBe(finished));
+    expect((await keys()).filter((key) => /^invoice:(old|new)/.test(key))).toEqual(['invoice:new']);
   });
 
   it('leave no gap for a stale owner, who would write without the floor', async () => {

@@ -125,15 +125,17 @@ describe('the regular purge', () => {
     );
   });
 
-  it('runs about once an hour by default', async () => {
+  it('runs soon after the boot, and then about once an hour by default', async () => {
     const clock = new ManualClock();
     const purge = jest.fn(() => Promise.resolve(0));
     const app = await appWith({ store: tableLike(purge) }, { clock });
-    await clock.advance(29 * 60_000);
-    expect(purge).toHaveBeenCalledTimes(0);
+    await clock.advance(2 * 60_000);
+    expect(purge).toHaveBeenCalledTimes(1);
+    await clock.advance(28 * 60_000);
+    expect(purge).toHaveBeenCalledTimes(1);
     await clock.advance(24 * 60 * 60_000);
-    expect(purge.mock.calls.length).toBeGreaterThanOrEqual(24);
-    expect(purge.mock.calls.length).toBeLessThanOrEqual(49);
+    expect(purge.mock.calls.length).toBeGreaterThanOrEqual(25);
+    expect(purge.mock.calls.length).toBeLessThanOrEqual(50);
     await app.close();
     expect(clock.armed).toBe(0);
   });

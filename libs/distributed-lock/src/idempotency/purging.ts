@@ -46,6 +46,8 @@ export const PURGE_PERIOD_RULE = new NumberRule('purgeEveryMs', {
 const PURGE_KEY = 'idempotency-purge';
 const PURGE_SUBJECT = { key: PURGE_KEY, label: PURGE_KEY };
 const BATCH_TIMEOUT_MS = 10_000;
+/** The first purge comes early, because the process may not live for a whole period. */
+const FIRST_PURGE_MS = 120_000;
 
 /** A store, or a database with markers. */
 export type Purgeable = Partial<Pick<IdempotencyStore, 'purge'>>;
@@ -86,16 +88,20 @@ export class Purges {
   }
 
   /** Schedules the next purge only after this one has ended, so that they never overlap. */
-  planEvery(everyMs: number, purge: () => Promise<unknown>): void {
+  planEvery(
+    everyMs: number,
+    purge: () => Promise<unknown>,
+    delayMs = Math.min(everyMs, FIRST_PURGE_MS),
+  ): void {
     if (this.closing.aborted) return;
     const run = async (): Promise<void> => {
       await purge().catch((cause: unknown) =>
         this.listeners.emit(PURGE_SUBJECT, { type: 'purge-failed', cause }),
       );
-      this.planEvery(everyMs, purge);
+      this.planEvery(everyMs, purge, everyMs);
     };
     this.#timer?.cancel();
-    this.#timer = this.clock.schedule(jittered(everyMs), () => runOutside(() => void run()));
+    this.#timer = this.clock.schedule(jittered(delayMs), () => runOutside(() => void run()));
     this.#timer.unref?.();
   }
 

@@ -19,6 +19,9 @@ export interface OldRows {
   readonly isStillOld: string;
 }
 
+/** A process first checks this long after its start whether a purge is due, because it may not live for an hour. */
+export const FIRST_PURGE_CHECK_MS = 120_000;
+
 const BATCH_ROWS = 1_000;
 /** The pause between two batches, which lets other writers proceed. */
 const PAUSE_MS = 50;
@@ -26,13 +29,14 @@ const BATCH_TIMEOUT_MS = 5_000;
 
 /**
  * Scans the whole table in key order, and deletes old rows in small batches. So it needs no index, which each
- * acquisition would have to update, and locks each row only briefly.
+ * acquisition would have to update, and locks each row only briefly. Returns false if it was stopped before the
+ * end of the table.
  */
 export async function removeOldRows(
   own: OwnConnections,
   { dialect, table, isOld, isStillOld }: OldRows,
   shouldContinue: () => boolean,
-): Promise<void> {
+): Promise<boolean> {
   const key = quoteName(dialect, 'key');
   const literal = (id: unknown): string =>
     Buffer.isBuffer(id) ? `X'${id.toString('hex')}'` : textLiteral(dialect, String(id));
@@ -47,8 +51,9 @@ export async function removeOldRows(
     // PostgreSQL skips rows that are in use. MySQL waits for them for a second at most.
     const free = `${key} IN (SELECT ${key} FROM ${table} WHERE ${still} FOR UPDATE SKIP LOCKED)`;
     if (old.length > 0) await query(`DELETE FROM ${table} WHERE ${dialect === 'postgres' ? free : still}`);
-    if (rows.length < BATCH_ROWS) return;
+    if (rows.length < BATCH_ROWS) return true;
     last = rows.at(-1)?.id;
     await sleep(PAUSE_MS, undefined, { ref: false });
   }
+  return false;
 }

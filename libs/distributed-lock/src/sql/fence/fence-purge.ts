@@ -5,6 +5,7 @@ import { isLive, type Lease, runOutside } from '../../core/index.js';
 import {
   countdown,
   type Dialect,
+  FIRST_PURGE_CHECK_MS,
   NOW_MICROS,
   type OldRows,
   OwnConnections,
@@ -31,6 +32,7 @@ export interface Floor {
 /** A cached floor. Its timers use the clock of this process, because that of the database may be set back. */
 interface KnownFloor extends Floor {
   readonly purgeDueInMs: () => number;
+  readonly hasUnfinishedPurge: boolean;
   readonly freshForMs: () => number;
   readonly knownForMs: () => number;
 }
@@ -41,8 +43,8 @@ interface FloorRow {
   /** The floor. Null before the first purge, and {@link REPLACED} once the fences have been moved to another store. */
   readonly token: number | null;
   /**
-   * The next floor, and the time at which the current one was set: `1797623008814000 1797626608814000`. It is stored in
-   * `owner_id`.
+   * The next floor, and the time at which the current one was set: `1797623008814000 1797626608814000`. Until a purge has
+   * reached its end, a third number is the token up to which it removes rows. It is stored in `owner_id`.
    */
   readonly next: string;
 }
@@ -83,8 +85,10 @@ export class FencePurge {
   /** Holds that may last so long that their rows have to be spared. */
   readonly #longHolds = new WeakSet<Lease['hold']>();
   #raises = 0;
-  /** If locks are rare, the first raise after an hour also checks whether a purge is due. */
-  #nextCheckInMs = countdown(HOUR_MS);
+  /** If locks are rare, the first raise after this countdown also checks whether a purge is due. */
+  #nextCheckInMs = countdown(FIRST_PURGE_CHECK_MS);
+  /** A new process continues a purge that a restart has ended. It tries once, because that purge may still be running. */
+  #mayContinue = true;
   #isPurging = false;
   private readonly dialect: Dialect;
 
@@ -122,10 +126,13 @@ export class FencePurge {
     if (!floor) return;
     if (hold && hold.maxHoldMs * 1_000 > PERIOD_MICROS) this.#spareWhileHeld(token, hold);
     const shouldCheck = (this.#raises += 1) % CHECK_EVERY_RAISES === 0 || this.#nextCheckInMs() <= 0;
-    if (!shouldCheck || this.#isPurging || floor.purgeDueInMs() > 0) return;
+    if (!shouldCheck || this.#isPurging) return;
+    const continues = this.#mayContinue && floor.hasUnfinishedPurge;
+    if (!continues && floor.purgeDueInMs() > 0) return;
+    this.#mayContinue = false;
     this.#nextCheckInMs = countdown(HOUR_MS);
     this.#isPurging = true;
-    void runOutside(() => this.#purge(token))
+    void runOutside(() => this.#purge(token, continues))
       .catch(() => undefined) // the next purge removes the same rows
       .finally(() => (this.#isPurging = false));
   }
@@ -174,55 +181,68 @@ export class FencePurge {
     });
   }
 
-  async #purge(token: StoredToken): Promise<void> {
+  async #purge(token: StoredToken, continues: boolean): Promise<void> {
     const own = new OwnConnections(this.database, 1);
     const query = (sql: string): Promise<unknown> =>
       own.run(STEP_TIMEOUT_MS, (session) => session.query(sql));
     try {
+      const before = await this.#read(query, token.storeId);
+      const isRaised = await own.run(STEP_TIMEOUT_MS, (session) => this.#raiseFloor(session, before, token));
       const row = await this.#read(query, token.storeId);
-      const upTo = await own.run(STEP_TIMEOUT_MS, (session) => this.#raiseFloor(session, row, token));
-      this.#cache(token.storeId, await this.#read(query, token.storeId));
-      if (upTo === null) return;
-      await removeOldRows(own, this.#oldRows(token.storeId, upTo, row.nowMicros), this.isOpen);
+      this.#cache(token.storeId, row);
+      const [next, since, upTo] = row.next.split(' ');
+      if (upTo === undefined || row.token === REPLACED || !(isRaised || continues)) return;
+      if (await removeOldRows(own, this.#oldRows(token.storeId, Number(upTo), row.nowMicros), this.isOpen))
+        await query(this.#updateFloor(token.storeId, row, { ...row, next: `${next} ${since}` }));
     } finally {
       await own.close();
     }
   }
 
   /**
-   * Replaces the current floor with the next one, and resolves with the replaced floor: rows up to it may be removed
-   * now.
+   * Replaces the current floor with the next one, and stores the replaced floor: rows up to it may be removed now.
    *
-   * Null if it is too early, or if another process was faster.
+   * False if it is too early, or if another process was faster.
    */
   async #raiseFloor(
     session: SqlSession,
-    { token, next, nowMicros }: FloorRow,
+    row: FloorRow,
     { storeId, token: newest }: StoredToken,
-  ): Promise<number | null> {
-    const afterNext = this.#text(`${Math.min(newest, nowMicros)} ${nowMicros}`);
-    const [key, floor, owner] = [this.#name('key'), this.#name('token'), this.#name('owner_id')];
-    const id = this.#text(FLOOR + storeId);
+  ): Promise<boolean> {
+    const { token, next, nowMicros } = row;
+    const afterNext = `${Math.min(newest, nowMicros)} ${nowMicros}`;
     if (token === null) {
-      const columns = [key, this.#name('store_id'), floor, owner].join(', ');
+      const columns = ['key', 'store_id', 'token', 'owner_id'].map(this.#name).join(', ');
       await session.query(
-        `INSERT INTO ${this.table} (${columns}) VALUES (${id}, ${this.#text(storeId)}, 0, ${afterNext})`,
+        `INSERT INTO ${this.table} (${columns}) VALUES (${this.#text(FLOOR + storeId)}, ${this.#text(storeId)}, 0, ${this.#text(afterNext)})`,
       );
-      return null;
+      return false;
     }
     const [nextToken = 0, sinceMicros = 0] = next.split(' ').map(Number);
-    if (token === REPLACED || Math.abs(nowMicros - sinceMicros) < PERIOD_MICROS) return null;
+    if (token === REPLACED || Math.abs(nowMicros - sinceMicros) < PERIOD_MICROS) return false;
     // If the clock was ahead at the last purge, the age of the floor is unknown. It then stays for another period.
     const wasAhead = nowMicros < sinceMicros;
-    const raised = wasAhead ? token : Math.max(token, nextToken);
-    const sql =
-      `UPDATE ${this.table} SET ${floor} = ${raised}, ${owner} = ${afterNext} ` +
-      `WHERE ${key} = ${id} AND ${owner} = ${this.#text(next)}`;
+    const sql = this.#updateFloor(
+      storeId,
+      row,
+      wasAhead
+        ? { token, next: afterNext }
+        : { token: Math.max(token, nextToken), next: `${afterNext} ${token}` },
+    );
     const changed =
       this.dialect === 'mysql'
         ? rowsMatched({ raw: await session.query(sql) })
         : ((await session.query(`${sql} RETURNING 1`)) as unknown[]).length;
-    return changed === 1 && !wasAhead ? token : null;
+    return changed === 1;
+  }
+
+  /** The statement that changes a floor's row, unless another process has changed it since it was read. */
+  #updateFloor(storeId: string, before: FloorRow, { token, next }: Omit<FloorRow, 'nowMicros'>): string {
+    const [key, floor, owner] = [this.#name('key'), this.#name('token'), this.#name('owner_id')];
+    return (
+      `UPDATE ${this.table} SET ${floor} = ${token}, ${owner} = ${this.#text(next)} ` +
+      `WHERE ${key} = ${this.#text(FLOOR + storeId)} AND ${owner} = ${this.#text(before.next)}`
+    );
   }
 
   async #read(query: (sql: string) => Promise<unknown>, storeId: string): Promise<FloorRow> {
@@ -249,6 +269,7 @@ export class FencePurge {
       token: token ?? 0,
       knownUntilMicros: nowMicros + KNOWN_FOR_MICROS,
       purgeDueInMs: countdown(wasAhead ? 0 : restMicros / 1_000),
+      hasUnfinishedPurge: next.split(' ').length > 2,
       freshForMs: countdown(HOUR_MS),
       knownForMs: countdown(KNOWN_FOR_MICROS / 1_000),
     };

@@ -2,12 +2,20 @@
 // grant to it.
 
 import { newOwnerId, runOutside } from '../../../core/index.js';
-import { countdown, OwnConnections, removeOldRows, type SqlDatabase } from '../../../sql/index.js';
+import {
+  countdown,
+  FIRST_PURGE_CHECK_MS,
+  OwnConnections,
+  removeOldRows,
+  type SqlDatabase,
+} from '../../../sql/index.js';
 import type { LeaseStatements } from './lease-statements.js';
 
 /** No stored key begins like this. */
 const PURGE_KEY = '\\purge';
 const EVERY_MS = 12 * 3_600_000;
+/** If a purge has not ended by then, its process has probably stopped, and another one may start again. */
+const UNFINISHED_MS = 15 * 60_000;
 const CHECK_EVERY_GRANTS = 100;
 const CHECK_EVERY_MS = 3_600_000;
 const TIMEOUT_MS = 5_000;
@@ -16,12 +24,13 @@ const TIMEOUT_MS = 5_000;
  * Twice a day, removes the rows of keys that have not been locked for a day. A key that is locked again gets the
  * current time as its token, so its token increases even without the old row.
  *
- * Every hundredth grant checks whether a purge is due, and so does the first grant after an hour. The check tries to
- * acquire a special lock, which lasts until the next purge is due and so excludes all other processes.
+ * Every hundredth grant checks whether a purge is due. So does the first grant two minutes after the start, and then
+ * after each hour. The check tries to acquire a special lock, which excludes all other processes. A purge that has
+ * reached its end extends that lock until the next one is due.
  */
 export class LeasePurge {
   #granted = 0;
-  #nextCheckInMs = countdown(CHECK_EVERY_MS);
+  #nextCheckInMs = countdown(FIRST_PURGE_CHECK_MS);
   #purgeDueInMs = countdown(0);
   #running: OwnConnections | undefined;
   #closed = false;
@@ -52,10 +61,11 @@ export class LeasePurge {
   }
 
   async #purge(own: OwnConnections): Promise<void> {
-    const claim = { key: PURGE_KEY, ownerId: newOwnerId(), ttlMs: EVERY_MS };
+    const claim = { key: PURGE_KEY, ownerId: newOwnerId(), ttlMs: UNFINISHED_MS };
     const response = await own.run(TIMEOUT_MS, (session) => this.statements.tryAcquire(session, claim));
     const due = response.kind === 'granted';
-    this.#purgeDueInMs = countdown(due ? EVERY_MS : (response.retryAfterMs ?? EVERY_MS));
-    if (due) await removeOldRows(own, this.statements.oldRows, () => !this.#closed);
+    this.#purgeDueInMs = countdown(due ? UNFINISHED_MS : (response.retryAfterMs ?? EVERY_MS));
+    if (due && (await removeOldRows(own, this.statements.oldRows, () => !this.#closed)))
+      await own.run(TIMEOUT_MS, (session) => this.statements.renew(session, [{ ...claim, ttlMs: EVERY_MS }]));
   }
 }
