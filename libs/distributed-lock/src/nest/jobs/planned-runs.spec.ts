@@ -1,7 +1,7 @@
 import { CronTime } from 'cron';
 
 import type { PlannedRun } from '../methods/scheduled-call.js';
-import { currentRun, pastRuns } from './planned-runs.js';
+import { currentRun, pastRuns, runAfter, scheduleTextOf } from './planned-runs.js';
 
 const MINUTE = 60_000;
 
@@ -20,6 +20,7 @@ describe('the planned time', () => {
   ])('of %s at %s is found %i ms later, within %i lookups', (source, planned, lateMs, most) => {
     jest.setSystemTime(Date.parse(planned) + lateMs);
     const time = new CronTime(source, 'Europe/Berlin');
+    scheduleTextOf(time); // the first use of a schedule takes one more lookup, for its time zone
     const lookups = jest.spyOn(time, 'getNextDateFrom');
     expect(currentRun(time, Date.now()).plannedAt).toEqual(new Date(planned));
     expect(lookups.mock.calls.length).toBeLessThanOrEqual(most);
@@ -45,6 +46,28 @@ describe('the planned time', () => {
       date = next;
     }
     expect(date).toEqual(time.getNextDateFrom(new Date(now), zone).toJSDate());
+  });
+
+  it('of 100 late jobs with one schedule takes the lookups of one, and each job gets a date of its own', () => {
+    jest.setSystemTime(new Date('2026-03-03T07:00:04Z'));
+    const times = Array.from({ length: 100 }, () => new CronTime('0 0 7 * * *', 'UTC'));
+    times.forEach(scheduleTextOf);
+    const lookups = times.map((time) => jest.spyOn(time, 'getNextDateFrom'));
+    const dates = times.map((time) => currentRun(time, Date.now()).plannedAt);
+    for (const time of times) runAfter(time, Date.now());
+    expect(lookups.filter(({ mock }) => mock.calls.length > 0)).toHaveLength(1);
+    expect(dates).toEqual(times.map(() => new Date('2026-03-03T07:00Z')));
+    expect(new Set(dates).size).toBe(100);
+  });
+
+  it('is not shared between time zones or offsets', () => {
+    const times = [
+      new CronTime('0 0 8 * * *', 'UTC'),
+      new CronTime('0 0 8 * * *', 'Europe/Berlin'),
+      new CronTime('0 0 8 * * *', null, 120),
+    ];
+    const hours = times.map((time) => currentRun(time, Date.now()).plannedAt.getUTCHours());
+    expect(hours).toEqual([8, 7, 6]);
   });
 
   it('of earlier runs is found before a long gap', () => {

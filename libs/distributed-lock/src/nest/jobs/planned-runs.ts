@@ -40,6 +40,14 @@ const MAX_GAP_MS = 20 * 365 * DAY_MS;
 /** The run for which a timer has fired. All replicas find the same one, even if their timers are late. */
 export function currentRun(cronTime: CronTime, nowMs: number): PlannedRun {
   if (cronTime.realDate) return { plannedAt: new Date((cronTime.source as CronDate).toMillis()), everyMs: 0 };
+  const known = searchesOf(cronTime);
+  const second = Math.floor(nowMs / SECOND_MS);
+  if (known.current?.second !== second) known.current = { second, run: searchCurrentRun(cronTime, nowMs) };
+  const { plannedAt, everyMs } = known.current.run;
+  return { plannedAt: new Date(plannedAt), everyMs }; // a copy, because the job may change its date
+}
+
+function searchCurrentRun(cronTime: CronTime, nowMs: number): PlannedRun {
   const next = cronTime.sendAt();
   const now = at(next, nowMs);
   const found = [lastDateMs(cronTime, now, MAX_GAP_MS)];
@@ -65,15 +73,26 @@ export function runAt(cronTime: CronTime, ms: number): PlannedRun | undefined {
 
 /** The results of `cron`'s date searches for one schedule, newest first. Each search takes milliseconds. */
 interface Searches {
+  current?: { readonly second: number; readonly run: PlannedRun };
   readonly forward: { readonly fromMs: number; readonly untilMs: number; readonly foundMs: number }[];
   readonly backward: { readonly followingMs: number; readonly foundMs: number }[];
 }
 
 const MAX_CACHED_SEARCHES = 256;
+const MAX_SHARED_SCHEDULES = 1_000;
 const searches = new WeakMap<CronTime, Searches>();
+/** The searches by expression and time zone. Each copy of `cron` has its own, because its versions differ at clock changes. */
+const sharedSearches = new WeakMap<object, Map<string, Searches>>();
 
+/** Equal schedules share their searches. Otherwise each of many late jobs would search, and so delay the next one. */
 function searchesOf(cronTime: CronTime): Searches {
-  const known = searches.get(cronTime) ?? { forward: [], backward: [] };
+  const own = searches.get(cronTime);
+  if (own) return own;
+  const shared = sharedSearches.get(cronTime.constructor) ?? new Map<string, Searches>();
+  const text = scheduleTextOf(cronTime);
+  const known = shared.get(text) ?? { forward: [], backward: [] };
+  if (shared.size >= MAX_SHARED_SCHEDULES) shared.clear();
+  sharedSearches.set(cronTime.constructor, shared.set(text, known));
   searches.set(cronTime, known);
   return known;
 }
