@@ -87,9 +87,10 @@ function currentStatus(): Status {
     if (ofCalls) return ofCalls;
     if (view.worst) return stuck(view, view.worst);
     if (view.recordsLostAgoMs !== undefined && !view.contended) return RECORDS_LOST;
-    return view.contended
-      ? contended(view, view.contended)
-      : (unsuccessfulJob(view) ?? pausedJob(view) ?? healthy(view));
+    if (view.contended) return contended(view, view.contended);
+    // Many jobs take seconds to read, and one of them may have failed.
+    if (!view.jobs) return { id: 'loading', title: 'Loading the scheduled jobs…' };
+    return unsuccessfulJob(view) ?? pausedJob(view) ?? healthy(view);
   }
   return {
     id: 'unavailable',

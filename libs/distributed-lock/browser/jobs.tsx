@@ -68,6 +68,7 @@ export function Jobs({ view }: { view: DashboardView }): JSX.Element | null {
   const { jobs, mayRelease, mayControlJobs } = view;
   const [action, setAction] = useState<TickAction>();
   const rows = byUrgency(jobsMatching(view, state.query.find));
+  if (!jobs) return <p class="soft">Loading the scheduled jobs…</p>;
   if (rows.length === 0) return null;
   const troubled = rows.filter(needsAction).length;
   return (

@@ -12,6 +12,7 @@ import {
   hasCode,
   isLockError,
   LockConfigInvalidError,
+  LeaderElection,
   LockService,
   readableKey,
   type HeldLock,
@@ -57,6 +58,7 @@ export class DashboardRoutes {
   constructor(
     @Inject(LockService) private readonly locks: LockService,
     @Inject(DecoratedProviders) private readonly providers: DecoratedProviders,
+    @Inject(LeaderElection) private readonly elections: LeaderElection,
     @Inject(LockFeed) private readonly feed: LockFeed,
     @Inject(DASHBOARD_OPTIONS) private readonly options: DashboardSettings,
   ) {}
@@ -281,6 +283,7 @@ export class DashboardRoutes {
       store: locks.kindOf(options.store),
       nameOf: ({ qualifiedKey }: Pick<HeldLock, 'qualifiedKey'>) => qualifiedKey.slice(prefix.length),
       guardsOf: (lock) => (lock.permits === undefined ? locks.fences.guardedBy(lock) : []),
+      isRole: (key) => this.elections.roles.some(({ role }) => role === key),
       methodsOf: ({ template }) =>
         methods.filter((known) => known.template === template).map(({ method }) => method),
     };

@@ -8,6 +8,7 @@ const about: About = {
   store: 'redis',
   nameOf: ({ qualifiedKey }) => qualifiedKey.replace('shop:', ''),
   guardsOf: ({ key }) => (key.startsWith('invoice:') ? ['Invoice'] : []),
+  isRole: (key) => key === 'price-feed',
   methodsOf: () => ['Billing.settle'],
 };
 
@@ -47,6 +48,15 @@ describe('the locks that the dashboard shows', () => {
   it('flags a holder that has missed its renewals', () => {
     const [row] = look([held('invoice:1', { remainingMs: 7_000 })]).rows;
     expect(row?.condition).toBe('silent');
+  });
+
+  it.each([
+    ['a leader', 'price-feed', undefined],
+    ['a leader whose earlier terms were short', 'price-feed', 100],
+    ['a long tick', 'report (0 6 * * *) @ 2026-03-01T06:00:00.000Z', undefined],
+  ])('does not count the standby of %s as a waiting caller', (_, key, usualMs) => {
+    const view = look([held(key, { heldMs: 3_600_000, usualMs })], {}, { waiting: [waiting(key, 1)] });
+    expect(view).toMatchObject({ rows: [{ waiting: 0, condition: 'fine' }], worst: null, contended: null });
   });
 
   it('does not flag a short lease whose latest renewal is only missing from its report', () => {

@@ -5,6 +5,7 @@ import {
   grantName,
   heldSeconds,
   hasMissedRenewal,
+  isTick,
   longestHeldFirst,
   longHoldMs,
   readableKey,
@@ -127,6 +128,8 @@ export interface About {
   readonly nameOf: (lock: HeldLock) => string;
   /** The entities for which the database rejects stale writes under this lock. */
   readonly guardsOf: (lock: HeldLock) => readonly string[];
+  /** Whether a key is the role of a leader. The process that serves the dashboard knows only its own roles. */
+  readonly isRole: (key: string) => boolean;
   /** Methods that take this lock. */
   readonly methodsOf: (lock: HeldLock) => readonly string[];
 }
@@ -172,10 +175,12 @@ export function viewOf(
     jobs,
   }: Snapshot,
   query: DashboardQuery,
-  { nameOf, guardsOf, methodsOf, ...about }: About,
+  { nameOf, guardsOf, methodsOf, isRole, ...about }: About,
 ): DashboardView {
   const calls = new Map<string, WaitingCalls[]>();
-  for (const one of waiting) calls.set(one.qualifiedKey, [...(calls.get(one.qualifiedKey) ?? []), one]);
+  // A replica that stands by for a tick or a role waits by design, and delays no work.
+  for (const one of waiting.filter(({ key }) => !isTick(key) && !isRole(key)))
+    calls.set(one.qualifiedKey, [...(calls.get(one.qualifiedKey) ?? []), one]);
   const callsFor = ({ qualifiedKey }: HeldLock): readonly WaitingCalls[] => calls.get(qualifiedKey) ?? [];
   const { timeouts, failedRetries, ...recent } = activity;
   const retriesByRecord = new Map(failedRetries?.sums.map(([name, sum]) => [recordNamed(name).id, sum]));
@@ -186,7 +191,9 @@ export function viewOf(
       const waiting = callsFor(lock).reduce((sum, one) => sum + one.calls, 0);
       const failed = failures.get(grantName({ key: lock.key, token: lock.holder.token })) ?? 0;
       const retries = retriesByRecord.get(lock.recordId ?? '') ?? 0;
-      return [rowOf(lock, { waiting, failed, retries }, nameOf(lock)), lock];
+      // A leader keeps its role for as long as it can, however short the earlier terms were.
+      const shown = isRole(lock.key) ? { ...lock, usualMs: undefined } : lock;
+      return [rowOf(shown, { waiting, failed, retries }, nameOf(lock)), lock];
     }),
   );
   const all = [...locks.keys()];
