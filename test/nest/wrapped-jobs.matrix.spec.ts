@@ -465,6 +465,36 @@ describe('jobs that are created at run time', () => {
     expect(log).toEqual([expect.stringMatching(/JOB_NAME_SHARED.*"report".*own name/)]);
   });
 
+  it('log nothing if one replaces a stopped one within a tick', async () => {
+    const start = await starter();
+    const old = start('report', 'old');
+    while (runs.length === 0) await advance(100);
+    void old.stop();
+    // A replica's clock may be set back, so that the new timer fires for the same tick.
+    jest.setSystemTime(Date.now() - 1_000);
+    start('report', 'new');
+    await advance(70_000);
+    expect([runs, log]).toEqual([['old', 'new'], []]);
+  });
+
+  it.each([
+    ['is cleared', true, []],
+    ['goes on', false, [expect.stringContaining('JOB_NAME_SHARED')]],
+  ])('tell whether an interval %s when another one takes its name', async (_, isCleared, expected) => {
+    const jobs = (await replica([])).get(ScheduledJobs);
+    const onTick = (): (() => unknown) => jobs.oncePerTick('report', () => undefined, { everyMs: 10_000 });
+    await advance(10_000 - (Date.now() % 10_000));
+    const old = setInterval(onTick(), 10_000);
+    await advance(10_100);
+    if (isCleared) clearInterval(old);
+    const replacement = onTick();
+    void replacement(); // it runs at once, and then in each period
+    const timer = setInterval(replacement, 10_000);
+    await advance(30_000);
+    [old, timer].forEach(clearInterval);
+    expect(log).toEqual(expected);
+  });
+
   it('all run with names of their own', async () => {
     const start = await starter();
     for (const shop of 'xyz') start(`report:${shop}`, shop);

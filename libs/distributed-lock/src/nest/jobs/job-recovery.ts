@@ -3,18 +3,18 @@
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import { Backoff, hasCode, runOutside, warn, warnOnce, type LockService } from '../../core/index.js';
+import { warnOnce, type LockService } from '../../core/index.js';
 import { cronJobsOf, hasUnreadableCronJob, onCronJobAdded } from '../framework/nest-internals.js';
 import { isStarted, type CronJob } from './cron-job.js';
 import { Job } from './job.js';
 import type { CronTime } from './planned-runs.js';
+import { runLater, searchTicks } from './tick-search.js';
 
 /**
  * The delay before looking for unfinished and missed ticks. It gives the application time to register, start or stop
  * its jobs.
  */
 const RECOVERY_DELAY_MS = 1_000;
-const MAX_RECOVERY_DELAY_MS = 600_000;
 
 /** Looks once for unfinished and missed ticks of each started cron job. */
 export class JobRecovery {
@@ -38,7 +38,7 @@ export class JobRecovery {
   #plan(): void {
     if (this.#isPlanned) return;
     this.#isPlanned = true;
-    this.#after(RECOVERY_DELAY_MS, () => {
+    runLater(this.locks, RECOVERY_DELAY_MS, () => {
       this.#isPlanned = false;
       if (hasUnreadableCronJob(this.modules)) warnOnce('CRON_JOB_UNREADABLE');
       const all = (cronJobsOf(this.modules) ?? []) as [object, CronJob][];
@@ -47,7 +47,7 @@ export class JobRecovery {
         if (job) this.#watchStart(cronJob);
         if (!isStarted(cronJob)) continue;
         this.#visited.add(cronJob.cronTime);
-        if (job) this.#recover(job, cronJob, new Backoff({ firstMs: RECOVERY_DELAY_MS }));
+        if (job) searchTicks(this.locks, () => job.recover(cronJob));
         else this.onJobWithoutTicks(callback);
       }
     });
@@ -62,20 +62,5 @@ export class JobRecovery {
       if (!this.#visited.has(cronJob.cronTime)) this.#plan();
       return start.call(cronJob);
     };
-  }
-
-  #recover(job: Job, cronJob: CronJob, backoff: Backoff): void {
-    job.recover(cronJob).catch((error: unknown) => {
-      // The job's key or tenant is known only inside a call, so its past ticks cannot be looked up from here.
-      if (hasCode(error, 'LOCK_KEY_INVALID')) return;
-      const retryMs = backoff.nextMs();
-      if (retryMs < MAX_RECOVERY_DELAY_MS) this.#after(retryMs, () => this.#recover(job, cronJob, backoff));
-      else warn('RUN_RECOVERY_FAILED', { reason: String(error) });
-    });
-  }
-
-  #after(delayMs: number, run: () => void): void {
-    const { closing } = this.locks.lifecycle;
-    runOutside(() => this.locks.clock.schedule(delayMs, () => closing.aborted || run())).unref?.();
   }
 }

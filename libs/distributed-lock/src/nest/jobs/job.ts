@@ -44,6 +44,7 @@ import {
   type CronTime,
 } from './planned-runs.js';
 import { RunLog, type JobRun } from './run-log.js';
+import { searchTicks } from './tick-search.js';
 
 /** The past of a scheduled job, as `ScheduledJobs.history()` returns it. */
 export interface JobHistory {
@@ -122,6 +123,8 @@ export class Job {
   readonly #queue = new TickQueue();
   readonly #settled: PastTicks['settled'] = new Map();
   readonly #calls = new CronCalls();
+  /** For each schedule that the job has had, the planned time of the tick for which its timer should fire next. */
+  readonly #nextPlannedMs = new WeakMap<CronTime, number>();
   /** The `CronJob` that has last called {@link onTick}. */
   cronJob: CronJob | undefined;
 
@@ -151,6 +154,8 @@ export class Job {
     const { catchUpMs } = this.definition;
     const past = this.#pastTicks(cronTime);
     const taken = new Set<PlannedRun>();
+    if (!this.#nextPlannedMs.has(cronTime))
+      this.#nextPlannedMs.set(cronTime, runAfter(cronTime, systemClock.wallMs()).plannedAt.getTime());
     const run = async (planned: PlannedRun): Promise<void> => {
       if (taken.has(planned)) return;
       taken.add(planned);
@@ -374,13 +379,24 @@ export class Job {
     if (job.waitForCompletion && !job.cronTime.realDate)
       this.#recordSkips(job, args, ended.signal).catch(() => undefined);
     try {
-      if (cause === 'timer')
-        await this.#run(currentRun(job.cronTime, systemClock.wallMs()), args, 'timer', job.cronTime);
+      if (cause === 'timer') await this.#runForTimer(job.cronTime, args);
       else await this.definition.runDirectly(args);
     } finally {
       if (job.waitForCompletion) this.#calls.ignoreEarlierTimers(job);
       ended.abort();
     }
+  }
+
+  /** A timer that is a whole period late fires only for the latest tick. The earlier ones may have run on no replica. */
+  #runForTimer(cronTime: CronTime, args: Args): Promise<void> {
+    const planned = currentRun(cronTime, systemClock.wallMs());
+    const plannedMs = planned.plannedAt.getTime();
+    if (plannedMs > (this.#nextPlannedMs.get(cronTime) ?? Infinity)) {
+      const past = this.#pastTicks(cronTime);
+      searchTicks(this.locks, () => reportMissedTicks(this.locks, past));
+    }
+    this.#nextPlannedMs.set(cronTime, plannedMs + planned.everyMs);
+    return this.#run(planned, args, 'timer', cronTime);
   }
 
   /** Under `waitForCompletion`, `cron` drops ticks without a call until the run has `ended`. They are not missed. */
@@ -401,6 +417,7 @@ export class Job {
         ...this.#tickOf(planned, args),
         next: this.#nextTick(cronTime, args),
       });
+      this.#nextPlannedMs.set(cronTime, planned.plannedAt.getTime() + planned.everyMs);
       await Promise.allSettled([markers.markEnded(), markers.markNextExpected()]);
       planned = runAfter(cronTime, planned.plannedAt.getTime());
     }
