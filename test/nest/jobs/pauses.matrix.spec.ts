@@ -66,6 +66,21 @@ describe('a pause', () => {
     expect(cluster.logged('JOB_RESUMED')).toHaveLength(1);
   });
 
+  it('logs the first tick that it skips, also if no replica was up for it', async () => {
+    const { jobs } = await cluster.boot(report(EACH_MINUTE));
+    await jobs.pause('report', { reason: 'bank down' });
+    await until('03-01T06:02:30');
+    await jobs.resume('report');
+    await jobs.pause('report', { reason: 'audit' });
+    await until('03-01T06:04:30');
+    await cluster.restartAt('03-01T06:06:10', report(EACH_MINUTE));
+    expect(cluster.logged('RUN_PAUSED')).toEqual([
+      expect.stringMatching(/"report".+T06:00:00.+bank down/),
+      expect.stringMatching(/T06:03:00.+audit/),
+      expect.stringMatching(/T06:05:00.+audit/),
+    ]);
+  });
+
   it('outlasts a deploy with a new schedule, and stays in its namespace', async () => {
     await (await cluster.boot(report(DAILY))).jobs.pause('report');
     await cluster.restartAt('03-01T06:00:30', report(EACH_MINUTE));

@@ -18,6 +18,8 @@ export interface BodyProgress {
   hasThrownAfterStop?: boolean;
   /** Set until the body starts. Checks whether the job is paused, or a newer tick has superseded a catch-up. */
   isDropped?: ((jobLease: Lease) => Promise<boolean>) | undefined;
+  /** The error to report if that check has thrown. */
+  notStarted?: Error | undefined;
   /** Called if the body returns, and could not have noticed a loss of its lock. It has then done all its work. */
   onFinished?: () => void;
 }
@@ -37,6 +39,17 @@ function currentProgress(): BodyProgress {
 /** Records that `onBusy` has dropped the current tick's work, so that the tick is not stored as a success. */
 export function skipCurrentTick(): void {
   currentProgress().isSkipped = true;
+}
+
+/**
+ * Call it when the locked call of a job has failed. A locked call reports each error from inside its lock as one of
+ * started work. This corrects that if the body has not begun, so that the tick is tried again.
+ */
+export function throwIfJobDidNotStart(): void {
+  const progress = currentProgress();
+  const { notStarted } = progress;
+  progress.notStarted = undefined;
+  if (notStarted) throw notStarted;
 }
 
 /**

@@ -8,20 +8,13 @@ import { DEFAULT_STORE } from '../options/options.js';
 import { sha256 } from '../runtime/platform.js';
 import { withinTime } from '../runtime/wait.js';
 import { notesOf, updateNote, type Notes } from '../store/notes.js';
-import type { TickPauses } from './tick.js';
+import { warn, warnOnce } from '../warnings/channel.js';
+import type { Pause, TickPauses } from './tick.js';
 
 export interface KnownJob {
   readonly name: string;
   /** True for a job of `oncePerTick()`. Its name may also be the key of a decorated job. */
   readonly isDynamic: boolean;
-}
-
-interface Pause {
-  readonly name: string;
-  readonly sinceMs: number;
-  /** Set by a resume. The entry stays for a day, because ticks that were planned in the pause may still be waiting. */
-  readonly untilMs?: number;
-  readonly reason: string;
 }
 
 const DAY_MS = 86_400_000;
@@ -31,6 +24,9 @@ const MAX_WRITES = 200;
 const MAX_REASON_LENGTH = 200;
 const MAX_KNOWN_JOBS = 1_000;
 
+/** For each job of an application, the start of the latest pause that has logged a skipped tick. */
+const reportedPauses = new WeakMap<LockService, Map<string, number>>();
+
 /** The pauses of one job. They belong to its name and not to its schedule, so they outlast a new schedule. */
 export class JobPauses implements TickPauses {
   readonly #note: ListNote<Pause>;
@@ -38,7 +34,7 @@ export class JobPauses implements TickPauses {
   /** @param names a pause under any of them counts, because the listed name depends on the other jobs of a process */
   constructor(
     private readonly locks: LockService,
-    place: LockLocation,
+    private readonly place: LockLocation,
     private readonly names: readonly string[],
     isDynamic: boolean,
   ) {
@@ -50,14 +46,22 @@ export class JobPauses implements TickPauses {
     return (await this.#note.read()).find((pause) => this.#isCurrent(pause));
   }
 
-  async wasPausedAt(plannedAt: Date): Promise<boolean> {
-    return (await this.#note.read()).some((pause) => this.#covers(pause, plannedAt));
+  async at(plannedAt: Date): Promise<Pause | undefined> {
+    return (await this.#note.read()).find((pause) => this.#covers(pause, plannedAt));
   }
 
-  async skips(plannedAt: Date): Promise<boolean> {
-    return (await this.#note.read()).some(
+  async skipping(plannedAt: Date): Promise<Pause | undefined> {
+    return (await this.#note.read()).find(
       (pause) => this.#isCurrent(pause) || this.#covers(pause, plannedAt),
     );
+  }
+
+  reportSkip({ name, sinceMs, reason }: Pause, plannedAt: Date): void {
+    const reported = reportedPauses.get(this.locks) ?? new Map<string, number>();
+    const id = JSON.stringify([this.names, this.place.store, this.place.tenant]);
+    if (reported.get(id) === sinceMs) return;
+    reportedPauses.set(this.locks, reported.set(id, sinceMs));
+    warn('RUN_PAUSED', { job: name, plannedAt: plannedAt.toISOString(), reason });
   }
 
   /** Returns false if the job was already paused. That pause keeps its time and reason. */
@@ -126,11 +130,12 @@ class ListNote<Entry> {
     private readonly title: string,
   ) {}
 
-  /** Empty if the store has no notes, or lacks their table: nobody can have written one. */
+  /** Empty if the store has no notes, lacks their table, or denies them to this user. A retry would not help. */
   read(): Promise<Entry[]> {
     return this.require().catch((error: unknown) => {
-      if (hasCode(error, 'LOCK_CONFIG_INVALID')) return [];
-      throw error;
+      if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
+      if (this.#notes) warnOnce('JOB_PAUSES_UNREADABLE', { advice: (error as Error).message });
+      return [];
     });
   }
 
@@ -138,27 +143,47 @@ class ListNote<Entry> {
     return this.#send(async (notes, id) => parse<Entry>(await notes.readNote(id, TIMEOUT_MS)));
   }
 
-  /** Returns false if the list needed no change. */
+  /**
+   * Returns false if the list needed no change.
+   *
+   * @throws {StoreUnavailableError} its outcome is `unknown` if a write was sent
+   */
   async update(change: (entries: Entry[]) => Entry[] | undefined): Promise<boolean> {
-    let isChanged = false;
+    let isWriteSent = false;
+    let hasFailed = false;
+    const changeText = (text: string | null): string | undefined => {
+      // A driver may deliver a read long after the timeout. The caller has its error by then, so nothing is written.
+      const changed = hasFailed ? undefined : change(parse<Entry>(text));
+      isWriteSent ||= changed !== undefined;
+      return changed && JSON.stringify(changed);
+    };
     await this.#send((notes, id) =>
-      updateNote(notes, { id, keepForMs: KEEP_MS, timeoutMs: TIMEOUT_MS, maxWrites: MAX_WRITES }, (text) => {
-        const changed = change(parse<Entry>(text));
-        isChanged ||= changed !== undefined;
-        return changed && JSON.stringify(changed);
-      }),
-    );
-    return isChanged;
+      updateNote(notes, { id, keepForMs: KEEP_MS, timeoutMs: TIMEOUT_MS, maxWrites: MAX_WRITES }, changeText),
+    ).catch((error: unknown) => {
+      hasFailed = true;
+      if (!isWriteSent || !hasCode(error, 'STORE_UNAVAILABLE')) throw error;
+      const { store, cause = error } = error as StoreUnavailableError;
+      throw new StoreUnavailableError(
+        `The store has not confirmed the change: ${String(cause)}. It may still take effect, even after a later pause or resume. ` +
+          'Once the store is back, check the job in the dashboard or with list().',
+        { store, cause, outcome: 'unknown' },
+      );
+    });
+    return isWriteSent;
+  }
+
+  get #notes(): Notes | undefined {
+    const { board, pauseRegistry } = this.locks.storeNamed(this.place.store);
+    return notesOf({ board: board ?? pauseRegistry });
   }
 
   async #send<T>(command: (notes: Notes, id: string) => Promise<T>): Promise<T> {
     const { locks } = this;
     const { store = DEFAULT_STORE, tenant } = this.place;
-    const lockStore = locks.storeNamed(this.place.store);
-    const notes = notesOf({ board: lockStore.board ?? lockStore.pauseRegistry });
+    const notes = this.#notes;
     if (!notes)
       throw new LockConfigInvalidError(
-        `The ${lockStore.kind} store cannot keep a pause, so the job goes on. Disable it in your code, or move it to a Redis, SQL or MongoDB store.`,
+        `The ${locks.storeNamed(this.place.store).kind} store cannot keep a pause, so the job goes on. Disable it in your code, or move it to a Redis, SQL or MongoDB store.`,
       );
     const { namespace } = locks.inspector.flagsOf(store);
     const id = sha256(JSON.stringify([this.title, namespace ?? '', String(tenant ?? '')]));

@@ -242,7 +242,7 @@ export class TickReader {
     if (state !== 'unknown' || !(await this.shouldHaveResult(tick))) return state;
     this.#unstarted ??= (await findUnstartedTicks(locks, past)).map((one) => one.plannedAt.getTime());
     if (!this.#unstarted.includes(tick.plannedAt.getTime())) return state;
-    return (await tick.pauses?.wasPausedAt(tick.plannedAt)) ? 'paused' : 'missed';
+    return (await tick.pauses?.at(tick.plannedAt)) ? 'paused' : 'missed';
   }
 
   /** A result is written just after `done`, under the tick's lock. An overdue tick that is not locked has its final state. */

@@ -24,7 +24,7 @@ import {
   type Marker,
   type TickResult,
 } from './tick-state.js';
-import type { Tick } from './tick.js';
+import type { Pause, Tick } from './tick.js';
 
 type StoredMarker = Marker | 'former done';
 type MarkerWrite = readonly [marker: StoredMarker, lifetimeMs: number];
@@ -191,8 +191,9 @@ export class TickMarkers {
   }
 
   /** Records that a pause skips the tick, so that it can be repeated. The marker `ended` must follow. */
-  async markPaused(): Promise<void> {
+  async markPaused(pause: Pause): Promise<void> {
     await this.#set('paused', this.historyMs);
+    this.tick.pauses?.reportSkip(pause, this.tick.plannedAt);
   }
 
   /** Records that a skipped tick has never run, so that none of its `perTick` records can have expired. */
@@ -203,8 +204,9 @@ export class TickMarkers {
   /** Skips a tick without its lock, if it was planned in a pause. Returns whether it did. */
   async skipIfPaused(): Promise<boolean> {
     const { pauses, plannedAt } = this.tick;
-    if (!(await pauses?.wasPausedAt(plannedAt)) || (await this.hasBegun())) return false;
-    await this.markPaused();
+    const pause = await pauses?.at(plannedAt);
+    if (!pause || (await this.hasBegun())) return false;
+    await this.markPaused(pause);
     await this.markEnded();
     return true;
   }

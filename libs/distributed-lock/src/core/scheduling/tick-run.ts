@@ -5,7 +5,7 @@ import type { Lease } from '../leases/lease.js';
 import { isLive } from '../renewal/lease-monitor.js';
 import type { LockService } from '../locks/lock-service.js';
 import { Backoff, type BackoffPolicy } from '../runtime/backoff.js';
-import { didNotRun, hasCode, LockConfigInvalidError } from '../errors/errors.js';
+import { didNotRun, endedTooEarly, hasCode, LockConfigInvalidError } from '../errors/errors.js';
 import { pause, Wait } from '../runtime/wait.js';
 import { warn } from '../warnings/channel.js';
 import { requireRepeatable } from './confirmation.js';
@@ -13,7 +13,7 @@ import { trackBody, type BodyProgress } from './job-body.js';
 import { LATE_SHARE, TickMarkers } from './tick-markers.js';
 import { abandon, reportMissed, reportTick, successNotStored } from './tick-reports.js';
 import { publicState } from './tick-state.js';
-import type { EndedRun, Tick } from './tick.js';
+import type { EndedRun, Pause, Tick } from './tick.js';
 
 /** A tick whose locks this replica holds. It is passed to the tick's work, which needs it to make several attempts. */
 export interface HeldTick {
@@ -57,7 +57,8 @@ export class TickRun {
   #isUncountedRecovery: boolean;
   #isCatchUp = false;
   #isSuperseded = false;
-  #isPaused = false;
+  /** The pause that skips this tick. */
+  #pause: Pause | undefined;
   /** True if `runNow()` runs a tick that has succeeded. Its markers stay as they are. */
   #isRerun = false;
   #isMarkedDue: boolean;
@@ -151,7 +152,7 @@ export class TickRun {
     // application has asked to repeat a failed or missed tick, wait only for the default `waitMs`.
     const wait = origin === 'repeat' ? {} : { waitMs: Infinity, signal };
     const leases: Lease[] = [];
-    this.#body = origin === 'repeat' ? {} : { isDropped: (jobLease) => this.#isDropped(leases, jobLease) };
+    this.#body = { isDropped: (jobLease) => this.#isDropped(leases, jobLease) };
     try {
       try {
         for (const key of this.#markers.lockKeys)
@@ -233,19 +234,23 @@ export class TickRun {
   async #checkPause(leases: readonly Lease[]): Promise<boolean> {
     const { pauses, plannedAt, origin } = this.tick;
     if (!pauses || origin === 'repeat') return false;
-    return (this.#isPaused ||= await this.#retryCommand(leases, () => pauses.skips(plannedAt)));
+    this.#pause ??= await this.#retryCommand(leases, () => pauses.skipping(plannedAt));
+    return this.#pause !== undefined;
   }
 
+  /** The last check before the job's body. @throws if a lock is lost. The tick then needs a new attempt */
   async #isDropped(leases: readonly Lease[], jobLease: Lease): Promise<boolean> {
     try {
       if (await this.#checkPause(leases)) return true;
       if (this.#isCatchUp && (await this.#dropIfSuperseded(leases))) return true;
-      jobLease.assertHeld();
+      // During the wait for the job's lock, the tick's lock may have expired, and another replica may have run the tick.
+      for (const lease of [...leases, jobLease]) lease.assertHeld();
     } catch (error) {
-      this.#body.hasThrown = true; // nothing has run, so this replica may recover the tick
+      const lost = leases.find(({ state }) => !isLive(state)) ?? jobLease;
+      this.#body.notStarted = endedTooEarly(lost, error);
       throw error;
     }
-    if (this.#isResumed) this.tick.log?.reportTakeover();
+    if (this.#isResumed && this.tick.origin !== 'repeat') this.tick.log?.reportTakeover();
     return false;
   }
 
@@ -307,7 +312,7 @@ export class TickRun {
     // A tick that did not get the job's lock has not looked for a pause yet.
     const wasBusy = body.isDropped && (body.isSkipped || hasCode(failure?.error, 'LOCK_TIMEOUT'));
     if (wasBusy) await failureOf(this.#checkPause(leases));
-    if (this.#isPaused) return void (await this.#skipPaused(leases));
+    if (this.#pause) return void (await this.#skipPaused(leases, this.#pause));
     // The job may have caught the rejection and returned. The tick keeps its state all the same.
     if (records.rejection) {
       await tick.log?.addRun(endedAs('rejected', records.rejection));
@@ -356,9 +361,9 @@ export class TickRun {
   }
 
   /** A tick that an earlier run has begun may be half done, so it stays listed. */
-  async #skipPaused(leases: readonly Lease[]): Promise<void> {
+  async #skipPaused(leases: readonly Lease[], jobPause: Pause): Promise<void> {
     if (this.#isResumed) return this.tick.log?.removeStart(true);
-    await this.#retryCommand(leases, () => this.#markers.markPaused());
+    await this.#retryCommand(leases, () => this.#markers.markPaused(jobPause));
     await this.#skip(leases);
     if (this.#isFirstRun && leases.every(({ state }) => isLive(state)))
       await failureOf(this.#markers.markNeverRun()); // without it, a late repeat asks

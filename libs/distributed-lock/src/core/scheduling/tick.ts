@@ -60,11 +60,23 @@ export interface Tick extends LockLocation {
   readonly origin?: 'timer' | 'recovery' | 'repeat' | undefined;
 }
 
+/** A pause of a job, as the store keeps it. */
+export interface Pause {
+  readonly name: string;
+  readonly sinceMs: number;
+  /** Set by a resume. The entry stays for a day, because ticks that were planned in the pause may still be waiting. */
+  readonly untilMs?: number;
+  readonly reason: string;
+}
+
 /** Reads the latest pause of a tick's job. */
 export interface TickPauses {
-  wasPausedAt(plannedAt: Date): Promise<boolean>;
-  /** True if the job was paused at the planned time, or is paused now. */
-  skips(plannedAt: Date): Promise<boolean>;
+  /** Returns the pause if the job was paused at the planned time. */
+  at(plannedAt: Date): Promise<Pause | undefined>;
+  /** Returns the pause if the job was paused at the planned time, or is paused now. */
+  skipping(plannedAt: Date): Promise<Pause | undefined>;
+  /** Logs a skipped tick, if it is the first one of this pause in this process. */
+  reportSkip(pause: Pause, plannedAt: Date): void;
 }
 
 /** Notes the runs of one tick in the job's history. No method rejects. */

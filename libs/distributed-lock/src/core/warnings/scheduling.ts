@@ -58,6 +58,10 @@ export const SCHEDULING_WARNINGS = {
     message: ({ name, reason }: Values<'name' | 'reason'>) => `The job "${name}" was paused: ${reason}`,
     fix: '',
   },
+  JOB_PAUSES_UNREADABLE: {
+    message: 'This process cannot read which jobs are paused, so it runs their ticks even during a pause.',
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
+  },
   JOB_RESUMED: {
     message: ({ name }: Values<'name'>) => `The job "${name}" was resumed.`,
     fix: '',
@@ -117,6 +121,11 @@ export const SCHEDULING_WARNINGS = {
       `The run of "${job}" planned for ${plannedAt} was missed. ${reason}`,
     fix: 'If its work is still needed, repeat it in the dashboard, or with ScheduledJobs.repeat().',
     level: 'error',
+  },
+  RUN_PAUSED: {
+    message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
+      `The run of "${job}" planned for ${plannedAt} was skipped, because the job was paused: ${reason}. Further skips of this pause are not logged.`,
+    fix: 'To end the pause, resume the job. If the work of a skipped run is still needed, repeat it.',
   },
   RUN_RECOVERY_FAILED: {
     message: ({ reason }: Values<'reason'>) => `Could not look for unfinished scheduled runs: ${reason}.`,

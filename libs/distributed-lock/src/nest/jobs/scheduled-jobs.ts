@@ -16,12 +16,12 @@ import {
   runJobBody,
   runOutside,
   skipCurrentTick,
+  throwIfJobDidNotStart,
   type LockEvent,
   type LockOptions,
   type LockTimeoutError,
   type OptionRules,
   warn,
-  WarnOnce,
 } from '../../core/index.js';
 import { errorLine } from '../../idempotency/index.js';
 import { AUDIT } from '../diagnostics/audit.js';
@@ -41,6 +41,7 @@ import {
 import { JobRecovery } from './job-recovery.js';
 import { Job, type JobHistory, type JobTick, type RepeatRequest } from './job.js';
 import { warnOfDynamicJob } from './schedules.js';
+import { SharedNames } from './shared-names.js';
 
 /** Options of {@link ScheduledJobs.oncePerTick}. */
 export interface ScheduledJobOptions extends Pick<LockOptions, 'store' | 'tenant' | 'ttlMs' | 'maxHoldMs'> {
@@ -89,7 +90,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     this.recovery = new JobRecovery(this.locks, modules, (callback) =>
       warnOfDynamicJob(callback, providers.lockedMethods),
     );
-    this.sharedNames = new SharedNames(this.locks);
+    this.sharedNames = new SharedNames(this.locks.clock);
     this.jobs = new JobList(this.locks, modules);
     this.announcer = new JobAnnouncer(this.locks, this.jobs);
     locks.events.subscribeToRare((event) => logTick(event, locks.shutdownSignal.aborted));
@@ -193,7 +194,8 @@ export class ScheduledJobs implements OnApplicationBootstrap {
    * @param name as for {@link repeat}
    * @param options `reason` is logged and listed. It has at most 200 characters
    * @throws {LockConfigInvalidError} there is no such job, or its store is Redlock, etcd, Consul or ZooKeeper
-   * @throws {StoreUnavailableError} it is unknown whether the job is paused
+   * @throws {StoreUnavailableError} with the outcome `not-started`, nothing was changed. With `unknown`, the change may still
+   * take effect, even after a later call. Check {@link list} once the store is back
    */
   async pause(name: string, options: { readonly reason?: string } = {}): Promise<void> {
     if (typeof options !== 'object' || options === null)
@@ -247,6 +249,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
             : work(plannedAt),
         )
         .catch((error: unknown) => {
+          if (isTick) throwIfJobDidNotStart();
           if (!isLockError(error) || error.code !== 'LOCK_TIMEOUT' || error.key !== key) throw error;
           const { retryAfterMs } = error as LockTimeoutError;
           if (isTick) skipCurrentTick();
@@ -295,7 +298,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
         let tick: JobTick | undefined;
         const start = async (): Promise<void> => {
           tick = tickOf(args);
-          this.sharedNames.check(name, `${lock.store ?? DEFAULT_STORE} ${tick.id}`, run, everyMs);
+          this.sharedNames.check(name, `${lock.store ?? DEFAULT_STORE} ${tick.id}`, job);
           await tick.run(() => run(plannedAt, true));
         };
         return logged(start, (error) => tick?.hasLogged(error) === true);
@@ -304,33 +307,6 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     addIntervalJob(locks, job);
     if (everyMs !== undefined) this.announcer.plan();
     return job.onTick;
-  }
-}
-
-/**
- * All cron timers of one process that are due for the same tick fire within this time of each other, unless the event
- * loop is blocked.
- */
-const TIMER_SPREAD_MS = 60_000;
-
-/**
- * Warns if two jobs of this process compete for the same tick, because only one of them will run. Merely registering a
- * name twice causes no warning, because the new job may be replacing the old one.
- */
-class SharedNames {
-  readonly #jobsByTick = new Map<string, object>();
-  readonly #warned = new WarnOnce(100);
-
-  constructor(private readonly locks: LockService) {}
-
-  /** @param everyMs the period of an interval, whose timers fire at any time within it */
-  check(name: string, tickId: string, job: object, everyMs: number | undefined): void {
-    const id = `${tickId} ${everyMs}`;
-    const other = this.#jobsByTick.get(id);
-    if (other && other !== job && this.#warned.isFirst(name)) warn('JOB_NAME_SHARED', { name });
-    if (other) return;
-    this.#jobsByTick.set(id, job);
-    this.locks.clock.schedule(everyMs ?? TIMER_SPREAD_MS, () => this.#jobsByTick.delete(id)).unref?.();
   }
 }
 

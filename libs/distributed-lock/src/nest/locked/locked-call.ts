@@ -16,6 +16,7 @@ import {
   parseKeyTemplate,
   runJobBody,
   skipCurrentTick,
+  throwIfJobDidNotStart,
   valueRule,
   type BusyLock,
   type KeysInput,
@@ -204,6 +205,7 @@ export async function underLock<T>(
       );
     });
   } catch (error) {
+    if (isTick) throwIfJobDidNotStart();
     // `onBusy` applies only to a timeout of this method's own lock. If that lock was acquired, the timeout comes from
     // another lock that the method tried to acquire, so rethrow it.
     if (hasLock || !hasCode(error, 'LOCK_TIMEOUT')) throw error;

@@ -5,7 +5,9 @@ import {
   type Grant,
   type Holder,
   type LockClaim,
+  LockConfigInvalidError,
   type LockStore,
+  type PostedReport,
   probeLock,
   type ProcessRegistry,
   type ReleaseAnswer,
@@ -15,6 +17,7 @@ import {
   type WaitQueueState,
 } from '../../core/index.js';
 import type { Fields } from './driver.js';
+import { MONGO_CODES, mongoCodeOf } from './errors.js';
 import { firstOf, inMs, is, isAhead, literal, msSince, msUntil, nextToken, not, NOW } from './expressions.js';
 import { BOOT_TIMEOUT_MS, COMMANDS_AT_ONCE, type MongoServer } from './server.js';
 
@@ -124,32 +127,37 @@ function queueCommand({ key, add, remove, ttlMs }: WaitQueueChange): Fields {
 }
 
 function processRegistry(server: MongoServer): ProcessRegistry {
+  const write = (update: Fields, timeoutMs: number): Promise<number> =>
+    server.write({ update: PROCESSES, updates: [update] }, timeoutMs).catch(explainDenial);
   return {
     async post({ id, text, keepForMs }, timeoutMs) {
       const u = [{ $set: { text: literal(text), postedAt: NOW, expiresAt: inMs(keepForMs) } }];
-      await server.write({ update: PROCESSES, updates: [{ q: { _id: id }, u, upsert: true }] }, timeoutMs);
+      await write({ q: { _id: id }, u, upsert: true }, timeoutMs);
     },
     read(timeoutMs) {
       const projection = { _id: 0, text: 1, ageMs: msSince('$postedAt') };
       const filter = { postedAt: { $exists: true }, $expr: isAhead('$expiresAt') };
-      return server.find(PROCESSES, { filter, projection }, timeoutMs);
+      return server.find<PostedReport>(PROCESSES, { filter, projection }, timeoutMs).catch(explainDenial);
     },
     async readNote(id, timeoutMs) {
-      return (
-        (await server.findOne<{ text: string }>(PROCESSES, { _id: `note:${id}` }, { text: 1 }, timeoutMs))
-          ?.text ?? null
-      );
+      const note = server.findOne<{ text: string }>(PROCESSES, { _id: `note:${id}` }, { text: 1 }, timeoutMs);
+      return (await note.catch(explainDenial))?.text ?? null;
     },
     async swapNote({ id, text, keepForMs }, before, timeoutMs) {
       const u = firstOf([
         is({ $ifNull: ['$text', null] }, before),
         { text: literal(text), expiresAt: inMs(keepForMs) },
       ]);
-      await server.write(
-        { update: PROCESSES, updates: [{ q: { _id: `note:${id}` }, u, upsert: before === null }] },
-        timeoutMs,
-      );
+      await write({ q: { _id: `note:${id}` }, u, upsert: before === null }, timeoutMs);
       return false;
     },
   };
+}
+
+function explainDenial(cause: unknown): never {
+  if (mongoCodeOf(cause) !== MONGO_CODES.unauthorized) throw cause;
+  throw new LockConfigInvalidError(
+    `The MongoDB user has no access to the collection "${PROCESSES}", in which processes publish their locks and jobs. Give it the role readWrite.`,
+    { cause },
+  );
 }

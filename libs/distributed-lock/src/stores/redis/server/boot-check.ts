@@ -72,7 +72,7 @@ function check(info: ServerInfo, address: string, terms: ServerTerms, inCluster:
 /** Without the permission for GET, a renewal reports the lock as lost. */
 const REJECTED =
   /NOPERM|ACL failure|user executing the script|unknown (?:redis )?command|MOVED|READONLY|could not be renewed/i;
-const KEY_DENIED = /NOPERM.*\bkeys?\b/;
+export const KEY_DENIED = /NOPERM.*\bkeys?\b/;
 const TOUCH = script("return redis.call('TIME')");
 
 /**

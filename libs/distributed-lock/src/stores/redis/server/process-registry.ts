@@ -1,8 +1,14 @@
 // Stores the status report of each process in Redis. The Redis and Redlock stores expose it as their `board`.
 
-import type { ProcessRegistry, PostedReport, ProcessReport } from '../../../core/index.js';
-import { type RedisConnection } from './connection.js';
-import { script, ScriptRunner, wholeMs } from './scripts.js';
+import {
+  LockConfigInvalidError,
+  type ProcessRegistry,
+  type PostedReport,
+  type ProcessReport,
+} from '../../../core/index.js';
+import { KEY_DENIED } from './boot-check.js';
+import { messageOf, type RedisConnection } from './connection.js';
+import { type RedisScript, script, ScriptRunner, wholeMs } from './scripts.js';
 
 const MILLIS = `
   local time = redis.call('TIME')
@@ -52,11 +58,11 @@ export class RedisProcessRegistry implements ProcessRegistry {
   }
 
   async post({ id, text, keepForMs }: ProcessReport, timeoutMs: number): Promise<void> {
-    await this.#scripts.run(POST, [this.#key], [id, text, wholeMs(keepForMs)], timeoutMs);
+    await this.#run(POST, this.#key, [id, text, wholeMs(keepForMs)], timeoutMs);
   }
 
   async read(timeoutMs: number): Promise<readonly PostedReport[]> {
-    const replies = (await this.#scripts.run(READ, [this.#key], [], timeoutMs)) as readonly unknown[];
+    const replies = (await this.#run(READ, this.#key, [], timeoutMs)) as readonly unknown[];
     const reports: PostedReport[] = [];
     for (let i = 0; i < replies.length; i += 2)
       reports.push({ ageMs: Number(replies[i]), text: String(replies[i + 1]) });
@@ -64,7 +70,7 @@ export class RedisProcessRegistry implements ProcessRegistry {
   }
 
   async readNote(id: string, timeoutMs: number): Promise<string | null> {
-    return String(await this.#scripts.run(READ_NOTE, [this.#noteKey(id)], [], timeoutMs)) || null;
+    return String(await this.#run(READ_NOTE, this.#noteKey(id), [], timeoutMs)) || null;
   }
 
   async swapNote(
@@ -72,13 +78,24 @@ export class RedisProcessRegistry implements ProcessRegistry {
     before: string | null,
     timeoutMs: number,
   ): Promise<boolean> {
-    const response = await this.#scripts.run(
+    const response = await this.#run(
       SWAP_NOTE,
-      [this.#noteKey(id)],
+      this.#noteKey(id),
       [before ?? '', text, wholeMs(keepForMs)],
       timeoutMs,
     );
     return response === 'written';
+  }
+
+  /** @throws {LockConfigInvalidError} the user may lock, but has no access to these keys */
+  #run(lua: RedisScript, key: string, args: readonly string[], timeoutMs: number): Promise<unknown> {
+    return this.#scripts.run(lua, [key], args, timeoutMs).catch((cause: unknown) => {
+      if (!KEY_DENIED.test(messageOf(cause))) throw cause;
+      throw new LockConfigInvalidError(
+        `The Redis user has no access to the keys in which processes publish their locks and jobs. Add ~${this.#key}* to its ACL.`,
+        { cause },
+      );
+    });
   }
 
   #noteKey(id: string): string {
