@@ -128,6 +128,8 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   RESUME_BY_CONTEXT:
     "A call got a transaction's lock only because it runs in that transaction's async context",
   RESUME_GUESSED: "A call got a transaction's lock on a guess, and never used that transaction",
+  STALE_COMMIT:
+    'A transaction committed after the loss of its lock, because its fenced write changed nothing',
   STALE_WRITE_PASSED: 'Observing mode let a stale write pass',
   TRANSACTION_UNPROTECTED: 'A call ended inside `@Transactional()`, which lacks its setup for this library',
   TRANSACTION_UNTRACKED: 'A call began inside a transaction whose COMMIT the library cannot see',

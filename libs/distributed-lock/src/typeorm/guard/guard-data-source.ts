@@ -7,6 +7,7 @@
 // - guarded-runner.ts intercepts every statement, and lists the steps of guarding one.
 // - resume/resume-rules.ts explains when a retained lock is resumed.
 // - fence/data-source-fence.ts stores the token of each new owner in the table `lock_fence`.
+// - fence/commit-fences.ts pins the fence before COMMIT if a write has changed no row, so that no guard has run.
 // - policy/write-tokens.ts finds the token of a write. policy/guard-policy.ts rejects or reports a violation.
 // - writes/write-guard.ts guards `save()` and `remove()`, and writes/builder-guards.ts guards query builders.
 // - writes/write-access.ts decides what entitles a write. writes/statement-check.ts rejects writes without a guard.
@@ -429,7 +430,7 @@ function install(
     writeTokens: new WriteTokens(
       tenantKeys,
       (lease) => fence.concerns(lease),
-      (entity, token) => violations.emitStaleWrite(entity, token),
+      (entity, token) => fence.commits.noteLostLock(entity, token),
       policy,
     ),
     expressions: new GuardExpressions(dialect, table, prepared),

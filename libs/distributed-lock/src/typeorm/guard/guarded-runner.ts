@@ -9,7 +9,7 @@
 //    transaction in its caller's async context.
 // 3. Queue: wait until the earlier statements of the same runner have been sent.
 // 4. Raise the fence: wait until `lock_fence` has the tokens of the held locks, so that earlier owners cannot write any
-//    more.
+//    more. Before a COMMIT, pin the fences that were requested and that no guard has pinned: see `CommitFences`.
 // 5. Tie the transaction to the locks: set its idle limit, name the locks in its database session, and retain them if
 //    it began before them.
 // 6. Check: reject a write to a fenced table that has neither a guard nor a stamp (a preceding UPDATE that sets only
@@ -35,6 +35,7 @@ import {
 import type { StaleSessions } from '../../sql/fence/index.js';
 import { isQueryTimeout } from '../../transaction/index.js';
 import { MethodLayer, type SqliteConnection } from '../database/index.js';
+import { currentPersistCall } from './calls/call-context.js';
 import type { ConnectionState } from './connection/connection-state.js';
 import { Statement } from './connection/statement.js';
 import { bypassesQueue, bypassQueue } from './connection/statement-queue.js';
@@ -111,6 +112,9 @@ export class RunnerGuard {
 
   guard<R extends QueryRunner>(runner: R): R {
     const connection = this.shared.transactions.connectionOf(runner);
+    // Outside a transaction, the first runner that is created during a save() is the one that TypeORM uses for it.
+    const persist = currentPersistCall();
+    if (persist) persist.runner ??= runner;
     if (connection.isGuarded) return runner;
     connection.isGuarded = true;
     const around = this.shared.transactions.current();
@@ -249,12 +253,26 @@ export class RunnerGuard {
    * write, so a read could be stale.
    */
   #raiseFence(statement: Statement): Promise<unknown> | undefined {
-    const { runner, control, leases } = statement;
+    const { runner, control, leases, connection, classified } = statement;
+    connection.transaction?.fences.noteStatement(classified);
+    if (control === 'commit') return this.#pinFences(statement);
     const rising = control === null || control === 'begin' ? this.shared.fence.upFor(leases) : undefined;
     if (!rising) return this.#prepare(statement);
     return rising.then(() => {
       if (control === 'begin') this.shared.transactions.beginsNow(runner);
       statement.refresh();
+      return this.#prepare(statement);
+    });
+  }
+
+  #pinFences(statement: Statement): Promise<unknown> | undefined {
+    const { fence, transactions } = this.shared;
+    const pinning = statement.transaction && fence.commits.beforeCommit(statement.transaction);
+    if (!pinning) return this.#prepare(statement);
+    return pinning.then(() => {
+      // Check again: a lock may have been lost in the meantime.
+      transactions.requireIntact(statement);
+      transactions.requireCommittable(statement);
       return this.#prepare(statement);
     });
   }

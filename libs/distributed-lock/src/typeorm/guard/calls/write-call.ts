@@ -59,9 +59,13 @@ export class WriteCall {
     this.locks.push(leases);
   }
 
-  /** The check runs before the next write of this call to a fenced table, on its connection. */
+  /** The check runs before the next write of this call, on its connection. */
   addCheck(check: WriteCheck): void {
     (this.#checks ??= []).push(check);
+  }
+
+  get hasChecks(): boolean {
+    return this.#checks !== undefined;
   }
 
   /** Returns the checks that have not run yet, once. */
@@ -93,6 +97,10 @@ export interface WriteStatement {
   tokens?: readonly WriteToken[];
   /** Called when the database has evaluated its guard for a row. */
   onGuardPassed?: () => void;
+  /** As `onGuardPassed`, but they also run if the database has then skipped the row as a duplicate. */
+  onRowPassed?: (() => void)[];
+  /** Called if it has matched no row, and so has written nothing. */
+  onNoRow?: () => void;
   /** Run after it has succeeded, in its transaction. They stamp the rows that did not exist before it. */
   lateStamps?: (() => Promise<unknown>)[];
   /** True when the policy has already decided that the statement may run without a guard. */

@@ -7,6 +7,7 @@ import type { FencedOutError, Lease, LocksTogether } from '../../../core/index.j
 import { driverCode } from '../../../sql/index.js';
 import { type SessionEndedError, Transaction } from '../../../transaction/index.js';
 import type { PipelinedTransaction } from './pipelined-transaction.js';
+import { RequestedFences } from './requested-fences.js';
 
 export type Isolation = NonNullable<Parameters<QueryRunner['startTransaction']>[0]>;
 
@@ -115,6 +116,8 @@ export class GuardedTransaction extends Transaction {
    * transaction.
    */
   endTag: unknown;
+  /** The fences of the rows that the transaction was asked to write. They must be pinned before COMMIT. */
+  readonly fences = new RequestedFences();
   /** The multi-key locks whose fence rows the transaction has already checked and share-locked. */
   checkedLocks: Set<LocksTogether | undefined> | undefined;
 
@@ -148,6 +151,7 @@ export class GuardedTransaction extends Transaction {
     private readonly isObserved: boolean,
   ) {
     super();
+    this.end.savepointListeners.push((since) => this.fences.rolledBackTo(since));
   }
 
   /** Notes that a write was rejected as stale, so that the transaction can no longer commit. */

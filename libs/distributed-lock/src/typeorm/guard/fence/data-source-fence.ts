@@ -16,7 +16,6 @@ import {
 import { fenceTableSql, DatabaseFence, type StaleSessions } from '../../../sql/fence/index.js';
 import {
   type Dialect,
-  driverCode,
   isTransient,
   createOnce,
   isMissingTable,
@@ -27,18 +26,16 @@ import { databaseOf, poolLoadOf } from '../../database/index.js';
 import { type FencedEntity } from '../../fence/index.js';
 import { unfenced } from '../calls/call-context.js';
 import { unguarded } from '../connection/driver-query.js';
-import type { WriteToken } from '../expression/guard-expression.js';
 import type { Violations } from '../policy/violations.js';
 import { OuterTransactions } from '../resume/outer-transactions.js';
 import { DataSourceResumeRules, PASS_MANAGER, type ResumeOptions } from '../resume/resume-rules.js';
 import type { IdleLimits } from '../transactions/idle-transactions.js';
 import type { Transaction, Transactions } from '../transactions/transactions.js';
+import { CommitFences } from './commit-fences.js';
 import { SelfTest } from './self-test.js';
 
 /** The timeout for deleting the fence rows of other lock stores at boot. */
 const STEP_MS = 5_000;
-/** PostgreSQL's code for a statement that follows a failed one in its transaction. */
-const IN_FAILED_TRANSACTION = '25P02';
 
 interface DataSourceFenceOptions extends ResumeOptions {
   readonly dataSource: DataSource;
@@ -65,6 +62,7 @@ interface DataSourceFenceOptions extends ResumeOptions {
 export class DataSourceFence extends DatabaseFence<FencedEntity> {
   readonly resumeRules: DataSourceResumeRules;
   readonly outer: OuterTransactions;
+  readonly commits: CommitFences;
   readonly tracker: TransactionTracker;
   readonly #selfTest: SelfTest;
 
@@ -83,6 +81,13 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
       this.resumeRules.guesses,
       (lease) => this.upSince(lease),
     );
+    this.commits = new CommitFences({
+      ...options,
+      strict: options.locks.strict,
+      outer: this.outer,
+      rows: this.rows,
+      newestOwner: (qualifiedKey) => this.newestOwner(qualifiedKey),
+    });
     this.tracker = {
       runIdempotent: (key, work) => options.transactions.barOpen(key, work),
       outerTransactions: () => options.transactions.outerOfCall(),
@@ -115,54 +120,9 @@ export class DataSourceFence extends DatabaseFence<FencedEntity> {
     const transaction = transactions.of(runner);
     if (transaction) transaction.isPinned = true;
     const rejection = await this.tryPin(session, lease);
-    if (!rejection) return;
+    if (!rejection) return transaction?.fences.notePinned(lease);
     transactions.markRollbackOnly(runner, rejection);
     throw rejection;
-  }
-
-  /**
-   * Checks with a separate read that the tokens are still the newest. This is for calls that found nothing to write,
-   * and so sent no guarded statement that would have checked them.
-   *
-   * @throws {FencedOutError} there is a newer owner; the transaction of `runner` will not commit
-   */
-  async requireNewest(
-    runner: QueryRunner,
-    entity: FencedEntity,
-    tokens: readonly WriteToken[],
-    { mayBeRolledBack = false } = {},
-  ): Promise<void> {
-    const { transactions, violations } = this.options;
-    transactions.checkPlace(runner, entity, tokens);
-    for (const writeToken of tokens) {
-      if (writeToken.lease) await this.outer.requireFresh(runner, writeToken.lease, entity);
-      const fence = await this.rows.read(runner, writeToken.qualifiedKey);
-      const isOwner = writeToken.ownerId === null || fence?.ownerId === writeToken.ownerId;
-      if (isOwner && fence?.token === writeToken.token) continue;
-      if (mayBeRolledBack && writeToken.lease && (fence?.token ?? 0) < writeToken.token) continue;
-      const rejection = violations.stale(entity, writeToken);
-      transactions.markRollbackOnly(runner, rejection);
-      await violations.staleWritesEmitted;
-      throw rejection;
-    }
-  }
-
-  /**
-   * As {@link requireNewest}, after a write of the application that changed no row. If another branch of a
-   * `Promise.all()` has already failed the transaction, the check is skipped and the write keeps its own result.
-   */
-  async checkEmptyWrite(
-    runner: QueryRunner,
-    entity: FencedEntity,
-    tokens: readonly WriteToken[],
-  ): Promise<void> {
-    // On SQLite, a ROLLBACK also undoes a fence that was raised inside the transaction. So a lower stored token is
-    // tolerated: it does not mean a newer owner.
-    const mayBeRolledBack = this.options.dialect === 'sqlite';
-    await this.requireNewest(runner, entity, tokens, { mayBeRolledBack }).catch((error: unknown) => {
-      const isReleased = (error as Error).name === 'QueryRunnerAlreadyReleasedError';
-      if (!isReleased && driverCode(error) !== IN_FAILED_TRANSACTION) throw error;
-    });
   }
 
   /**

@@ -30,6 +30,15 @@ export function rowIdOf(entity: FencedEntity, row: object): string | undefined {
   return parts && JSON.stringify([entity.metadata.tablePath, ...parts]);
 }
 
+/** The lock key of a row. Null if it is incomplete or invalid: the guard reports that when the row is written. */
+export function validKeyOf(entity: FencedEntity, row: object): string | null {
+  try {
+    return entity.keyOf(row);
+  } catch {
+    return null;
+  }
+}
+
 /** The type of a find operator, such as `moreThan`. Undefined for a plain value. */
 export function operatorOf(value: unknown): string | undefined {
   const operator = value as { readonly '@instanceof'?: symbol; readonly type?: string } | null | undefined;

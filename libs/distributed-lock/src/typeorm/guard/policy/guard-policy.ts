@@ -28,6 +28,8 @@ export interface Violation {
   readonly fix: string;
   /** Default: the call site of the current call. */
   readonly site?: string;
+  /** Default: the warning code of its kind. */
+  readonly code?: 'STALE_COMMIT';
 }
 
 const WARNING_CODES = {
@@ -115,7 +117,7 @@ export class GuardPolicy {
       count,
     });
     if (isTracked && (this.observing ? Number.isInteger(Math.log10(count)) : count === 1))
-      warn(WARNING_CODES[kind], { entity: name, path, problem, site, count, fix });
+      warn(violation.code ?? WARNING_CODES[kind], { entity: name, path, problem, site, count, fix });
   }
 
   #configured({ kind, entity }: Pick<Violation, 'kind' | 'entity'>): FencedEntity['unfencedWrites'] {

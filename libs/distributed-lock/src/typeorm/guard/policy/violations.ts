@@ -121,17 +121,25 @@ export class Violations {
     for (const writeToken of tokens) this.emitStaleWrite(entity, writeToken);
     return new FencedOutError(
       `The row of ${entity.name} under ${listed(tokens)} is not there (any more): another writer has deleted it. ` +
-        'Nothing was written, and the transaction will not commit.',
+        'Its transaction will not commit.',
       { key: tokens[0]?.key, store: tokens[0]?.lease?.store },
     );
   }
 
   /** The error for a lock whose fence row shows a newer owner. */
-  stale(entity: FencedEntity, writeToken: WriteToken): FencedOutError {
+  stale(
+    entity: FencedEntity,
+    writeToken: WriteToken,
+    isInTransaction: boolean,
+    fix?: string,
+  ): FencedOutError {
     this.emitStaleWrite(entity, writeToken);
+    const outcome = isInTransaction
+      ? 'Its transaction will not commit.'
+      : 'This call has not changed that row. It has no transaction, so any other rows that it has written stay.';
     return new FencedOutError(
-      `The lock ${listed([writeToken])} has a newer owner, so what was read of ${entity.name} under it may be old. Nothing was ` +
-        'written, and its transaction will not commit. Stop here and read the data again.',
+      `The lock ${listed([writeToken])} has a newer owner, so what was read of ${entity.name} under it may be old. ${outcome} ` +
+        `Stop here and read the data again.${fix ? ` ${fix}` : ''}`,
       { key: writeToken.key, store: writeToken.lease?.store },
     );
   }

@@ -102,6 +102,23 @@ export class WriteTokens {
   }
 
   /**
+   * The tokens that a write to one row would carry, for a row that may get no write. It never throws. Unlike {@link
+   * forRow}, it also returns a lost lock, and it ignores a released one.
+   *
+   * @param expected the `expectedLockToken` of the call, if it is meant for this row
+   */
+  requestedFor(entity: FencedEntity, key: string | null, expected?: number): readonly WriteToken[] {
+    const leases = this.#leasesOf(entity, key ?? undefined).filter(isNotReleased);
+    // Without a key, a lost lock may belong to another call. As in `forEntity()`, it counts only if none is usable.
+    const usable = key === null ? leases.filter(reliability()) : leases;
+    const held = (usable.length > 0 ? usable : leases).map(writeTokenOf);
+    if (isUnfenced() || (key !== null && held.length > 0)) return held;
+    if (key !== null && expected !== undefined) return [this.#received(key, expected)];
+    const given = key === null ? receivedTokensOf(entity) : [receivedToken(key) ?? []].flat();
+    return [...held, ...given.map((one) => this.#received(one.key, one.token))];
+  }
+
+  /**
    * The leases in the current async context that may protect this entity's rows, and are lost or uncertain. `keys`, if
    * given, limits the search to those lock keys.
    */
@@ -185,7 +202,7 @@ export class WriteTokens {
   ): void {
     this.policy.enforce(
       { kind: 'stale-write', entity, key, problem: 'has two different fencing tokens', fix },
-      () => new FencedOutError(`${facts}. Nothing was written. ${fix}`, { key, store: lease?.store }),
+      () => new FencedOutError(`${facts}. The row was not written. ${fix}`, { key, store: lease?.store }),
     );
   }
 

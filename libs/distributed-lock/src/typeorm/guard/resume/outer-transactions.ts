@@ -109,6 +109,10 @@ export class OuterTransactions {
     );
   }
 
+  hasSnapshotBefore(transaction: Transaction, lease: Lease): Promise<boolean> {
+    return transaction.hasSnapshotBefore(lease, this.#probeOf(transaction));
+  }
+
   /** Also protects tables without a token column, as far as this process knows of the loss. */
   beforeCommit({ end, leases, retained }: Transaction): void {
     const outer = this.#known.get(end.locks);
@@ -168,9 +172,7 @@ export class OuterTransactions {
       for (const earlier of transaction.heldAtBegin)
         if (!earlier.over && earlier.hold !== hold && earlier.hold.takenBy === hold.takenBy)
           return SAME_METHOD;
-    return (await transaction.hasSnapshotBefore(lease, this.#probeOf(transaction)))
-      ? OLD_SNAPSHOT
-      : undefined;
+    return (await this.hasSnapshotBefore(transaction, lease)) ? OLD_SNAPSHOT : undefined;
   }
 
   #probeOf({ runner }: Transaction): SnapshotProbe {

@@ -209,8 +209,8 @@ export class Transactions {
     const rolledBack = control === 'rollback' || transaction.endTag === 'ROLLBACK';
     const isUnseen = statement.dialect === 'postgres' && transaction.endTag === undefined;
     if (isUnseen && ['commit', 'end'].includes(classified.verb)) warnOnce('COMMIT_UNCHECKED');
-    const { recordStage, isPinned, owners, end } = transaction;
-    const isProtected = owners.size > 0 || end.hasParticipants || this.callBegunAt > 0;
+    const { recordStage, isPinned, owners, fences, end } = transaction;
+    const isProtected = owners.size > 0 || !fences.isEmpty || end.hasParticipants || this.callBegunAt > 0;
     if (recordStage) transaction.recordStage = rolledBack ? 'rolled back' : 'committed';
     if (control === 'rollback') return this.ended(runner);
     this.ended(runner, rolledBack ? 'rolled-back' : 'committed');

@@ -105,16 +105,15 @@ export class BuilderGuards {
     if (!entity && !(mainAlias?.hasMetadata && this.junctions.protects(mainAlias.metadata))) return execute();
     const statement: WriteStatement = { builder, probes: [] };
     const send = (): Promise<unknown> => {
-      if (!entity || method === 'update') return execute();
-      return method === 'insert'
-        ? this.#insert(entity, statement, execute)
-        : this.#delete(entity, statement, execute);
+      return entity && method === 'insert' ? this.#insert(entity, statement, execute) : execute();
     };
     const work = async (): Promise<unknown> => {
       const result = (await send()) as DeleteResult;
       for (const stamp of statement.lateStamps ?? []) await stamp();
       if (method === 'insert' ? !builder.expressionMap.onIgnore : result.affected)
         statement.onGuardPassed?.();
+      if (method === 'insert' || result.affected) for (const note of statement.onRowPassed ?? []) note();
+      else if (entity && result.affected === 0) await this.#afterNoRow(entity, method, statement);
       return result;
     };
     // save() runs its builders without listeners. A builder with listeners is a call of its own, also in a subscriber.
@@ -124,22 +123,13 @@ export class BuilderGuards {
       : new WriteCall(`${onUpdate ? 'upsert' : method}()`, entity?.name).run(work, statement);
   }
 
-  /** If the successor has already deleted or restored the rows, no guard is evaluated. The stale owner must still learn of it. */
-  async #delete(
-    entity: FencedEntity,
-    statement: WriteStatement,
-    execute: () => Promise<unknown>,
-  ): Promise<unknown> {
-    const result = (await execute()) as DeleteResult;
-    const { tokens, runner: used } = statement;
-    if (result.affected !== 0 || !used || !tokens?.length) return result;
-    const runner = used.isReleased ? this.shared.dataSource.createQueryRunner() : used;
-    try {
-      await this.shared.fence.checkEmptyWrite(runner, entity, tokens);
-    } finally {
-      if (runner !== used) await runner.release();
-    }
-    return result;
+  /** No guard was evaluated. If the successor has already deleted or restored the rows, the stale owner must still learn of it. */
+  async #afterNoRow(entity: FencedEntity, method: WriteMethod, statement: WriteStatement): Promise<void> {
+    const { builder, runner, tokens } = statement;
+    // A common table expression may have written other rows.
+    if (builder.expressionMap.commonTableExpressions.length === 0) statement.onNoRow?.();
+    if (method !== 'update' && runner && tokens?.length)
+      await this.shared.fence.commits.require(runner, entity, tokens);
   }
 
   async #insert(
@@ -215,7 +205,7 @@ export class BuilderGuards {
   }
 
   #guardInsert(build: Build, entity: FencedEntity, statement: WriteStatement): string {
-    const { writeTokens, transactions, expressions } = this.shared;
+    const { writeTokens, transactions, expressions, fence } = this.shared;
     const rows = rowsOf(statement.builder);
     for (const row of rows) this.tokenValues.forget(row);
     if (isUnfenced()) return build();
@@ -224,8 +214,10 @@ export class BuilderGuards {
     if (Array.isArray(onUpdate?.overwrite))
       onUpdate.overwrite = onUpdate.overwrite.filter((name) => name !== entity.tokenColumn.databaseName);
     for (const row of rows) {
-      const tokens = writeTokens.forRow(entity, this.access.keyOf(entity, row));
+      const key = this.access.keyOf(entity, row);
+      const tokens = writeTokens.forRow(entity, key);
       transactions.checkWrite(statement.runner as QueryRunner, entity, tokens);
+      if (key !== null) fence.commits.requestForGuard(entity, tokens);
       this.tokenValues.set(row, (values) => {
         const { sql, token } = this.access.forInsert(entity, values);
         return onIgnore && !onUpdate ? { sql: this.#guardIgnoring(sql), token: null } : { sql, token };

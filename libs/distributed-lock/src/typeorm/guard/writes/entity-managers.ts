@@ -12,8 +12,8 @@ import type { GuardedTransaction } from '../connection/transaction.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 import { SavesWithoutUpdate } from './saves-without-update.js';
 import type { SaveArguments, SingleSaves } from './single-saves.js';
+import { type PersistMethod, UnchangedRows } from './unchanged-rows.js';
 
-type PersistMethod = 'save' | 'remove' | 'softRemove' | 'recover';
 const PERSIST_METHODS: readonly PersistMethod[] = ['save', 'remove', 'softRemove', 'recover'];
 
 type AnyMethod = (...args: unknown[]) => Promise<unknown>;
@@ -54,14 +54,26 @@ export class EntityManagers {
       const call = new WriteCall(`${method}()`, nameOf(target ?? rows[0]?.constructor));
       const result = call.run(() => {
         const single = method === 'save' ? this.singleSaves.begin(manager, parsed) : undefined;
-        const persist = { ...newPersistCall(rows, expectedLockToken(options)), single };
+        const persist: PersistCall = { ...newPersistCall(rows, expectedLockToken(options)), single };
         const save = method === 'save' && !this.shared.policy.observing && { manager, target, call, persist };
         const work = async (): Promise<unknown> => {
           if (save) this.#withoutUpdate.before(save);
           const cascadeCheck = save && this.#withoutUpdate.checkCascades(save);
           if (cascadeCheck) await cascadeCheck;
-          const persisted = await original(...(single?.arguments ?? args));
-          if (save) await this.#withoutUpdate.after(save);
+          // TypeORM may begin and commit a transaction, and `CommitFences` then calls this before COMMIT.
+          const unchanged = new UnchangedRows(this.shared, method, target, persist);
+          persist.runner = manager.queryRunner;
+          persist.requestFences = () => unchanged.request();
+          let persisted: unknown;
+          try {
+            persisted = await original(...(single?.arguments ?? args));
+          } catch (error) {
+            unchanged.requestAfterFailure();
+            throw error;
+          }
+          const requesting = unchanged.request();
+          if (requesting) await requesting;
+          if (save && call.hasChecks) await this.#withoutUpdate.after(save);
           return persisted;
         };
         return this.turns.take(() => runPersistCall(persist, work));
@@ -121,6 +133,7 @@ export function newPersistCall(rows: readonly object[], expectedLockToken: numbe
     receivedWriteTokens: [],
     stamps: [],
     guardedRows: new Set(),
+    storedKeys: new Map(),
   };
 }
 

@@ -63,14 +63,16 @@ export class JunctionGuard implements EntitySubscriberInterface {
     const ids = [isOwnerFenced === relation.isManyToManyOwner ? of : value]
       .flat()
       .map((id) => metadata.ensureEntityIdMap(id));
+    const persist = newPersistCall([], undefined);
     const changeOn = (runner: QueryRunner): Promise<void> => {
+      persist.runner = runner;
       if (method === 'remove') this.#stampAll(junction, ids, 'DELETE', runner);
       return change(builder.clone().setQueryRunner(runner));
     };
     const given = builder.queryRunner;
     const open = dialect === 'sqlite' ? transactions.current() : given && transactions.of(given);
     return new WriteCall(`relation().${method}()`, metadata.name).run(() =>
-      runPersistCall(newPersistCall([], undefined), () =>
+      runPersistCall(persist, () =>
         open
           ? changeOn(open.runner)
           : (given?.manager ?? dataSource.createEntityManager()).transaction(({ queryRunner }) =>

@@ -67,22 +67,18 @@ export class RowStamps {
     { table }: NextStatement,
   ): Promise<void> {
     const { fence, violations } = this.shared;
-    const reject = async (error: Error): Promise<never> => {
-      await violations.staleWritesEmitted;
-      throw error;
-    };
-    for (const writeToken of tokens) {
-      const owner = { ...writeToken, ownerId: writeToken.ownerId ?? undefined };
-      if (await fence.tryPin(runner, owner)) return reject(violations.stale(entity, writeToken));
-    }
+    for (const writeToken of tokens) await fence.commits.check(runner, entity, writeToken, 'pin');
     // If the lock key is made of the primary key, only an owner of this lock can create the row, and the pinned fence
     // keeps a successor out. With a key such as `order:<orderId>`, the owner of another order could create a row with
     // this primary key at any time. Then reject a statement on the row's own table. After a statement on another table,
     // check the row again.
     if (tokens.length === 1 && entity.keyColumns.every(({ isPrimary }) => isPrimary)) return;
     const statement = currentStatement();
-    if (!statement || table === entity.metadata.tablePath)
-      return reject(violations.rowIsGone(entity, tokens));
+    if (!statement || table === entity.metadata.tablePath) {
+      const rejection = violations.rowIsGone(entity, tokens);
+      await violations.staleWritesEmitted;
+      throw rejection;
+    }
     (statement.lateStamps ??= []).push(() => this.send(runner, entity, tokens, row));
   }
 
@@ -96,10 +92,13 @@ export class RowStamps {
     const transaction = this.shared.transactions.usedBy(runner);
     const statement = this.statement(entity, unlessPassed(transaction, tokens), row);
     const [sql, parameters] = positional(this.shared.dataSource, ...statement);
+    const onRowPassed = this.shared.fence.commits.requestUntilPassed(runner, entity, tokens);
     const found = rowsMatched(await runner.query(sql, parameters, true));
     if (found === undefined) throw new Error('This driver does not report how many rows a statement wrote.');
-    if (found === 1) notePassed(transaction, tokens);
-    return found === 1;
+    if (found !== 1) return false;
+    notePassed(transaction, tokens);
+    onRowPassed();
+    return true;
   }
 
   /** The UPDATE, with named parameters. */
@@ -158,7 +157,8 @@ export class FencedReads {
       const row = await stampAndFind(entity, unlessPassed(transaction, tokens), where, inner);
       if (row) notePassed(transaction, tokens);
       // Without a row no guard was evaluated, so the fence is checked separately.
-      if (!row) await fence.requireNewest(runner, entity, tokens);
+      for (const one of row ? [] : tokens)
+        await fence.commits.check(runner, entity, one, transaction ? 'pin' : 'read');
       return row;
     };
     if (manager.queryRunner?.isTransactionActive) return work(manager);

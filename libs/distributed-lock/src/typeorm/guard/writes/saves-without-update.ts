@@ -1,7 +1,7 @@
-// Checks the rows for which `save()` sends no UPDATE, and therefore no guarded UPDATE: rows that already have the saved
-// values, and rows that are inserted. `EntityManagers` calls it around each `save()`.
+// Checks the objects of a `save()` that were read before their lock, also those for which it sends no UPDATE, and
+// therefore no guarded UPDATE. `EntityManagers` calls it around each `save()`.
 
-import type { DataSource, EntityManager, EntityMetadata, EntityTarget, QueryRunner } from 'typeorm';
+import type { DataSource, EntityManager, EntityMetadata, QueryRunner } from 'typeorm';
 
 import { contextLeases } from '../../../core/index.js';
 import type { FencedEntity } from '../../fence/index.js';
@@ -9,6 +9,7 @@ import { isUnfenced, type PersistCall } from '../calls/call-context.js';
 import type { WriteCall } from '../calls/write-call.js';
 import type { WriteToken } from '../expression/guard-expression.js';
 import type { GuardDependencies } from './guard-dependencies.js';
+import { metadataOf } from './unchanged-rows.js';
 
 /** One call of `save()`. */
 export interface Save {
@@ -65,10 +66,11 @@ export class SavesWithoutUpdate {
     const { readings, dataSource, entityOf } = this.shared;
     if (!readings.judgesLatestRead || contextLeases().length === 0 || isUnfenced()) return undefined;
     const cascaded = new Map<object, EntityMetadata>();
-    for (const row of persist.rows) addCascades(this.#metadataOf(row, target), row, cascaded);
+    for (const row of persist.rows) addCascades(metadataOf(dataSource, row, target), row, cascaded);
+    for (const row of persist.rows) cascaded.delete(row);
     const early = [...cascaded].flatMap(([row, metadata]) => {
       const entity = entityOf(metadata);
-      const isEarly = entity && !persist.rows.includes(row) && readings.mayBeReadEarly(entity, row);
+      const isEarly = entity && readings.mayBeReadEarly(entity, row);
       return isEarly ? this.#lockedRows([row], metadata.target) : [];
     });
     if (early.length === 0) return undefined;
@@ -81,25 +83,12 @@ export class SavesWithoutUpdate {
   }
 
   /**
-   * Called after `save()`. Unchanged rows get no UPDATE, and so no fence check. This checks their fences in a separate
-   * statement, so that a stale owner always gets an error. Rows whose lock is not held are skipped, because nothing was
-   * written to them.
-   *
-   * @throws {FencedOutError} the lock of a row has a newer owner
+   * Runs the check of {@link before} after a `save()` that has written nothing.
    *
    * @throws {UnfencedWriteError} a row has changed since it was read before its lock
    */
-  async after({ manager, target, call, persist }: Save): Promise<void> {
-    const unchanged = persist.rows.filter((row) => !persist.guardedRows.has(row));
-    const byLock = new Map(
-      this.#lockedRows(unchanged, target).map((one) => [one.writeToken.qualifiedKey, one]),
-    );
-    if (byLock.size === 0) return;
-    await withRunner(this.shared.dataSource, manager, async (runner) => {
-      for (const { entity, writeToken } of byLock.values())
-        await this.shared.fence.checkEmptyWrite(runner, entity, [writeToken]);
-      await call.runChecks(runner);
-    });
+  after({ manager, call }: Save): Promise<void> {
+    return withRunner(this.shared.dataSource, manager, (runner) => call.runChecks(runner));
   }
 
   #lockedRows(rows: readonly object[], target: unknown): LockedRow[] {
@@ -112,14 +101,8 @@ export class SavesWithoutUpdate {
   }
 
   #entityOf(row: object, target: unknown): FencedEntity | undefined {
-    const metadata = this.#metadataOf(row, target);
+    const metadata = metadataOf(this.shared.dataSource, row, target);
     return metadata && this.shared.entityOf(metadata);
-  }
-
-  #metadataOf(row: object, target: unknown): EntityMetadata | undefined {
-    const { dataSource } = this.shared;
-    const known = (target ?? row.constructor) as EntityTarget<object>;
-    return dataSource.hasMetadata(known) ? dataSource.getMetadata(known) : undefined;
   }
 }
 

@@ -17,6 +17,7 @@ import type { Dialect } from '../../../sql/index.js';
 import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
 import { isUnfenced } from '../calls/call-context.js';
 import { hasAccessor } from '../hooks/accessors.js';
+import { validKeyOf } from '../hooks/row-identity.js';
 import type { LoadedRows, ReadBuilder } from '../hooks/typeorm-hooks.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 
@@ -124,7 +125,7 @@ export class SingleSaves {
     const { transactions, tenantKeys } = this.shared;
     const [lease] = contextLeases();
     if (!lease || lease.hold.together || lease.hold.resumption || transactions.current()) return false;
-    return !isUnfenced() && lease.key === keyOf(entity, row) && tenantKeys.protect(lease);
+    return !isUnfenced() && lease.key === validKeyOf(entity, row) && tenantKeys.protect(lease);
   }
 }
 
@@ -217,12 +218,4 @@ function hasOnlyData(options: unknown): boolean {
   if (typeof options !== 'object' || options === null) return false;
   const { transaction, listeners, reload, chunk } = options as Record<string, unknown>;
   return [transaction, listeners, reload, chunk].every((option) => option === undefined);
-}
-
-function keyOf(entity: FencedEntity, row: object): string | null {
-  try {
-    return entity.keyOf(row);
-  } catch {
-    return null; // the guard reports the invalid key when the row is written
-  }
 }

@@ -66,9 +66,10 @@ export class StatementCheck {
    */
   stampsBefore(statement: Statement): readonly Step[] {
     const { mentionsFencedTable, writes, hasGuard } = this.#factsOf(statement);
-    if (!mentionsFencedTable) return [];
-    const checks = writes.length > 0 ? currentWriteCall()?.takeChecks() : undefined;
-    const steps = this.#stampsAndProbes(statement, writes, hasGuard);
+    const call = currentWriteCall();
+    // The checks precede a write to any table, so that a call which they reject has written nothing.
+    const checks = call?.hasChecks && statement.writes.length > 0 ? call.takeChecks() : undefined;
+    const steps = mentionsFencedTable ? this.#stampsAndProbes(statement, writes, hasGuard) : [];
     return checks ? [...checks.map((run) => ({ run })), ...steps] : steps;
   }
 

@@ -7,7 +7,7 @@ import type { QueryRunner } from 'typeorm';
 import type { FencedEntity } from '../../fence/index.js';
 import { isUnfenced } from '../calls/call-context.js';
 import { currentStatement, currentWriteCall, type WriteStatement } from '../calls/write-call.js';
-import type { RowList, WriteToken } from '../expression/guard-expression.js';
+import { type RowList, type WriteToken, writeTokenOf } from '../expression/guard-expression.js';
 import { criteriaInSql, rowsNamedBy, whereOf } from '../hooks/row-identity.js';
 import { type AttemptedWrite, missingLock } from '../policy/violations.js';
 import { notePassed, unlessPassed } from '../transactions/checked-fences.js';
@@ -98,7 +98,7 @@ export class WriteAccess {
    * Builds the SQL expression that checks the fence in an UPDATE of one known row. `tokens` comes from {@link toRow}.
    */
   forRow(write: AttemptedWrite, tokens: readonly WriteToken[], row: object, changes: object): TokenValue {
-    const { expressions, policy } = this.shared;
+    const { expressions, policy, fence } = this.shared;
     const { entity } = write;
     const runner = currentStatement()?.runner;
     this.#requireSameKey(
@@ -106,6 +106,7 @@ export class WriteAccess {
       tokens.length === 0 && runner ? this.newRows.among(runner, entity, [row]) : tokens,
       changes,
     );
+    fence.commits.requestForGuard(entity, tokens);
     const needed = this.#oncePerTransaction(onceForAllKeys(tokens));
     if (policy.observing) probe(() => this.probes.staleOwner(entity, needed));
     if (policy.observing || tokens.length === 0) return { sql: expressions.unchanged(entity), token: null };
@@ -118,7 +119,7 @@ export class WriteAccess {
    * statement is allowed to run without a fence check.
    */
   forCriteria(write: AttemptedWrite, statement: WriteStatement, changes: object = {}): string | null {
-    const { writeTokens, violations, readings, transactions, expressions } = this.shared;
+    const { writeTokens, violations, readings, transactions, expressions, fence, policy } = this.shared;
     const { entity } = write;
     if (isUnfenced()) return null;
     const runner = statement.runner as QueryRunner;
@@ -145,6 +146,11 @@ export class WriteAccess {
     const inSql = !rows && readings.comparesEarlyReads ? criteriaInSql(entity, statement.builder) : undefined;
     for (const row of rows ?? (inSql ? [inSql] : []))
       readings.requireFreshValues(row, changes, named, write, { matchesRow, isIndirect: !rows });
+    const lost = keys ? writeTokens.lostFor(entity, keys).map(writeTokenOf) : [];
+    // A row that has passed shows which fence is pinned only if it can have passed in no other way.
+    const isOnlyWay = keys ? wanted.size === 1 : policy.actionFor({ kind: 'no-lock', entity }) === 'refuse';
+    fence.commits.requestForGuard(entity, named, named.length === 1 && newRows.length === 0 && isOnlyWay);
+    fence.commits.requestForGuard(entity, lost, false);
     // A transaction normally checks each fence only once. This statement must not count as that check if it covers
     // newly inserted rows, because the guard may accept those without reading the fence.
     const needed = newRows.length > 0 ? tokens : this.#oncePerTransaction(tokens);

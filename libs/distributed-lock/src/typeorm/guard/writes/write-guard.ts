@@ -17,6 +17,7 @@ import type {
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall, isUnfenced, type Stamp } from '../calls/call-context.js';
 import { watchAccessors } from '../hooks/accessors.js';
+import { rowIdOf, validKeyOf } from '../hooks/row-identity.js';
 import { type StatementBuilder } from '../hooks/typeorm-hooks.js';
 import { interceptReload } from '../reads/read-tracker.js';
 import type { GuardDependencies } from './guard-dependencies.js';
@@ -45,7 +46,10 @@ export class WriteGuard implements EntitySubscriberInterface {
   }
 
   afterLoad(row: ObjectLiteral, event?: LoadEvent<ObjectLiteral>): void {
-    if (event) this.shared.readings.loaded(this.entity, row, event.queryRunner);
+    const { entity } = this;
+    if (event) this.shared.readings.loaded(entity, row, event.queryRunner);
+    if (!entity.keyColumns.every(({ isPrimary }) => isPrimary))
+      currentPersistCall()?.storedKeys.set(rowIdOf(entity, row), validKeyOf(entity, row));
   }
 
   beforeInsert({ entity: row, metadata }: InsertEvent<ObjectLiteral>): void {
@@ -119,6 +123,7 @@ export class WriteGuard implements EntitySubscriberInterface {
     const key = (databaseEntity && access.keyOf(entity, databaseEntity)) ?? access.keyOf(entity, row);
     const write = { entity, path, key };
     const tokens = access.toRow(write, row, row, queryRunner);
+    call.guardedRows.add(row);
     if (queryRunner.isTransactionActive)
       call.stamps.push(
         this.stamps.stamp(write, tokens, databaseEntity ?? row, { table: metadata.tablePath, verb }),

@@ -1,0 +1,233 @@
+// Enforces one rule: a transaction that was asked to write a fenced row commits only with that row's fence pinned.
+//
+// A guard that passes a row pins the fence by itself. But no guard runs if the row already has the saved values, if an
+// update matches nothing, or if the write fails and the application catches the error. The transaction's other rows
+// would then commit unchecked. So the write guards request each fence here, and `RunnerGuard` has the remaining ones
+// pinned before COMMIT.
+
+import type { DataSource, QueryRunner } from 'typeorm';
+
+import { LeaseLostError, nextSequenceNumber, type Strictness } from '../../../core/index.js';
+import type { FenceRows } from '../../../sql/fence/index.js';
+import { type Dialect, driverCode } from '../../../sql/index.js';
+import type { FenceRow } from '../../../transaction/index.js';
+import type { FencedEntity } from '../../fence/index.js';
+import { currentPersistCall } from '../calls/call-context.js';
+import { currentStatement, currentWriteCall } from '../calls/write-call.js';
+import { driverQuery, unguarded } from '../connection/driver-query.js';
+import type { FenceRequest } from '../connection/requested-fences.js';
+import type { WriteToken } from '../expression/guard-expression.js';
+import type { Violations } from '../policy/violations.js';
+import { isReliable } from '../policy/write-tokens.js';
+import type { OuterTransactions } from '../resume/outer-transactions.js';
+import type { Transaction, Transactions } from '../transactions/transactions.js';
+
+/** PostgreSQL's code for a statement that follows a failed one in its transaction. */
+const IN_FAILED_TRANSACTION = '25P02';
+/** PostgreSQL gives a transaction its id at the first write, and rejects a pin in a READ ONLY one. */
+const HAS_WRITTEN =
+  "SELECT 1 WHERE txid_current_if_assigned() IS NOT NULL AND current_setting('transaction_read_only') = 'off'";
+
+const FIX =
+  'If its other rows must be written even without the lock, as a failure log must, write them in a transaction of their own. ' +
+  'Link them to the fenced row by { id }, and not by a loaded entity, which a cascade would save.';
+
+interface CommitFencesOptions {
+  readonly dataSource: DataSource;
+  readonly dialect: Dialect;
+  readonly strict: Strictness;
+  readonly transactions: Transactions;
+  readonly violations: Violations;
+  readonly outer: OuterTransactions;
+  readonly rows: FenceRows;
+  /** Reads the fence on a connection of the library. */
+  readonly newestOwner: (qualifiedKey: string) => Promise<FenceRow | null>;
+}
+
+export class CommitFences {
+  constructor(private readonly options: CommitFencesOptions) {}
+
+  /** The transaction of `runner`, if it has one, was asked to write rows under these tokens. */
+  request(
+    runner: QueryRunner | undefined,
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+  ): readonly FenceRequest[] {
+    const fences = runner && this.options.transactions.usedBy(runner)?.fences;
+    return fences ? tokens.map((one) => fences.add(entity, one, currentWriteCall())) : [];
+  }
+
+  /**
+   * As {@link request}, for a statement with a guard. Call the result if that has passed a row. Nothing then remains to
+   * be done at COMMIT.
+   *
+   * @param pinsAll false if a row can pass without one of these fences, so that a later write must request it again
+   */
+  requestUntilPassed(
+    runner: QueryRunner,
+    entity: FencedEntity,
+    tokens: readonly WriteToken[],
+    pinsAll = tokens.length === 1,
+  ): () => void {
+    const fences = this.options.transactions.usedBy(runner)?.fences;
+    const rollbacks = fences?.rollbacks;
+    const requests = this.request(runner, entity, tokens);
+    return () => {
+      // Another branch may have rolled the statement back already.
+      if (fences && fences.rollbacks === rollbacks)
+        for (const one of requests) fences.notePassed(one, pinsAll);
+    };
+  }
+
+  /** As {@link requestUntilPassed}, for the statement that TypeORM is building. */
+  requestForGuard(entity: FencedEntity, tokens: readonly WriteToken[], pinsAll?: boolean): void {
+    const statement = currentStatement();
+    const fences = statement?.runner && this.options.transactions.usedBy(statement.runner)?.fences;
+    if (!statement?.runner || !fences || tokens.length === 0) return;
+    statement.onNoRow = () => fences.noteEmptyWrite();
+    (statement.onRowPassed ??= []).push(this.requestUntilPassed(statement.runner, entity, tokens, pinsAll));
+  }
+
+  /** A write is rejected before it is sent, because its lock has ended. The application may catch that error and commit. */
+  noteLostLock(entity: FencedEntity, writeToken: WriteToken): void {
+    this.options.violations.emitStaleWrite(entity, writeToken);
+    this.request(currentStatement()?.runner ?? currentPersistCall()?.runner, entity, [writeToken]);
+  }
+
+  /**
+   * As {@link request}, for a write that must always tell a stale owner of its loss. Without a transaction there is no
+   * COMMIT to reject, so this reads the fence at once.
+   *
+   * @throws {FencedOutError} there is no transaction, and there is a newer owner
+   */
+  async require(used: QueryRunner, entity: FencedEntity, tokens: readonly WriteToken[]): Promise<void> {
+    const { dataSource, transactions, outer } = this.options;
+    const runner = used.isReleased ? dataSource.createQueryRunner() : used;
+    try {
+      transactions.checkPlace(runner, entity, tokens);
+      const requests = this.request(runner, entity, tokens);
+      for (const request of requests) request.isRequired = true;
+      for (const writeToken of tokens) {
+        if (writeToken.lease) await outer.requireFresh(runner, writeToken.lease, entity);
+        if (requests.length === 0) await this.check(runner, entity, writeToken, 'read');
+      }
+    } catch (error) {
+      if (!isAfterFailure(error)) throw error;
+    } finally {
+      if (runner !== used) await runner.release();
+    }
+  }
+
+  /**
+   * Checks the fence now. With `pin`, the next owner cannot begin until the transaction of `runner` has ended.
+   *
+   * @throws {FencedOutError} there is a newer owner; the transaction will not commit
+   */
+  async check(
+    runner: QueryRunner,
+    entity: FencedEntity,
+    writeToken: WriteToken,
+    how: 'read' | 'pin',
+    fix?: string,
+  ): Promise<void> {
+    const { dialect, rows, transactions, violations } = this.options;
+    const { qualifiedKey, token, ownerId, lease } = writeToken;
+    const transaction = transactions.usedBy(runner);
+    // A transaction of SQLite is the only writer of the database, so a read is as good as a pin.
+    if (how === 'pin' && dialect !== 'sqlite') {
+      if (await rows.pin(unguarded(runner), { qualifiedKey, token, ownerId: ownerId ?? undefined }))
+        return transaction?.fences.notePinned(writeToken);
+    } else {
+      const fence = await rows.read(transaction ? unguarded(runner) : runner, qualifiedKey);
+      if (fence?.token === token && (ownerId === null || fence.ownerId === ownerId)) return;
+      // On SQLite, a ROLLBACK also undoes a fence that was raised inside the transaction, so a lower token proves nothing.
+      if (dialect === 'sqlite' && lease && (fence?.token ?? 0) < token) return;
+    }
+    const rejection = violations.stale(entity, writeToken, transaction !== undefined, fix);
+    transactions.markRollbackOnly(runner, rejection);
+    await violations.staleWritesEmitted;
+    throw rejection;
+  }
+
+  /**
+   * Pins the fences that were requested and that no guard has pinned. Undefined if there are none.
+   *
+   * @throws {FencedOutError | LeaseLostError} one of their locks was lost; COMMIT must not be sent
+   */
+  beforeCommit(transaction: Transaction): Promise<void> | undefined {
+    const persist = currentPersistCall();
+    // If save() has begun the transaction, this is its last chance to name the rows that it has not changed.
+    const requesting = persist?.runner === transaction.runner ? persist.requestFences?.() : undefined;
+    if (!requesting && transaction.fences.unpinned.length === 0) return undefined;
+    return Promise.resolve(requesting)
+      .then(() => this.#pinRequested(transaction))
+      .catch((error: unknown) => {
+        if (!isAfterFailure(error)) throw error;
+      });
+  }
+
+  async #pinRequested(transaction: Transaction): Promise<void> {
+    const { strict, transactions, outer } = this.options;
+    const { runner, fences } = transaction;
+    const requests = fences.unpinned.filter(({ writeToken }) => writeToken.lease?.state.kind !== 'released');
+    const hasWritten = requests.length > 0 && (await this.#hasWritten(transaction));
+    const isEnforced = strict.has('STALE_COMMIT') && !transactions.policy.observing;
+    for (const request of requests) {
+      const { entity, writeToken, isRequired } = request;
+      const { lease } = writeToken;
+      if (!isRequired && !hasWritten) continue;
+      if (!isRequired && !isEnforced) {
+        // A pin can fail its transaction, for example at REPEATABLE READ, and a warning must not. So the fence is read
+        // after COMMIT, on another connection. The locks that the transaction retains are released only afterwards.
+        transaction.end.join(nextSequenceNumber()).defer({
+          beforeCommit: () => undefined,
+          settle: async (outcome) => (outcome === 'committed' ? this.#reportIfStale(request) : undefined),
+        });
+        continue;
+      }
+      const fix = isRequired ? undefined : FIX;
+      const loss = lossOf(writeToken);
+      if (loss)
+        throw new LeaseLostError(
+          `${loss.message} This transaction was asked to write ${entity.name} under that lock, so it will not commit. ${FIX}`,
+          { key: loss.key, store: loss.store, reason: loss.reason, cause: loss },
+        );
+      // A snapshot that is older than the lock does not show its fence.
+      if (lease && (await outer.hasSnapshotBefore(transaction, lease))) continue;
+      await this.check(runner, entity, writeToken, hasWritten ? 'pin' : 'read', fix);
+    }
+  }
+
+  async #hasWritten({ runner, fences: { effect } }: Transaction): Promise<boolean> {
+    if (effect !== 'unknown' || this.options.dialect !== 'postgres') return effect !== 'read';
+    return (await driverQuery(runner, HAS_WRITTEN)).length > 0;
+  }
+
+  async #reportIfStale({ entity, writeToken, call }: FenceRequest): Promise<void> {
+    const { transactions, newestOwner } = this.options;
+    const { key, qualifiedKey, token } = writeToken;
+    if (!lossOf(writeToken) && ((await newestOwner(qualifiedKey))?.token ?? 0) <= token) return;
+    transactions.policy.report({
+      kind: 'stale-write',
+      code: 'STALE_COMMIT',
+      entity,
+      key,
+      path: call?.path,
+      site: call?.site.text,
+      problem: 'changed nothing, and its transaction committed other rows after the lock was lost',
+      fix: `Enforce the guard with strict: '1.0', which rolls such a transaction back. ${FIX}`,
+    });
+  }
+}
+
+/** A lost lock may still complete a transfer: see `assertWritable()`. */
+function lossOf({ lease }: WriteToken): LeaseLostError | undefined {
+  return lease?.state.kind === 'lease-lost' && !isReliable(lease) ? lease.lossError() : undefined;
+}
+
+/** True if another statement has already failed the transaction. Nothing can commit, so the call keeps its own result. */
+function isAfterFailure(error: unknown): boolean {
+  return (
+    (error as Error).name === 'QueryRunnerAlreadyReleasedError' || driverCode(error) === IN_FAILED_TRANSACTION
+  );
+}
