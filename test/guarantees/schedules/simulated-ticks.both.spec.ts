@@ -38,27 +38,18 @@ describe('after generated faults', () => {
 describe('the stories of jobs', () => {
   leaveToMatrix();
 
-  let old: LoadedRelease | undefined;
+  const previous: Record<string, LoadedRelease> = {};
 
-  it.each([0, 25])('run no completed call again beside replicas of 0.8 (from story %i)', async (offset) => {
-    old ??= await loadRelease(time, { root: sourcesOf('0.8') });
+  it.each([
+    ['0.10', 0],
+    ['0.10', 25],
+    ['0.9', 50],
+    ['0.9', 75],
+  ] as const)('keep all invariants beside replicas of %s (from story %i)', async (version, offset) => {
+    const old = (previous[version] ??= await loadRelease(time, { root: sourcesOf(version) }));
     const { broken, completedCalls } = await exploreTicks(
       time,
       [present, old],
-      SEED + offset,
-      STORIES_PER_TEST,
-    );
-    expect(broken['no completed call runs again']).toBeUndefined();
-    expect(completedCalls).toBeGreaterThan(STORIES_PER_TEST);
-  });
-
-  let previous: LoadedRelease | undefined;
-
-  it.each([50, 75])('keep all invariants beside replicas of 0.9 (from story %i)', async (offset) => {
-    previous ??= await loadRelease(time, { root: sourcesOf('0.9') });
-    const { broken, completedCalls } = await exploreTicks(
-      time,
-      [present, previous],
       SEED + offset,
       STORIES_PER_TEST,
     );
