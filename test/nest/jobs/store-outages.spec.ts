@@ -77,6 +77,36 @@ describe('a marker that cannot be written', () => {
   });
 });
 
+describe("a job with onBusy: 'skip' whose first request for its lock fails", () => {
+  /** The failed request reaches the store just before the next one, and so after its own release. */
+  function delayFirstRequest() {
+    const tryAcquire = cluster.store.tryAcquire.bind(cluster.store);
+    const claims: Parameters<LockStore['tryAcquire']>[0][] = [];
+    jest.spyOn(cluster.store, 'tryAcquire').mockImplementation(async (claim, ms) => {
+      const count = claim.key === 'shop:report' ? claims.push(claim) : 0;
+      if (count === 1) throw refused;
+      if (count === 2) await tryAcquire(claims[0]!, ms);
+      return tryAcquire(claim, ms);
+    });
+  }
+
+  it('does not take its own late grant for a previous run', async () => {
+    const app = await cluster.boot(report(DAILY, { lock: { onBusy: 'skip' } }));
+    delayFirstRequest();
+    await advance(MINUTE);
+    expect([cluster.runs.length, await lastState(app)]).toEqual([1, 'done']);
+  });
+
+  it('still drops its tick, and does not list it, if another owner has the lock', async () => {
+    await cluster.store.tryAcquire({ key: 'shop:report', ownerId: 'a'.repeat(32), ttlMs: HOUR }, 1_000);
+    const app = await cluster.boot(report(DAILY, { lock: { onBusy: 'skip' } }));
+    delayFirstRequest();
+    await advance(MINUTE);
+    const { unresolvedTicks } = await app.jobs.history('report');
+    expect([cluster.runs, await lastState(app), unresolvedTicks]).toEqual([[], 'ended', []]);
+  });
+});
+
 describe.each(['pause', 'resume'] as const)('a failed %s()', (action) => {
   const board = () => cluster.store.board as Required<NonNullable<LockStore['board']>>;
   const isChanged = async ({ jobs }: JobReplica) =>
