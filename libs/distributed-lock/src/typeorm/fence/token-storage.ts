@@ -34,6 +34,9 @@ interface CatalogRow {
   readonly unsafe_engine?: string | null;
 }
 
+/** PostgreSQL compiles a costly query to machine code, which takes many seconds. SQLite allows 500 parts in a UNION. */
+const TABLES_PER_QUERY = 20;
+
 const storages = new WeakMap<FencedEntity, TokenStorage>();
 
 /** Undefined until {@link readTokenStorages} has found the entity's table. */
@@ -41,7 +44,7 @@ export function tokenStorageOf(entity: FencedEntity): TokenStorage | undefined {
   return storages.get(entity);
 }
 
-/** Takes one round trip, and more for each view. Tables that do not exist yet are left out. */
+/** Takes one round trip for every 20 entities, and more for each view. Tables that do not exist yet are left out. */
 export async function readTokenStorages(
   dataSource: DataSource,
   dialect: Dialect,
@@ -52,7 +55,9 @@ export async function readTokenStorages(
     table: metadata.tableName,
     column: tokenColumn.databaseName,
   }));
-  const found = await storagesOf(dataSource, dialect, columns);
+  const found: (TokenStorage | undefined)[] = [];
+  while (columns.length > 0)
+    found.push(...(await storagesOf(dataSource, dialect, columns.splice(0, TABLES_PER_QUERY))));
   for (const [i, storage] of found.entries()) if (storage) storages.set(entities[i] as FencedEntity, storage);
   return found.filter((storage) => storage !== undefined);
 }
