@@ -273,8 +273,9 @@ export class GuardExpressions {
       finished += sql.slice(rest, at - mark.length);
       if (!insert || inserts.length < 2) finished += mark + preparedMark + this.#case(cases(values));
       else {
-        const token = (): string => ('writeToken' in insert ? values.token(insert.writeToken.token) : '0');
-        finished += isChecked ? token() : this.#checkOfAll(inserts, values, token);
+        // The token is a literal, because a parameter in each row could exceed the limit of the server.
+        const token = 'writeToken' in insert ? insert.writeToken.token : 0;
+        finished += isChecked ? String(token) : this.#checkOfAll(inserts, values, token);
         isChecked = true;
       }
       rest = end + '*/'.length;
@@ -286,15 +287,13 @@ export class GuardExpressions {
    * The guard of the first row of a bulk insert. It reads each fence once, because the cost of a subquery in each row
    * grows with the square of the rows. It fails by itself, because a trigger may skip that row before NOT NULL is checked.
    */
-  #checkOfAll(inserts: readonly InsertCheck[], values: ValueWriter, token: () => string): string {
+  #checkOfAll(inserts: readonly InsertCheck[], values: ValueWriter, token: number): string {
     const tokens = inserts.flatMap((one) => ('writeToken' in one ? one.writeToken : []));
     const freeKeys = [...new Set(inserts.flatMap((one) => ('freeKeys' in one ? one.freeKeys : [])))];
     let cases = this.#unlessHeld([...besideOf(tokens), ...tokens], values);
     for (let at = 0; at < freeKeys.length; at += MOST_KEYS_IN_LIST)
       cases += ` WHEN ${this.#hasFence(freeKeys.slice(at, at + MOST_KEYS_IN_LIST), values)} THEN NULL`;
-    return (
-      (tokens.length > 0 ? this.#held : this.#free) + this.orFail(this.#case(`${cases} ELSE ${token()}`))
-    );
+    return (tokens.length > 0 ? this.#held : this.#free) + this.orFail(this.#case(`${cases} ELSE ${token}`));
   }
 
   /** @param spellings for each column, the texts that it may have */
