@@ -14,7 +14,7 @@ import { describeMachine } from './setup/machine.mjs';
 import { installPeers } from './setup/peers.mjs';
 
 /** The measurements whose results the documentation shows. They run by default. */
-const PUBLISHED = ['requests', 'no-locks', 'ticks'];
+const PUBLISHED = ['requests', 'no-locks', 'ticks', 'bulk'];
 const MEASUREMENTS = [...PUBLISHED, 'idempotent-route', 'payload', 'memory'];
 /** @type {import('./setup/rounds.mjs').Effort} */
 const EFFORT = {
@@ -26,6 +26,7 @@ const EFFORT = {
   warmUpTicks: 22,
   ticks: 9,
   memoryRequests: 1_000_000,
+  bulkRows: 20_000,
 };
 const SMOKE_TEST = {
   rounds: 2,
@@ -36,6 +37,7 @@ const SMOKE_TEST = {
   warmUpTicks: 1,
   ticks: 2,
   memoryRequests: 2_000,
+  bulkRows: 40,
 };
 
 const { options, measurements, effort } = readArguments();

@@ -36,6 +36,7 @@ export async function startPostgres() {
   ]);
   return {
     url,
+    pid: server.pid,
     cpuMs: () => cpuMsOf(server.pid),
     /** @param {string} name @returns {Promise<string>} its URL */
     async createDatabase(name) {

@@ -1,6 +1,6 @@
 // Starts programs on a CPU of their own, and ends them with the benchmark, however that ends.
-import { spawn, spawnSync } from 'node:child_process';
-import { existsSync, readdirSync, readFileSync } from 'node:fs';
+import { execFileSync, spawn, spawnSync } from 'node:child_process';
+import { existsSync, readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { availableParallelism } from 'node:os';
 
 const CHILD = new URL('./child.mjs', import.meta.url).pathname;
@@ -64,12 +64,42 @@ export async function startProcess(cpu, file, ...args) {
 export function cpuMsOf(pid) {
   if (!existsSync('/proc/self/stat')) return NaN;
   let ticks = 0;
-  for (const id of readdirSync('/proc').filter(Number)) {
-    const fields = statOf(id);
-    if (Number(id) === pid || fields[PARENT_FIELD] === pid)
-      for (const field of CPU_FIELDS) ticks += fields[field] ?? 0;
-  }
+  for (const fields of familyOf(pid).map(statOf)) for (const field of CPU_FIELDS) ticks += fields[field] ?? 0;
   return ticks * TICK_MS;
+}
+
+/** Limits the heap of a process and of its later children. It needs `prlimit` of Linux. @param {number} pid @param {number} bytes @returns {void} */
+export function limitMemory(pid, bytes) {
+  const owner = statSync(`/proc/${pid}`);
+  execFileSync('prlimit', [`--pid=${pid}`, `--data=${bytes}`], { uid: owner.uid, gid: owner.gid });
+}
+
+/** The most resident bytes that a process or one of its children has had. @param {number} pid @returns {number} */
+export function peakMemoryOf(pid) {
+  const peakOf = (id) => Number(/VmHWM:\s*(\d+)/.exec(readFileSync(`/proc/${id}/status`, 'utf8'))?.[1]);
+  return 1_024 * Math.max(...familyOf(pid).map((id) => unlessEnded(() => peakOf(id)) || 0));
+}
+
+/** Lets {@link peakMemoryOf} begin again. See proc_pid_clear_refs(5). @param {number} pid @returns {void} */
+export function resetPeakMemory(pid) {
+  for (const id of familyOf(pid)) unlessEnded(() => writeFileSync(`/proc/${id}/clear_refs`, '5'));
+}
+
+/** @param {number} pid @returns {string[]} the ids of a process and its children */
+function familyOf(pid) {
+  return readdirSync('/proc').filter(
+    (id) => Number(id) === pid || (Number(id) && statOf(id)[PARENT_FIELD] === pid),
+  );
+}
+
+/** @template T @param {() => T} access @returns {T | undefined} */
+function unlessEnded(access) {
+  try {
+    return access();
+  } catch (error) {
+    if (error.code !== 'ENOENT' && error.code !== 'ESRCH') throw error;
+    return undefined;
+  }
 }
 
 /** @param {string} pid @returns {number[]} the fields after the program's name; none if the process has ended */

@@ -11,6 +11,7 @@
  * @property {number} warmUpTicks they fill a job's history, and outlast the boot's search for missed ticks
  * @property {number} ticks
  * @property {number} memoryRequests
+ * @property {number} bulkRows
  */
 /** @typedef {{ figure: number, low: number, high: number }} Figure A median with its quartiles. */
 /** @typedef {{ sent: number, nodeMs: number }} Cost The number of calls, and Node's CPU time for each. */

@@ -1,0 +1,152 @@
+// What the guard adds to a write of many rows, at two sizes. Each contender has a new process, for its peak memory.
+import { LockService, memoryStore } from 'nestjs-distributed-lock';
+import {
+  createLockTables,
+  FencedBy,
+  guardDataSource,
+  LockTokenColumn,
+} from 'nestjs-distributed-lock/typeorm';
+import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
+
+import { startMariaDb } from './setup/mariadb-server.mjs';
+import { startPostgres } from './setup/postgres-server.mjs';
+import {
+  cpuMsOf,
+  CPUS,
+  limitMemory,
+  resetPeakMemory,
+  peakMemoryOf,
+  startProcess,
+} from './setup/processes.mjs';
+
+const SERVERS = { PostgreSQL: ['postgres', startPostgres], MariaDB: ['mariadb', startMariaDb] };
+/** For each process. A write whose memory grows with the square of its rows then fails, and the machine does not. */
+const MOST_BYTES = 2 * 2 ** 30;
+const WARM_UP_ROWS = 200;
+
+const insert = (manager, Row, rows) => manager.insert(Row, rows);
+const upsert = (manager, Row, rows) => manager.upsert(Row, rows, ['id']);
+const save = (manager, Row, rows) => manager.save(Row, rows);
+/** Without its lock, only the transaction that has inserted a row may change it. */
+const insertAndUpsert = (manager, Row, rows) =>
+  manager.transaction(async (inner) => {
+    await insert(
+      inner,
+      Row,
+      rows.map((row) => ({ ...row, amount: 1 })),
+    );
+    await upsert(inner, Row, rows);
+  });
+
+/** With `hasOwnKey`, each row has a lock of its own, and none is held. Otherwise all are under the lock of their order. */
+const WRITES = {
+  '`insert()`': { write: insert },
+  '`upsert()`': { write: upsert, exist: true },
+  '`save()`, new rows': { write: save },
+  '`save()`, changed rows': { write: save, exist: true },
+  '`insert()`, own ids': { write: insert, hasOwnKey: true },
+  '`insert()` and `upsert()`, own ids': { write: insertAndUpsert, hasOwnKey: true },
+  '`save()`, own ids': { write: save, hasOwnKey: true },
+};
+
+/** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
+export async function measure({ bulkRows }) {
+  const sizes = [bulkRows / 4, bulkRows];
+  const rows = [];
+  for (const [database, [type, start]] of Object.entries(SERVERS)) {
+    const server = await start();
+    try {
+      limitMemory(server.pid, MOST_BYTES);
+      for (const name of Object.keys(WRITES)) {
+        const [plainSmall, plain] = await run('plain', type, server, name, sizes);
+        const [small, fenced] = await run('fenced', type, server, name, sizes);
+        const both = (figure) => `${Math.round(fenced[figure])} / ${Math.round(plain[figure])}`;
+        const ratios = [small.cpuMs / plainSmall.cpuMs, fenced.cpuMs / plain.cpuMs];
+        rows.push([database, name, ...['ms', 'cpuMs', 'nodeMb', 'serverMb'].map(both), ...ratios]);
+      }
+    } finally {
+      await server.stop();
+    }
+  }
+  const ratios = sizes.map((size) => `CPU ratio, ${size.toLocaleString('en')} rows`);
+  const head = ['Database', 'Write', 'Time, ms', 'CPU, ms', 'Node, MB', 'Server, MB', ...ratios];
+  return [{ block: 'bulk', title: `${bulkRows.toLocaleString('en')} rows, fenced / plain`, head, rows }];
+}
+
+async function run(contenderName, type, { url, pid }, name, sizes) {
+  const child = await startProcess(CPUS?.client ?? null, import.meta.url, contenderName, type, url, name);
+  try {
+    const results = [];
+    for (const size of [Math.min(WARM_UP_ROWS, ...sizes), ...sizes]) {
+      await child.call('prepare', size);
+      resetPeakMemory(pid);
+      const serverCpuMs = cpuMsOf(pid);
+      const { cpuMs, ...others } = await child.call('write');
+      results.push({
+        ...others,
+        cpuMs: cpuMs + cpuMsOf(pid) - serverCpuMs,
+        serverMb: peakMemoryOf(pid) / 2 ** 20,
+      });
+      await child.call('verify');
+    }
+    return results.slice(1);
+  } finally {
+    await child.call('close').finally(child.stop);
+  }
+}
+
+export async function contender(contenderName, type, url, name) {
+  limitMemory(process.pid, MOST_BYTES);
+  const { write, exist, hasOwnKey } = WRITES[name];
+  const isFenced = contenderName === 'fenced';
+  const Row = entityOf(isFenced && (hasOwnKey ? 'ticket:<id>' : 'order:<orderId>'));
+  const options = { type, url, entities: [Row], dropSchema: true, synchronize: true };
+  const dataSource = await new DataSource(options).initialize();
+  const { manager } = dataSource;
+  const locks = new LockService({ stores: { default: memoryStore() }, strict: '1.0' });
+  await createLockTables(dataSource);
+  if (isFenced) guardDataSource(dataSource, locks);
+  let orderId = 0;
+  let lastId = 0;
+  let rows;
+  const locked = (work) =>
+    isFenced && !hasOwnKey ? locks.withLock(`order:${orderId}`, { ttlMs: 600_000 }, work) : work();
+  return {
+    async prepare(size) {
+      orderId += 1;
+      rows = Array.from({ length: size }, () => ({ id: (lastId += 1), orderId, amount: 2 }));
+      if (exist)
+        await locked(() =>
+          insert(
+            manager,
+            Row,
+            rows.map((row) => ({ ...row, amount: 1 })),
+          ),
+        );
+      globalThis.gc();
+    },
+    async write() {
+      const [startedAtMs, before] = [performance.now(), process.cpuUsage()];
+      await locked(() => write(manager, Row, rows));
+      const { user, system } = process.cpuUsage(before);
+      const nodeMb = process.resourceUsage().maxRSS / 2 ** 10;
+      return { ms: performance.now() - startedAtMs, cpuMs: (user + system) / 1_000, nodeMb };
+    },
+    async verify() {
+      const count = await manager.countBy(Row, { orderId, amount: 2 });
+      if (count !== rows.length) throw new Error(`${name} wrote ${count} of ${rows.length} rows.`);
+    },
+    close: () => locks.close(0).then(() => dataSource.destroy()),
+  };
+}
+
+/** @param {string | false} key the lock of a row, if the entity is fenced */
+function entityOf(key) {
+  class Row {}
+  const columns = { id: PrimaryColumn('int'), orderId: Column('int'), amount: Column('int') };
+  if (key) columns.lockToken = LockTokenColumn();
+  for (const [property, decorator] of Object.entries(columns)) decorator(Row.prototype, property);
+  Entity('line')(Row);
+  if (key) FencedBy(key)(Row);
+  return Row;
+}
