@@ -21,7 +21,7 @@ export function describeWithVersions(dependencies: { mongodb: string; mongoose: 
   });
   describe(`With ${versions.join(' and ')},`, () => {
     const slower = inRotation(['steps.matrix', 'timeouts.full', 'fence.full', 'recipe.full']);
-    for (const spec of ['plugin/fenced-by.matrix', ...slower])
+    for (const spec of ['plugin/fenced-by.matrix', 'plugin/compiled-models.matrix', ...slower])
       describe(spec, () => void jest.requireActual<object>(`./${spec}.spec`));
   });
 }
