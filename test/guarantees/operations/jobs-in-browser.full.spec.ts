@@ -1,3 +1,5 @@
+import { once } from 'node:events';
+
 import { Module, type ExecutionContext, type INestApplication, type Type } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { Cron, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
@@ -5,6 +7,8 @@ import { CronTime } from 'cron';
 import {
   DistributedLockModule,
   Idempotent,
+  Leading,
+  type Lease,
   Locked,
   LockService,
   ScheduledJobs,
@@ -203,6 +207,39 @@ describeWithServers(['redis', 'chromium'], 'Scheduled jobs in the dashboard', ()
       await press('Resume the job');
       await shows('h1', /Nothing is stuck/);
       expect(bills).toEqual(['a', 'b', 'c']);
+    },
+    SLOW_MS,
+  );
+
+  it(
+    "says that it loads the jobs, and counts no leader's standby as a waiting caller",
+    async () => {
+      class Prices {
+        @Leading('price-feed')
+        async read({ signal }: Lease) {
+          await once(signal, 'abort');
+        }
+      }
+      await serve(Prices, {});
+      const url = await serve(Prices, {});
+      const app = apps.at(-1)!;
+      await eventually(async () =>
+        expect((await app.get(LockService).list({ prefix: 'price-feed' })).waiting).toHaveLength(1),
+      );
+      let endRead!: (jobs: never[]) => void;
+      jest
+        .spyOn(app.get(ScheduledJobs), 'overview')
+        .mockReturnValue(new Promise((resolve) => (endRead = resolve)));
+      const page = await browser.newPage();
+      const hasHeadline = (text: string) =>
+        eventually(async () => expect(await page.locator('h1').innerText()).toBe(text), SLOW_MS / 4);
+
+      await page.goto(url);
+      await hasHeadline('Loading the scheduled jobs…');
+      expect(await page.locator('.locks').innerText()).toContain('price-feed');
+      endRead([]);
+      await hasHeadline('Nothing is stuck.');
+      expect(await page.locator('main').innerText()).not.toContain('Loading');
     },
     SLOW_MS,
   );
