@@ -3,6 +3,7 @@ import { JOB_MISTAKES } from './job-mistakes.js';
 import { OUTCOME_MISTAKES } from './outcome-mistakes.js';
 import { PERMIT_MISTAKES } from './permit-mistakes.js';
 import { MONGODB_MISTAKES } from './mongodb-mistakes.js';
+import { STALE_COMMIT_MISTAKES } from './stale-commit-mistakes.js';
 import { STEP_MISTAKES } from './step-mistakes.js';
 import { TRIGGER_MISTAKES } from './trigger-mistakes.js';
 
@@ -50,6 +51,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   ...JOB_MISTAKES,
   ...TRIGGER_MISTAKES,
   ...OUTCOME_MISTAKES,
+  ...STALE_COMMIT_MISTAKES,
   ...MONGODB_MISTAKES,
   {
     name: 'a call runs unprotected although it has seen its record',

@@ -7,4 +7,6 @@ describeWithTypeOrm03(
   '../guarantees/transactions/transactions-fenced.both',
   '../guarantees/transactions/transactions-isolation',
   '../guarantees/transactions/transaction-libraries.matrix',
+  '../guarantees/stale-commits/generated.both',
+  '../guarantees/stale-commits/rule.both',
 );

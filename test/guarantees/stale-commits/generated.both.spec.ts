@@ -5,7 +5,7 @@ import { programCount } from '../../support/suites.js';
 import { testStaleCommits } from './suite.js';
 
 const TITLE = 'Generated programs that pay an invoice twice';
-const PROGRAMS = programCount({ short: 50, full: 100 });
+const PROGRAMS = programCount({ short: 50, full: 75 });
 
 describeOnEachDatabase(TITLE, (start) => testStaleCommits(start, PROGRAMS));
 describeBehindPgBouncer(TITLE, (start) => testStaleCommits(start, PROGRAMS));

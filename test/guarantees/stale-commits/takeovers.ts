@@ -1,18 +1,20 @@
 // Runs the programs of programs.ts on one database: with an owner that is replaced, and with one that keeps its lock.
-import { setImmediate as tick } from 'node:timers/promises';
+import { setTimeout as sleep } from 'node:timers/promises';
 
-import type { DataSource, EntityManager } from 'typeorm';
+import type { DataSource, EntityManager, QueryRunner } from 'typeorm';
 
 import type { Lease } from 'nestjs-distributed-lock';
 import { withExpectedLockToken } from 'nestjs-distributed-lock/typeorm';
 
 import type { TestDatabase } from '../../support/databases.js';
 import { elsewhere, type Owner, type OwnerOptions, Owners } from '../../support/owners.js';
-import { SYNCHRONOUS_TURNS, waitingSessionsOf } from '../../support/waiting-sessions.js';
+import { untilSessionsWait, waitingSessionsOf } from '../../support/waiting-sessions.js';
 import { ENTITIES, Invoice, Item, Line, Payment } from './model.js';
 import { FENCED_TRANSACTION, type Program, type Unit, UNITS, WAYS, type WithLock } from './programs.js';
 
 export const STALE = 'the stale owner';
+const WAITING_IN_DATABASE =
+  "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'";
 const LONG = { ttlMs: 120_000 };
 
 /** What has become of the call of an owner that was replaced. */
@@ -33,6 +35,8 @@ export interface Scenario {
 
 export class Takeovers {
   #lastId = 0;
+  /** The query runner of the last transaction that an owner has begun. */
+  #lastRunner: QueryRunner | undefined;
   readonly #pauses = new Map<DataSource, (place: Program['pause']) => Promise<void> | undefined>();
 
   private constructor(
@@ -44,13 +48,20 @@ export class Takeovers {
 
   static async on(database: TestDatabase, units = UNITS): Promise<Takeovers> {
     const owners = await Owners.on(database, ENTITIES);
-    return new Takeovers(owners, await owners.add({ plain: true }), await owners.add(), units);
+    // The successor must wait for the owner's transaction, and not end its session on a slow machine.
+    return new Takeovers(
+      owners,
+      await owners.add({ plain: true }),
+      await owners.add({ idleLimitMs: false }),
+      units,
+    );
   }
 
   async addOwner(options?: OwnerOptions): Promise<Owner> {
     const owner = await this.owners.add(options);
     const pauseAt = (place: Program['pause']) => this.#pauses.get(owner.dataSource)?.(place);
     owner.dataSource.subscribers.push({
+      afterTransactionStart: ({ queryRunner }) => void (this.#lastRunner = queryRunner),
       beforeTransactionCommit: () => pauseAt('before committing'),
       beforeQuery: ({ query }) => (query === 'COMMIT' ? pauseAt('while COMMIT is sent') : undefined),
     });
@@ -114,7 +125,7 @@ export class Takeovers {
       elsewhere(async () => {
         if (lease) await this.#expire(lease);
         succeeding = this.successor.locks.withLock(key, LONG, () => ((hasBegun = true), next(id)));
-        await this.#untilDoneOrWaiting(succeeding, owner);
+        await this.#untilDoneOrWaiting(succeeding);
         isStale = hasBegun;
         if (kind === 'knows of its loss') await lease?.extend(LONG.ttlMs).catch(() => undefined);
       });
@@ -198,14 +209,20 @@ export class Takeovers {
     await this.owners.store.release({ key, ownerId, keepForMs: 0 }, 10_000);
   }
 
-  /** A session of another spec may end the wait early. The owner then counts as stale only if its successor has begun. */
-  async #untilDoneOrWaiting(succeeding: Promise<unknown>, { dataSource }: Owner): Promise<void> {
-    const waiting = waitingSessionsOf(this.owners.database.dialect, this.plain.dataSource);
+  async #untilDoneOrWaiting(succeeding: Promise<unknown>): Promise<void> {
     let isDone = false;
-    const done = Promise.allSettled([succeeding]).then(() => (isDone = true));
-    if (waiting) while (!isDone && (await waiting()) === 0) await Promise.race([done, tick()]);
-    else if (!dataSource.createQueryRunner().isTransactionActive) await done;
-    else for (let turn = 0; turn < SYNCHRONOUS_TURNS; turn += 1) await tick();
+    const done = Promise.allSettled([succeeding]).then(() => void (isDone = true));
+    if (!this.#lastRunner?.isTransactionActive || this.#lastRunner.isReleased) return done;
+    while (!isDone && !(await this.#isAnybodyWaiting())) await Promise.race([done, sleep(1)]);
+  }
+
+  /** MySQL counts the sessions of other specs too. That is safe: an owner counts as stale only if its successor has begun. */
+  async #isAnybodyWaiting(): Promise<boolean> {
+    const { dialect } = this.owners.database;
+    const { dataSource } = this.plain;
+    if (dialect === 'postgres') return (await dataSource.query<unknown[]>(WAITING_IN_DATABASE)).length > 0;
+    const waiting = waitingSessionsOf(dialect, dataSource);
+    return waiting ? (await waiting()) > 0 : untilSessionsWait(dialect, dataSource, 1).then(() => true);
   }
 }
 

@@ -100,7 +100,7 @@ export class CommitFences {
    *
    * @throws {FencedOutError} there is no transaction, and there is a newer owner
    */
-  async require(used: QueryRunner, entity: FencedEntity, tokens: readonly WriteToken[]): Promise<void> {
+  async requireNewest(used: QueryRunner, entity: FencedEntity, tokens: readonly WriteToken[]): Promise<void> {
     const { dataSource, transactions, outer } = this.options;
     const runner = used.isReleased ? dataSource.createQueryRunner() : used;
     try {

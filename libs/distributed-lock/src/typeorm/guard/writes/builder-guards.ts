@@ -129,7 +129,7 @@ export class BuilderGuards {
     // A common table expression may have written other rows.
     if (builder.expressionMap.commonTableExpressions.length === 0) statement.onNoRow?.();
     if (method !== 'update' && runner && tokens?.length)
-      await this.shared.fence.commits.require(runner, entity, tokens);
+      await this.shared.fence.commits.requireNewest(runner, entity, tokens);
   }
 
   async #insert(

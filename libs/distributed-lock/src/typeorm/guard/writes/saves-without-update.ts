@@ -64,7 +64,8 @@ export class SavesWithoutUpdate {
    */
   checkCascades({ manager, target, call, persist }: Save): Promise<void> | undefined {
     const { readings, dataSource, entityOf } = this.shared;
-    if (!readings.judgesLatestRead || contextLeases().length === 0 || isUnfenced()) return undefined;
+    if (!readings.judgesLatestRead || isUnfenced()) return undefined;
+    if (contextLeases().every(({ state }) => state.kind === 'released')) return undefined;
     const cascaded = new Map<object, EntityMetadata>();
     for (const row of persist.rows) addCascades(metadataOf(dataSource, row, target), row, cascaded);
     for (const row of persist.rows) cascaded.delete(row);

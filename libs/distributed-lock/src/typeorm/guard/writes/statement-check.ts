@@ -67,8 +67,9 @@ export class StatementCheck {
   stampsBefore(statement: Statement): readonly Step[] {
     const { mentionsFencedTable, writes, hasGuard } = this.#factsOf(statement);
     const call = currentWriteCall();
-    // The checks precede a write to any table, so that a call which they reject has written nothing.
-    const checks = call?.hasChecks && statement.writes.length > 0 ? call.takeChecks() : undefined;
+    // The checks of a save() precede its write to any table, so that a call which they reject has written nothing.
+    const isOwn = call?.hasChecks && (writes.length > 0 || currentPersistCall()?.runner === statement.runner);
+    const checks = isOwn && statement.writes.length > 0 ? call.takeChecks() : undefined;
     const steps = mentionsFencedTable ? this.#stampsAndProbes(statement, writes, hasGuard) : [];
     return checks ? [...checks.map((run) => ({ run })), ...steps] : steps;
   }

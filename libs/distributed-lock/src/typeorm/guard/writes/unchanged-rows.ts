@@ -27,17 +27,14 @@ interface Keys {
   readonly others: Map<string | null, number | undefined>;
 }
 
-interface Visit {
-  readonly row: object;
-  readonly metadata: EntityMetadata | undefined;
-  /** `passed`: a cascade leads through the row, and would only insert it. */
-  readonly role: 'given' | 'cascaded' | 'passed';
-  /** The lock key of the row whose list holds this one. */
-  readonly parentKey?: string | null;
-}
+/** `linked`: the call does not write the row if it exists, but its cascades lead on. */
+type Role = 'given' | 'cascaded' | 'linked';
 
 export class UnchangedRows {
+  readonly #keys = new Map<FencedEntity, Keys>();
+  readonly #visited = new Map<object, Role>();
   #isRequested = false;
+  #hasFailed = false;
 
   /** @param target the entity argument of `save(Invoice, rows)`, if the application has passed one */
   constructor(
@@ -48,115 +45,89 @@ export class UnchangedRows {
   ) {}
 
   /**
-   * Call it when TypeORM has written all rows. Undefined if there is nothing to wait for.
+   * Call it when TypeORM has written all rows. Only the first call counts. Undefined if there is nothing to wait for.
    *
    * @throws {LeaseLostError | LockNotHeldError} the lock of a given row has ended
    * @throws {FencedOutError} there is no transaction, and the lock of a given row has a newer owner
    */
   request(): Promise<void> | undefined {
-    const required = [...this.#request(false)].filter(([, keys]) => keys.required.size > 0);
-    return required.length > 0 ? this.#require(required) : undefined;
-  }
-
-  /** The application may catch the error, and commit the rows that were written before it. */
-  requestAfterFailure(): void {
-    this.#request(true);
-  }
-
-  async #require(required: readonly [FencedEntity, Keys][]): Promise<void> {
-    const { writeTokens, fence } = this.shared;
-    const { runner, expectedLockToken } = this.persist;
-    for (const [entity, found] of required) {
-      const keys = [...found.required];
-      const held = expectedLockToken === undefined ? writeTokens.forKeys(entity, keys) : undefined;
-      const tokens = held ?? keys.flatMap((key) => writeTokens.forKey(entity, key) ?? []);
-      if (runner && tokens.length > 0) await fence.commits.require(runner, entity, tokens);
-    }
-  }
-
-  #request(hasFailed: boolean): ReadonlyMap<FencedEntity, Keys> {
-    const { writeTokens, fence } = this.shared;
-    const { runner, expectedLockToken } = this.persist;
+    const { dataSource, writeTokens, fence } = this.shared;
+    const { rows, runner, expectedLockToken } = this.persist;
     const hasToken = contextLeases().length + receivedTokens().length > 0 || expectedLockToken !== undefined;
-    const found = this.#isRequested || !hasToken ? new Map<FencedEntity, Keys>() : this.#find(hasFailed);
+    if (this.#isRequested || !hasToken) return undefined;
     this.#isRequested = true;
-    for (const [entity, { others }] of found)
+    for (const row of rows) this.#visit(row, metadataOf(dataSource, row, this.target), 'given');
+    for (const [entity, { others }] of this.#keys)
       for (const [key, expected] of others)
         fence.commits.request(runner, entity, writeTokens.requestedFor(entity, key, expected));
-    return found;
+    return [...this.#keys.values()].some(({ required }) => required.size > 0) ? this.#require() : undefined;
   }
 
-  #find(hasFailed: boolean): Map<FencedEntity, Keys> {
-    const { dataSource, entityOf, policy } = this.shared;
-    const { method, persist } = this;
-    const mayRequire = method === 'save' && !hasFailed && !policy.observing;
-    const found = new Map<FencedEntity, Keys>();
-    const visits: Visit[] = persist.rows.map((row) => ({
-      row,
-      metadata: metadataOf(dataSource, row, this.target),
-      role: 'given',
-    }));
-    const [seen, written] = [new Set(persist.rows), new Set(persist.rows)];
-    // The loop also reaches the visits that it appends.
-    for (const visit of visits) {
-      const { row, metadata, role } = visit;
-      const entity = metadata && entityOf(metadata);
-      const key = entity && this.#keyOf(entity, visit);
-      if (
-        entity &&
-        key !== undefined &&
-        this.#isAsked(entity, visit) &&
-        (hasFailed || !persist.guardedRows.has(row))
-      ) {
-        const keys = found.get(entity) ?? { required: new Set(), others: new Map() };
-        found.set(entity, keys);
-        if (mayRequire && role === 'given' && key !== null && key === validKeyOf(entity, row))
-          keys.required.add(key);
-        // A cascade may reach rows under other keys, so only a given row shows that the token is meant for its key.
-        else if (role === 'given') keys.others.set(key, persist.expectedLockToken);
-        else if (!keys.others.has(key)) keys.others.set(key, undefined);
-      }
-      for (const relation of metadata?.relations ?? []) {
-        const isWritten = relation[CASCADES[method]];
-        if (!isWritten && !(method === 'save' && relation.isCascadeInsert)) continue;
-        for (const related of [relation.getEntityValue(row) as unknown].flat()) {
-          if (typeof related !== 'object' || related === null || (isWritten ? written : seen).has(related))
-            continue;
-          seen.add(related);
-          if (isWritten) written.add(related);
-          const parentKey = relation.isOneToMany ? key : null;
-          visits.push({
-            row: related,
-            metadata: relation.inverseEntityMetadata,
-            role: isWritten ? 'cascaded' : 'passed',
-            parentKey,
-          });
-        }
-      }
+  /** The application may catch the error, and commit the rows that were written before it. So every row counts as unwritten. */
+  requestAfterFailure(): void {
+    this.#hasFailed = true;
+    void this.request(); // no key is required after a failure, so there is nothing to wait for
+  }
+
+  async #require(): Promise<void> {
+    const { writeTokens, fence } = this.shared;
+    const { runner, expectedLockToken } = this.persist;
+    for (const [entity, { required }] of this.#keys) {
+      const keys = [...required];
+      const held = expectedLockToken === undefined ? writeTokens.forKeys(entity, keys) : undefined;
+      const tokens = held ?? keys.flatMap((key) => writeTokens.forKey(entity, key) ?? []);
+      if (runner && tokens.length > 0) await fence.commits.requireNewest(runner, entity, tokens);
     }
-    return found;
+  }
+
+  /** @param parentKey the lock key of the row whose list holds this one */
+  #visit(row: object, metadata: EntityMetadata | undefined, role: Role, parentKey?: string | null): void {
+    const earlier = this.#visited.get(row);
+    // A row is visited again only in a stronger role.
+    if (!metadata || (earlier && (earlier === role || earlier === 'given' || role === 'linked'))) return;
+    this.#visited.set(row, role);
+    const entity = this.shared.entityOf(metadata);
+    const key = entity && this.#keyOf(entity, row, parentKey);
+    if (entity && key !== undefined) this.#add(entity, row, role, key);
+    for (const relation of metadata.relations) {
+      const isWritten = relation[CASCADES[this.method]];
+      if (!isWritten && !(this.method === 'save' && relation.isCascadeInsert)) continue;
+      const listKey = relation.isOneToMany ? key : null;
+      for (const related of [relation.getEntityValue(row) as unknown].flat())
+        if (typeof related === 'object' && related !== null)
+          this.#visit(related, relation.inverseEntityMetadata, isWritten ? 'cascaded' : 'linked', listKey);
+    }
+  }
+
+  #add(entity: FencedEntity, row: object, role: Role, key: string | null): void {
+    const { method, persist } = this;
+    if (role === 'linked' || (persist.guardedRows.has(row) && !this.#hasFailed)) return;
+    if (role === 'cascaded' && method === 'save' && hasOnlyId(entity.metadata, row)) return;
+    const keys: Keys = this.#keys.get(entity) ?? { required: new Set(), others: new Map() };
+    this.#keys.set(entity, keys);
+    const mayRequire =
+      role === 'given' && method === 'save' && !this.#hasFailed && !this.shared.policy.observing;
+    if (mayRequire && key !== null && key === validKeyOf(entity, row)) keys.required.add(key);
+    // A cascade may reach rows under other keys, so only a given row shows that the token is meant for its key.
+    else keys.others.set(key, role === 'given' ? persist.expectedLockToken : keys.others.get(key));
   }
 
   /** Null if the key is unknown. Undefined for a new row, which no lock protects yet. */
-  #keyOf(entity: FencedEntity, { row, parentKey }: Visit): string | null | undefined {
+  #keyOf(entity: FencedEntity, row: object, parentKey: string | null | undefined): string | null | undefined {
     const key = validKeyOf(entity, row);
     if (key !== null) return key;
     const id = rowIdOf(entity, row);
-    if (id === undefined) return undefined;
-    return (
-      this.persist.storedKeys.get(id) ??
-      (parentKey && matchKey(entity.template, parentKey) ? parentKey : null)
-    );
+    const inherited = parentKey && matchKey(entity.template, parentKey) ? parentKey : null;
+    return id === undefined ? undefined : (this.persist.storedKeys.get(id) ?? inherited);
   }
+}
 
-  /** A cascade of `save()` to an object that has nothing but its id, such as `{ id: 7 }`, only links to that row. */
-  #isAsked({ metadata }: FencedEntity, { row, role }: Visit): boolean {
-    if (role !== 'cascaded' || this.method !== 'save') return role !== 'passed';
-    return (
-      metadata.columns.some((column) => !column.isPrimary && columnValue(column, row) !== undefined) ||
-      metadata.manyToManyRelations.some((relation) => relation.getEntityValue(row) !== undefined)
-    );
-  }
+/** True for an object such as `{ id: 7 }`. A cascade of `save()` only links to its row. */
+function hasOnlyId({ columns, manyToManyRelations }: EntityMetadata, row: object): boolean {
+  return (
+    columns.every((column) => column.isPrimary || columnValue(column, row) === undefined) &&
+    manyToManyRelations.every((relation) => relation.getEntityValue(row) === undefined)
+  );
 }
 
 export function metadataOf(dataSource: DataSource, row: object, target: unknown): EntityMetadata | undefined {

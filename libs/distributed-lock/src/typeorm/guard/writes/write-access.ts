@@ -146,7 +146,8 @@ export class WriteAccess {
     const inSql = !rows && readings.comparesEarlyReads ? criteriaInSql(entity, statement.builder) : undefined;
     for (const row of rows ?? (inSql ? [inSql] : []))
       readings.requireFreshValues(row, changes, named, write, { matchesRow, isIndirect: !rows });
-    const lost = keys ? writeTokens.lostFor(entity, keys).map(writeTokenOf) : [];
+    const lost =
+      keys && named.length < wanted.size ? writeTokens.lostFor(entity, keys).map(writeTokenOf) : [];
     // A row that has passed shows which fence is pinned only if it can have passed in no other way.
     const isOnlyWay = keys ? wanted.size === 1 : policy.actionFor({ kind: 'no-lock', entity }) === 'refuse';
     fence.commits.requestForGuard(entity, named, named.length === 1 && newRows.length === 0 && isOnlyWay);
