@@ -45,13 +45,24 @@ it('a skipped tick is logged if the store is unavailable after the stall', async
   expect(cluster.logged('RUN_MISSED')).toEqual([expect.stringContaining(SKIPPED.toISOString())]);
 });
 
-it('a tick that another replica has run is not reported', async () => {
-  const app = await cluster.boot(report(EACH_MINUTE));
+it('a skipped tick that another replica has run is not reported', async () => {
   await cluster.boot(report(EACH_MINUTE));
-  await until('03-01T06:00:30');
-  void app.scheduler.getCronJob('report').stop();
-  await advance(MINUTE);
-  app.scheduler.getCronJob('report').start();
+  await until('03-01T05:59:59');
+  stall();
+  for (const marker of ['due', 'done', 'succeeded']) await cluster.mark('report (report)', marker);
   await advance(2 * MINUTE);
-  expect([cluster.runs.length, cluster.log]).toEqual([4, []]);
+  expect(cluster.log).toEqual([]);
+});
+
+it('a job that the application stops and starts again logs only the ticks of a later stall', async () => {
+  const timer = (await cluster.boot(report(EACH_MINUTE))).scheduler.getCronJob('report');
+  await until('03-01T06:00:30');
+  void timer.stop();
+  await advance(3 * MINUTE);
+  timer.start();
+  await until('03-01T06:20:59');
+  expect(cluster.log).toEqual([]);
+  stall();
+  await advance(2 * MINUTE);
+  expect(cluster.logged('RUN_MISSED')).toEqual([expect.stringContaining('T06:21:00')]);
 });

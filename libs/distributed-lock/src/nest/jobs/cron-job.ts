@@ -13,6 +13,7 @@ export interface CronJob {
   /** Private. It is set when the job is first started. */
   readonly _timeout?: unknown;
   start: (this: CronJob) => unknown;
+  stop: (this: CronJob) => unknown;
   /** When a timer or `runOnInit` last called the job. A direct `fireOnTick()` does not change it. */
   lastDate(): Date | null;
 }
@@ -49,6 +50,32 @@ export class CronCalls {
   /** Call it after the timer may have fired without calling the callback, as under `waitForCompletion`. */
   ignoreEarlierTimers(job: CronJob): void {
     this.#lastDates.set(job, job.lastDate() ?? null);
+  }
+}
+
+/** Notices that a late timer has skipped ticks. Those of a job that the application has stopped do not count. */
+export class TimerGaps {
+  /** The planned time of the tick for which each timer should fire next. Infinity after a stop. */
+  readonly #nextMs = new WeakMap<CronJob, number>();
+
+  isWatched(job: CronJob): boolean {
+    return this.#nextMs.has(job);
+  }
+
+  hasSkipped(job: CronJob, plannedAt: Date): boolean {
+    return plannedAt.getTime() > (this.#nextMs.get(job) ?? Infinity);
+  }
+
+  expect(job: CronJob, nextMs: number): void {
+    if (!isStarted(job)) return;
+    if (!this.isWatched(job)) {
+      const { stop } = job; // `cron` has no event for a stop. Its `setTime()` stops the job too.
+      job.stop = () => {
+        this.#nextMs.set(job, Infinity);
+        return stop.call(job);
+      };
+    }
+    this.#nextMs.set(job, nextMs);
   }
 }
 

@@ -31,7 +31,7 @@ import { requireRetainedRecords } from '../../idempotency/index.js';
 import type { ScheduledFunction } from '../framework/nest-internals.js';
 import { unlessItThrows } from '../framework/unless-it-throws.js';
 import type { PlannedRun } from '../methods/scheduled-call.js';
-import { CronCalls, isCronJob, type CronJob } from './cron-job.js';
+import { CronCalls, isCronJob, TimerGaps, type CronJob } from './cron-job.js';
 import {
   currentRun,
   currentSlot,
@@ -123,8 +123,7 @@ export class Job {
   readonly #queue = new TickQueue();
   readonly #settled: PastTicks['settled'] = new Map();
   readonly #calls = new CronCalls();
-  /** For each schedule that the job has had, the planned time of the tick for which its timer should fire next. */
-  readonly #nextPlannedMs = new WeakMap<CronTime, number>();
+  readonly #gaps = new TimerGaps();
   /** The `CronJob` that has last called {@link onTick}. */
   cronJob: CronJob | undefined;
 
@@ -148,14 +147,15 @@ export class Job {
    * Runs the ticks that other replicas left unfinished before this one started. Ticks that no replica started are
    * caught up or reported as missed. The next tick is marked as expected, so that it counts as missed if it never runs.
    */
-  async recover({ cronTime }: CronJob): Promise<void> {
+  async recover(cronJob: CronJob): Promise<void> {
+    const { cronTime } = cronJob;
     if (cronTime.realDate || this.locks.lifecycle.isScript) return;
     const { locks } = this;
     const { catchUpMs } = this.definition;
     const past = this.#pastTicks(cronTime);
     const taken = new Set<PlannedRun>();
-    if (!this.#nextPlannedMs.has(cronTime))
-      this.#nextPlannedMs.set(cronTime, runAfter(cronTime, systemClock.wallMs()).plannedAt.getTime());
+    if (!this.#gaps.isWatched(cronJob))
+      this.#gaps.expect(cronJob, runAfter(cronTime, systemClock.wallMs()).plannedAt.getTime());
     const run = async (planned: PlannedRun): Promise<void> => {
       if (taken.has(planned)) return;
       taken.add(planned);
@@ -379,7 +379,7 @@ export class Job {
     if (job.waitForCompletion && !job.cronTime.realDate)
       this.#recordSkips(job, args, ended.signal).catch(() => undefined);
     try {
-      if (cause === 'timer') await this.#runForTimer(job.cronTime, args);
+      if (cause === 'timer') await this.#runForTimer(job, args);
       else await this.definition.runDirectly(args);
     } finally {
       if (job.waitForCompletion) this.#calls.ignoreEarlierTimers(job);
@@ -388,19 +388,20 @@ export class Job {
   }
 
   /** A timer that is a whole period late fires only for the latest tick. The earlier ones may have run on no replica. */
-  #runForTimer(cronTime: CronTime, args: Args): Promise<void> {
+  #runForTimer(job: CronJob, args: Args): Promise<void> {
+    const { cronTime } = job;
     const planned = currentRun(cronTime, systemClock.wallMs());
-    const plannedMs = planned.plannedAt.getTime();
-    if (plannedMs > (this.#nextPlannedMs.get(cronTime) ?? Infinity)) {
+    if (this.#gaps.hasSkipped(job, planned.plannedAt)) {
       const past = this.#pastTicks(cronTime);
       searchTicks(this.locks, () => reportMissedTicks(this.locks, past));
     }
-    this.#nextPlannedMs.set(cronTime, plannedMs + planned.everyMs);
+    this.#gaps.expect(job, planned.plannedAt.getTime() + planned.everyMs);
     return this.#run(planned, args, 'timer', cronTime);
   }
 
   /** Under `waitForCompletion`, `cron` drops ticks without a call until the run has `ended`. They are not missed. */
-  async #recordSkips({ cronTime }: CronJob, args: Args, ended: AbortSignal): Promise<void> {
+  async #recordSkips(job: CronJob, args: Args, ended: AbortSignal): Promise<void> {
+    const { cronTime } = job;
     const { locks } = this;
     const { closing, isScript } = locks.lifecycle;
     let endedMs = Infinity;
@@ -417,7 +418,7 @@ export class Job {
         ...this.#tickOf(planned, args),
         next: this.#nextTick(cronTime, args),
       });
-      this.#nextPlannedMs.set(cronTime, planned.plannedAt.getTime() + planned.everyMs);
+      this.#gaps.expect(job, planned.plannedAt.getTime() + planned.everyMs);
       await Promise.allSettled([markers.markEnded(), markers.markNextExpected()]);
       planned = runAfter(cronTime, planned.plannedAt.getTime());
     }
