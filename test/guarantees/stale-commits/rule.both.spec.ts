@@ -183,12 +183,17 @@ describeOnEachDialect('The fence of a row that a transaction has not changed', (
     }
   });
 
-  it('gives an error that admits the rows of a save() without a transaction', async () => {
-    const run = await stale((m, invoice) => m.save([invoice, note(m, invoice.id)], { transaction: false }));
-    expect(run).toMatchObject({ hasCommitted: true, error: { code: 'FENCED_OUT' } });
-    expect(run.error?.message).toContain('any other rows that it has written stay');
-    expect(run.error?.message).not.toMatch(/nothing was written|will not commit/i);
-  });
+  it.each(['PAID', 'VOID'])(
+    'gives an error that admits the rows of a save() to %s without a transaction',
+    async (status) => {
+      const run = await stale((m, invoice) =>
+        m.save([Object.assign(invoice, { status }), note(m, invoice.id)], { transaction: false }),
+      );
+      expect(run).toMatchObject({ hasCommitted: true, error: { code: 'FENCED_OUT' } });
+      expect(run.error?.message).toContain('any other rows that it has written stay');
+      expect(run.error?.message).not.toMatch(/nothing was written|will not commit/i);
+    },
+  );
 
   it('rejects a row that was read before the lock before any row is written', async () => {
     const id = await takeovers.seed('OPEN');

@@ -30,7 +30,7 @@ export function ownerRejection(
     );
   const newest = row ? ` (token ${row.token})` : '';
   return new FencedOutError(
-    `Lock "${key}" has a newer owner${newest}, and this one has token ${token}. Nothing was written.`,
+    `Lock "${key}" has a newer owner${newest}, and this one has token ${token}. Nothing was written under it to this database.`,
     { key, store },
   );
 }

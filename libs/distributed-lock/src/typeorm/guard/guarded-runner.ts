@@ -447,7 +447,12 @@ export class RunnerGuard {
     if (!hasGuardFailed && !isAboutToken(entity, error)) return error;
     return expressions.markIn(statement.sql) === 'free'
       ? violations.keyWasLocked(entity, error)
-      : violations.byDatabase(entity, writeTokens.carriedTo(entity), error);
+      : violations.byDatabase(
+          entity,
+          writeTokens.carriedTo(entity),
+          error,
+          statement.transaction !== undefined,
+        );
   }
 }
 

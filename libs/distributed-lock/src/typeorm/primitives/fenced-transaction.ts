@@ -58,8 +58,8 @@ const RULES: OptionRules<FencedTransactionOptions> = {
  *
  * `work` gets the manager of the transaction, and has to write through it.
  *
- * Other transactions check the lock when they write a row of a fenced entity. This one checks it in any case.
- * So it also protects what it writes to other tables.
+ * Other transactions check the lock only if they are asked to write a row of a fenced entity. This one checks it in
+ * any case. So use it if the work only reads such a row, or links to it, and writes to other tables.
  *
  * The server ends the transaction if it is idle for two thirds of the ttl. So an owner that was stopped does
  * not keep the next one out. `idleLimitMs` of `guardDataSource()` changes that. SQLite has no such limit.

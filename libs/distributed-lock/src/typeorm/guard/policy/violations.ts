@@ -134,11 +134,8 @@ export class Violations {
     fix?: string,
   ): FencedOutError {
     this.emitStaleWrite(entity, writeToken);
-    const outcome = isInTransaction
-      ? 'Its transaction will not commit.'
-      : 'This call has not changed that row. It has no transaction, so any other rows that it has written stay.';
     return new FencedOutError(
-      `The lock ${listed([writeToken])} has a newer owner, so what was read of ${entity.name} under it may be old. ${outcome} ` +
+      `The lock ${listed([writeToken])} has a newer owner, so what was read of ${entity.name} under it may be old. ${outcomeOf(isInTransaction)} ` +
         `Stop here and read the data again.${fix ? ` ${fix}` : ''}`,
       { key: writeToken.key, store: writeToken.lease?.store },
     );
@@ -194,6 +191,7 @@ export class Violations {
     entity: FencedEntity,
     tokens: readonly WriteToken[],
     cause: unknown,
+    isInTransaction: boolean,
   ): FencedOutError | UnfencedWriteError {
     if (tokens.length === 0)
       return this.#unfenced(
@@ -205,7 +203,7 @@ export class Violations {
     for (const writeToken of tokens) this.emitStaleWrite(entity, writeToken);
     return new FencedOutError(
       `The database rejected a write to ${entity.name} under ${listed(tokens)}: a newer owner has the lock, or the statement ` +
-        'reached a row that the lock does not protect. It changed nothing, and its transaction will not commit. ' +
+        `reached a row that the lock does not protect. That statement changed nothing. ${outcomeOf(isInTransaction)} ` +
         'Stop here and read the data again.',
       { key: tokens[0]?.key, store: tokens[0]?.lease?.store, cause },
     );
@@ -289,6 +287,13 @@ export class Violations {
       refused,
     });
   }
+}
+
+/** Says what becomes of the other rows of a rejected write. */
+function outcomeOf(isInTransaction: boolean): string {
+  return isInTransaction
+    ? 'Its transaction will not commit.'
+    : 'The call has no transaction, so any other rows that it has written stay.';
 }
 
 function listed(tokens: readonly WriteToken[]): string {
