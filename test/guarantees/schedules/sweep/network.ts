@@ -9,6 +9,7 @@ import { startProxy, type TcpProxy } from '../../../support/servers/tcp-proxy.js
 /** Longer than each timeout of a request. */
 const LATE_MS = 6_000;
 const CUT_MS = 300;
+const KEY_OF_JOB = /lock:\{|:note:/;
 
 /** Each fault begins before its request is passed on, and resolves when it is over. */
 export const FAULTS = {
@@ -40,10 +41,10 @@ async function cutBriefly(proxy: TcpProxy): Promise<void> {
   await proxy.heal();
 }
 
-/** The script and the first key of a command. A retry has the same ones. */
+/** The script of a command, and its first key that belongs to the job. A retry has the same ones. */
 function identityOf(request: Buffer): string {
   const parts = String(request).split(/\r\n\$\d+\r\n/);
-  return `${parts[2]} ${parts[4]}`;
+  return `${parts[2]} ${parts.find((part) => KEY_OF_JOB.test(part))}`;
 }
 
 export class SweepNetwork {
@@ -89,7 +90,7 @@ export class SweepNetwork {
       this.#proxy.freeze();
       this.#faults = Promise.all([this.#faults, this.#deliverStrayRequest().then(() => this.#proxy.thaw())]);
     }
-    if (!/lock:\{|:note:/.test(String(request))) return;
+    if (!KEY_OF_JOB.test(String(request))) return;
     const index = this.requests.push(String(request)) - 1;
     if (index !== this.#plan?.index) return;
     this.hasStruck = true;
