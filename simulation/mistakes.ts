@@ -178,6 +178,28 @@ export const MISTAKES: readonly Mistake[] = [
     among: { payments: 0, keys: 3, ttlMs: 60_000, latencyMs: 40, workShare: 0.01, calmAtMs: 40_000 },
   },
   {
+    rule: 'a process does not take its own leftover grant for another holder',
+    file: 'core/acquisition/acquiring.ts',
+    instead:
+      "response.kind === 'busy' ? this.#attempts.leftovers.check(response, version, policy) : response",
+    write: 'response',
+    among: { payments: 0, users: 1, keys: 1, faults: { 'answer-lost': 0.15, 'request-lost': 0.15 } },
+  },
+  {
+    rule: 'a call waits for an unavailable store for all of outageWaitMs',
+    file: 'core/acquisition/acquire-policy.ts',
+    instead: 'this.outage?.requestAdmission();',
+    write: ';',
+    among: { payments: 0, outageWaitMs: 20_000, faults: { 'server-restarts': 0.05 } },
+  },
+  {
+    rule: 'a payment waits for an unavailable store for all of outageWaitMs',
+    file: 'idempotency/claims/claim-retries.ts',
+    instead: 'outage.requestAdmission();',
+    write: ';',
+    among: { payments: 1, outageWaitMs: 20_000, faults: { 'server-restarts': 0.05 } },
+  },
+  {
     rule: 'calls that were passed one lease take turns',
     file: 'core/leases/lease.ts',
     instead: 'const end = await turns.take(this.hold.clock, limit);',

@@ -13,7 +13,7 @@ import type { Plugin } from 'esbuild';
  * jobs, the dashboard and metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|discarded-attempts|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue|slot-search|permit-slots|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|outage-wait|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue|slot-search|permit-slots|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
@@ -84,7 +84,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   LeaseMonitor: 'extend stopRenewing',
   Lifecycle:
     'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime holdBack policyFor noteEffects notePending',
-  LocalKey: 'lookUpHolder responseWithoutSending nextResponse',
+  LocalKey: 'lookUpHolder responseWithoutSending nextResponse outageEnd',
   LockError: 'extensions',
   LockServer: 'failOver keepFor hasSuccessor repeatTo watch',
   LockService:
@@ -100,10 +100,10 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   SharedTimer: 'add remove arm fire',
   StoreLocks:
     'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn raiseDelayMs keyForPermit ' +
-    'takeTurn awaitResponse lastAttempt holds busy',
+    'waitToRetry lastAttempt holds busy',
   Terminations: 'terminateIfForced',
   TransactionTrackers: 'runIdempotent outerTransaction contextFor isInTransaction resumeRules',
-  TurnQueue: 'take',
+  TurnQueue: 'take join',
   Waiters: 'watch wakeAll',
   Witness: 'judge isCalm',
 };

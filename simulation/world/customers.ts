@@ -20,6 +20,8 @@ interface InLine {
 export class Customers {
   /** Who waits for which key in this process, first come, first served. */
   readonly #lines = new Map<string, InLine[]>();
+  /** How many calls for each key this process has made, and how many of them have not ended. */
+  readonly #calls = new Map<string, { open: number; begun: number }>();
 
   constructor(
     private readonly around: Surroundings,
@@ -27,9 +29,10 @@ export class Customers {
     private readonly locks: LockService,
   ) {}
 
-  next(call: Caller): Promise<void> {
+  next(caller: Caller): Promise<void> {
     const { dice } = this.machine;
     const key = `account:${Math.floor(dice.next() * this.around.story.keys) + 1}`;
+    const call: Caller = (what, work) => caller(what, (one) => this.#checkingRejection(one, key, work));
     const waitMs = dice.pick([0, 200, 5_000, 5_000, 20_000, Infinity]);
     if (this.around.story.extendShare)
       return call(`acquire(${key})`, (one) => this.#byHand(one, key, { waitMs }));
@@ -44,6 +47,32 @@ export class Customers {
     if (way < 0.96) return call(`withLock(${key}), given up,`, (one) => this.#givenUp(one, key));
     if (this.around.witness.isCalm) return Promise.resolve();
     return call(`forceRelease(${key})`, () => this.#freeByHand(key));
+  }
+
+  /** Checks the reason for which a call does not get its lock. */
+  async #checkingRejection(call: Call, key: string, work: (call: Call) => Promise<void>): Promise<void> {
+    const { witness, lockServer } = this.around;
+    // A call that queues behind another one of its process may end with a response that is not the latest.
+    const calls = this.#calls.get(key) ?? { open: 0, begun: 0 };
+    this.#calls.set(key, calls);
+    const [wasAlone, number] = [calls.open === 0, (calls.begun += 1)];
+    calls.open += 1;
+    try {
+      await work(call);
+    } catch (error) {
+      const { waitedMs, message } = error as { waitedMs: number; message: string };
+      if (hasCode(error, 'STORE_UNAVAILABLE') && message.includes('was not taken'))
+        witness.expectPatience(call, waitedMs);
+      if (hasCode(error, 'LOCK_TIMEOUT') && call.begun === 0 && wasAlone && calls.begun === number)
+        witness.expect(
+          !lockServer.isBlockedByItself(call.who, key),
+          'a busy key has another owner',
+          () => `${call.who} took its own leftover lock on ${key} for a holder`,
+        );
+      throw error;
+    } finally {
+      calls.open -= 1;
+    }
   }
 
   async #locked(call: Call, key: string, options: LockOptions): Promise<void> {

@@ -58,7 +58,7 @@ class Replica {
     private readonly historyOf: (plannedAt: Date) => TickHistory,
   ) {
     const {
-      story: { ttlMs },
+      story: { ttlMs, outageWaitMs },
       lockServer,
       recordServer,
     } = around;
@@ -68,7 +68,7 @@ class Replica {
       stores: { default: lockServer.for(machine) },
       clock,
       name,
-      defaults: { ttlMs },
+      defaults: { ttlMs, outageWaitMs },
     });
     this.#records = new IdempotencyService({
       store: recordServer.for(machine),

@@ -69,6 +69,10 @@ export class LockServer implements Server {
   readonly lossReportedAtMs = new Map<string, number>();
   /** What owners do when the time of their lock is over, by the clock of this server: they look whether they know it. */
   readonly looks = new Map<string, () => void>();
+  /** For each process and key, the owner because of which its latest attempt found the key busy. */
+  readonly #blockers = new Map<string, string | undefined>();
+  /** Owners that were granted a key again by a duplicate of their request, which no client can know of. */
+  readonly #duplicates = new Set<string>();
   /** Keys that have to stay taken until that time, and by whom. */
   readonly #promised = new Map<string, { readonly token: number; readonly untilMs: number }>();
   /** Called when a key was granted, renewed or released. */
@@ -116,6 +120,17 @@ export class LockServer implements Server {
   belongsTo(key: string, ownerId: string): boolean {
     const grant = this.#grants.get(key);
     return grant?.ownerId === ownerId && grant.endsAtMs > this.#nowMs;
+  }
+
+  /** True if the latest attempt of the process found the key busy because of a grant of its own. */
+  isBlockedByItself(who: string, key: string): boolean {
+    const ownerId = this.#blockers.get(`${who} ${key}`);
+    return (
+      ownerId !== undefined &&
+      nameIn(ownerId) === who &&
+      !this.#duplicates.has(ownerId) &&
+      this.failovers === 0
+    );
   }
 
   /** The owner has requested that no other owner gets the key for this long. */
@@ -167,7 +182,17 @@ export class LockServer implements Server {
         updateWaitQueue: (change) =>
           send('queue', () => (this.#store as Required<LockStore>).updateWaitQueue(change, 0)),
       }),
-      tryAcquire: (claim) => send('acquire', (delivery) => this.#acquire(claim, delivery)),
+      tryAcquire: async (claim) => {
+        const { response, blocker } = await send('acquire', async (delivery) => {
+          const response = await this.#acquire(claim, delivery);
+          return {
+            response,
+            blocker: response.kind === 'busy' ? this.#grants.get(claim.key)?.ownerId : undefined,
+          };
+        });
+        this.#blockers.set(`${machine.name} ${claim.key}`, blocker);
+        return response;
+      },
       renew: (claims) => send('renew', (delivery) => this.#renew(claims, delivery)),
       release: (request) => send('release', () => this.#release(request)),
       look: (key) => send('look', async () => (await this.#store.look?.(key, 0)) ?? null),
@@ -222,6 +247,7 @@ export class LockServer implements Server {
     const isNewer = token > last || token === this.#tokenOf.get(ownerId); // the second response to a repeated request
     witness.expect(isNewer, 'tokens only rise', () => `${key} got ${token} after ${last}`);
     this.#tokens.set(key, Math.max(token, last));
+    if (this.#tokenOf.has(ownerId)) this.#duplicates.add(ownerId);
     this.#tokenOf.set(ownerId, token);
     witness.note(this.name, () => `gives ${key} to ${nameIn(ownerId)}, with token …${token % 1e8}`);
     witness.saw(key, 'granted');

@@ -1,3 +1,4 @@
+import { hasCode } from '../../libs/distributed-lock/src/core/index.js';
 import type {
   Attempt,
   IdempotencyService,
@@ -26,7 +27,7 @@ export class Payments {
   ) {
     this.#service = make({
       store: around.recordServer.for(machine),
-      defaults: { leaseMs: Math.max(100, around.story.ttlMs) },
+      defaults: { leaseMs: Math.max(100, around.story.ttlMs), outageWaitMs: around.story.outageWaitMs },
       onEvent: (event) => {
         if (event.type === 'store-unanswered' && event.step === 'settle') this.#unconfirmed.add(event.key);
       },
@@ -46,14 +47,19 @@ export class Payments {
     const id = JSON.stringify([bill, null, null]).replace(/ /g, '');
     let own: string | undefined;
     const waitMs = this.machine.dice.pick([0, 1_000, 10_000]);
-    const returned = await this.#service.runOnce(
-      bill,
-      { waitMs, onCrash: story.onCrash },
-      async (attempt) => {
+    const { clock } = this.machine;
+    const startedAtMs = clock.monotonicMs();
+    const returned = await this.#service
+      .runOnce(bill, { waitMs, onCrash: story.onCrash }, async (attempt) => {
         own = await this.#work(call, bill, attempt);
         return own;
-      },
-    );
+      })
+      .catch((error: unknown) => {
+        // Only the claim waits. A command that follows it does not.
+        if (hasCode(error, 'STORE_UNAVAILABLE') && String(error).includes('was done before'))
+          witness.expectPatience(call, clock.monotonicMs() - startedAtMs);
+        throw error;
+      });
     const isWritten = own === undefined || !this.#unconfirmed.has(bill);
     const result = recordServer.resultOf(id);
     witness.expect(

@@ -10,7 +10,7 @@ import { Declined, NOTHING_LOST, type Call, type Witness } from './witness.js';
 export function startProcess(surroundings: Surroundings, machine: Machine): void {
   const { story, witness, lockServer, bank } = surroundings;
   const { clock, name } = machine;
-  const defaults = { ttlMs: story.ttlMs, waitMs: 5_000 };
+  const defaults = { ttlMs: story.ttlMs, waitMs: 5_000, outageWaitMs: story.outageWaitMs };
   const locks = new LockService({ stores: { default: lockServer.for(machine) }, clock, name, defaults });
   locks.fences.add(bank.fenceFor(machine));
   if (witness.isCalm)

@@ -12,6 +12,8 @@ export interface Story {
   /** How many things there are that need a lock. */
   readonly keys: number;
   readonly ttlMs: number;
+  /** How long calls wait for an unavailable server. Absent: the option is not set. */
+  readonly outageWaitMs?: number;
   /** How long a message usually takes. */
   readonly latencyMs: number;
   /** How much users do under a lock, as a share of the ttl. */
@@ -127,6 +129,7 @@ export function storyOf(seed: number): Story {
     tells: dice.chance(0.5),
     faults: isCalm ? {} : Object.fromEntries(struck.map((kind) => [kind, (WEIGHTS[kind] / total) * share])),
     calmAtMs: Math.round(ttlMs * dice.pick([0.7, 3, 6, 6]) + 3_000),
+    outageWaitMs: dice.pick([0, 0, ttlMs, 20_000, 30_000]),
   };
 }
 

@@ -85,6 +85,15 @@ export class Witness {
     return Object.keys(this.story.faults).length === 0 && !this.story.acts?.length;
   }
 
+  /** Checks a call that has given up on an unavailable server after `waitedMs`. */
+  expectPatience({ who, what }: Call, waitedMs: number): void {
+    this.expect(
+      waitedMs >= (this.story.outageWaitMs ?? 0) - 1,
+      'a call waits for an unavailable store for all of outageWaitMs',
+      () => `${who}: ${what} gave up after ${Math.round(waitedMs)} ms`,
+    );
+  }
+
   /** Looks at the error that a call ended with. */
   judge(call: Call, error: unknown): void {
     if (error instanceof Declined) return;

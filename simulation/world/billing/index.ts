@@ -160,7 +160,7 @@ class Replica {
       stores,
       clock,
       name,
-      defaults: { ttlMs, waitMs: ttlMs },
+      defaults: { ttlMs, waitMs: ttlMs, outageWaitMs: story.outageWaitMs },
     }));
     locks.fences.add(bank.fenceFor(machine));
     markerDatabasesOf(locks.fences).add(billing.books.for(machine));

@@ -132,13 +132,14 @@ describeOnEachDatabase('a call with its record in its own transaction', (start, 
       if (kind === 'transactional' || waitsForFile)
         it('rejects the writes of that call in it, and leaves the call free for a retry', async () => {
           const inner = `${key} inner`;
+          const noWait = { ...options, leaseMs, waitMs: 0, outageWaitMs: 0 };
           const writeInto = async (manager: EntityManager): Promise<string[]> => {
             const direct = (): Promise<void> => write(manager, key, 'inner');
             const inSavepoint = (): Promise<void> =>
               manager.transaction((savepoint) => write(savepoint, key, 'inner'));
             return [
-              await codeOf(replica.service.runOnce(inner, { ...options, leaseMs, waitMs: 0 }, direct)),
-              await codeOf(replica.service.runOnce(inner, { ...options, leaseMs, waitMs: 0 }, inSavepoint)),
+              await codeOf(replica.service.runOnce(inner, noWait, direct)),
+              await codeOf(replica.service.runOnce(inner, noWait, inSavepoint)),
             ];
           };
           expect(await replica.dataSource.transaction(writeInto)).toEqual([rejection, rejection]);

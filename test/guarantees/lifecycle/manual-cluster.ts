@@ -86,7 +86,7 @@ export class Replica {
       strict: NEWEST_STRICT,
       clock,
       store: this.#connect(store),
-      defaults: { ttlMs: TTL_MS, waitMs: WAIT_MS },
+      defaults: { ttlMs: TTL_MS, waitMs: WAIT_MS, outageWaitMs: 0 },
       idempotency: {
         caller: 'anybody',
         store: this.#withTransactions(this.#connect(records)),

@@ -28,7 +28,11 @@ import { NEWEST_STRICT } from '../../support/strict.js';
 import { exportsOf } from '../payments/recipe-files.js';
 import * as handMade from './hand-made-locks.js';
 
-const programs = async () => ({ ...handMade, ...(await exportsOf('docs/start/patterns.md')) });
+const programs = async () => ({
+  ...handMade,
+  ...(await exportsOf('docs/start/patterns.md')),
+  ...(await exportsOf('docs/production/stores.md', (code) => (code.includes('failOpen') ? code : ''))),
+});
 const SETTINGS = { namespace: 'shop-test', strict: NEWEST_STRICT } as const;
 
 /** Stands for the reader's work. Each run stays inside until the test calls `finish()`. */
@@ -269,7 +273,7 @@ describeWithServers(['redis'], 'the patterns, on two replicas', () => {
       const call = page.failOpen(service, 'thumbnail', async () => {
         await work.run();
         proxy.cut();
-        await service.tryAcquire('nested');
+        await service.tryAcquire('nested', { outageWaitMs: 0 });
       });
       await expect(call).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
       expect(work.runs).toBe(1);
@@ -308,7 +312,9 @@ describeWithServers(['redis'], 'the patterns, on two replicas', () => {
     });
 
     it('throws instead of skipping', async () => {
-      const mailboxes = (await boot({ store: url() }, [page.Mailboxes])).get(page.Mailboxes);
+      const mailboxes = (await boot({ store: url(), defaults: { outageWaitMs: 100 } }, [page.Mailboxes])).get(
+        page.Mailboxes,
+      );
       proxy.cut();
       await expect(mailboxes.sync('42')).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
     });

@@ -65,6 +65,7 @@ const places: MovingStore[] = [];
 const parts = {
   controllers: [Invoices],
   idempotency: {
+    defaults: { outageWaitMs: 0 },
     store: () => {
       places.push(new MovingStore());
       return (places.at(-1) as MovingStore).store;

@@ -39,7 +39,7 @@ class Comments {
 
   @Post('locked/:id')
   @Idempotent({ onUnavailable: 'run' })
-  @Locked('comment:<id>', { waitMs: 0 })
+  @Locked('comment:<id>', { waitMs: 0, outageWaitMs: 0 })
   async edit(@Param('id') id: string) {
     return this.calls.run(id);
   }

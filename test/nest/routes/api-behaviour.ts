@@ -174,6 +174,7 @@ export function describeApi(api: () => Replica<Commands>): void {
         store: redis.url,
         idempotentRoutes: true,
         httpExceptions: true,
+        defaults: { outageWaitMs: 0 },
         shutdownGraceMs: 0,
       });
       await redis.stop();

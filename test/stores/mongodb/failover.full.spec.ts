@@ -90,7 +90,7 @@ describeWithServers(
       const others = set.members.filter((member) => member !== primary && member.pid);
       for (const member of others) member.pause();
       opened.atEnd(() => Promise.resolve(others.map((member) => member.resume())));
-      await expect(banks[0]!.locks.acquire('alone', { waitMs: 500 })).rejects.toMatchObject({
+      await expect(banks[0]!.locks.acquire('alone', { waitMs: 500, outageWaitMs: 0 })).rejects.toMatchObject({
         code: 'STORE_UNAVAILABLE',
       });
     });

@@ -71,7 +71,9 @@ describeWithServers(['redis'], 'a failover of Redis', () => {
     for (const service of [loose, strict, next]) await tokenOf(service);
     replica.pause();
     await redisCommand(master.port, 'CLIENT', 'KILL', 'TYPE', 'replica');
-    const rejection: unknown = await strict.acquire('s', { waitMs: 4_000 }).catch((error: unknown) => error);
+    const rejection: unknown = await strict
+      .acquire('s', { waitMs: 4_000, outageWaitMs: 0 })
+      .catch((error: unknown) => error);
     expect(rejection).toMatchObject({
       code: 'STORE_UNAVAILABLE',
       cause: { message: expect.stringMatching(/only 0 of 1 replicas/) },

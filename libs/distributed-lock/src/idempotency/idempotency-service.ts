@@ -13,6 +13,7 @@
 import {
   beginCall,
   currentExecution,
+  defaultOutageWaitMs,
   hasCode,
   KeySpace,
   Lifecycle,
@@ -35,7 +36,7 @@ import {
 } from '../core/index.js';
 import { claimRunAndSettle } from './attempts/claim-run-settle.js';
 import { FailOpen } from './attempts/fail-open.js';
-import { retryClaim } from './claims/claiming.js';
+import { retryClaim } from './claims/claim-retries.js';
 import { encodeResult, type ResponseResender } from './attempts/results.js';
 import {
   keptForRepeats,
@@ -172,7 +173,9 @@ export class IdempotencyService {
     this.#strict =
       options.locks && options.strict === undefined ? options.locks.strict : new Strictness(options.strict);
     if (this.#strict.version) this.#strict.checkOptions();
-    this.#defaults = resolveDefaults(options.defaults);
+    const { outageWaitMs = defaultOutageWaitMs(options.locks?.defaults ?? {}, this.#strict) } =
+      options.defaults ?? {};
+    this.#defaults = resolveDefaults({ ...options.defaults, outageWaitMs });
     this.checkOptions({});
     this.#clock = options.clock ?? systemClock;
     this.#keys = new KeySpace(options);
@@ -312,7 +315,7 @@ export class IdempotencyService {
         ? undefined
         : this.options.locks?.untracked.check('runOnce()', [], () => call.identity.label);
     const onError = beginCall();
-    const startedAtMs = this.#clock.monotonicMs();
+    const startedAtMs = (call.local.availableAtMs = this.#clock.monotonicMs());
     const claimAndRun = (): Promise<T> =>
       procedure.proceedUnprotected ? this.#failOpen.run(call, procedure) : claimRunAndSettle(call, procedure);
     const run = (): Promise<T> =>

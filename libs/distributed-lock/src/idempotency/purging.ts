@@ -67,7 +67,7 @@ export class Purges {
     const { batchSize, pauseMs, signal } = applyRules(options, RULES);
     const signals = signal ? [signal, this.closing] : [this.closing];
     try {
-      return await locks.withLock(PURGE_KEY, { waitMs: 0, tenant: null }, async (lease) => {
+      return await locks.withLock(PURGE_KEY, { waitMs: 0, outageWaitMs: 0, tenant: null }, async (lease) => {
         let records = 0;
         const failures: unknown[] = []; // One tenant's database must not keep the others from being purged.
         for (const target of this.targets())

@@ -77,7 +77,7 @@ export interface DistributedLockOptions {
   /** @deprecated Use `tenant`. */
   readonly scope?: () => string | undefined;
   /**
-   * The default `{ ttlMs, waitMs, maxHoldMs }` of all locks.
+   * The default `{ ttlMs, waitMs, outageWaitMs, maxHoldMs }` of all locks.
    *
    * An option of a single call overrides its default.
    */

@@ -19,6 +19,7 @@ import {
 import { watchKey } from '../store/permit-slots.js';
 import type { Busy, Holder, KeyWatch, LockStore } from '../store/store.js';
 import { remainingCooldownMs } from './cooldown.js';
+import { OutageWait, type OutageWaiters } from './outage-wait.js';
 
 /** A lock request with validated, complete options. */
 export interface LockRequest extends HoldOptions {
@@ -31,6 +32,14 @@ export interface LockRequest extends HoldOptions {
   readonly closingAdvice?: string | undefined;
   /** True if the call locks several keys, and this request is for one of them. */
   readonly isOneOfSeveral?: boolean;
+  /** How much of `outageWaitMs` the call has used for its earlier keys. The keys of one call share this object. */
+  readonly earlierOutages?: { ms: number };
+}
+
+/** What a policy reads from the local state of its key. `LocalKey` implements it. */
+interface KeyOutages {
+  readonly outage: object | undefined;
+  readonly outageMs: number;
 }
 
 /** The advice in the message of a `LOCK_TIMEOUT`. A function is evaluated when the timeout occurs. */
@@ -59,20 +68,57 @@ export class AcquirePolicy {
   tries = 0;
   /** True once the call has had to wait for the key or the store. */
   hasWaited = false;
+  /** Set by {@link mayGoOn} once the call has met an outage, unless its `outageWaitMs` is 0. */
+  outage: OutageWait | undefined = undefined;
+  /** The outages of the key that were over before this call began to wait for it. */
+  readonly #outageMsBefore: number;
 
   constructor(
     private readonly clock: Clock,
     readonly request: LockRequest,
-    private readonly advice: TimeoutAdvice | undefined,
+    private readonly key: KeyOutages,
+    private readonly waiters: OutageWaiters,
+    private readonly advice?: TimeoutAdvice,
     private readonly commandsPerAttempt: number = 1,
-  ) {}
+  ) {
+    this.#outageMsBefore = key.outageMs;
+  }
 
   get waitedMs(): number {
     return this.clock.monotonicMs() - this.request.requestedAtMs;
   }
 
+  /**
+   * How much longer the call may wait. Time in an outage counts against `outageWaitMs` instead of `waitMs`. But an
+   * outage never ends a call before its `waitMs`, and the two do not add up while the store stays unavailable.
+   */
   get remainingMs(): number {
-    return Math.max(0, this.request.timing.waitMs - this.waitedMs);
+    const { waitMs, outageWaitMs } = this.request.timing;
+    const leftMs = waitMs - this.waitedMs;
+    if (this.key.outage)
+      return Math.max(0, leftMs, this.outage?.isAdmitted ? outageWaitMs - this.#outageMs : 0);
+    return Math.max(0, Math.min(waitMs, leftMs + Math.min(this.#outageMs, outageWaitMs)));
+  }
+
+  /** Whether the call may wait any longer. In an outage, this lets it join the calls that wait for the store. */
+  mayGoOn(): boolean {
+    const { outageWaitMs } = this.request.timing;
+    if (this.key.outage && outageWaitMs > 0) this.outage ??= new OutageWait(this.waiters);
+    if (this.remainingMs > 0) return true;
+    if (this.key.outage && this.#outageMs < outageWaitMs) this.outage?.requestAdmission();
+    return this.remainingMs > 0;
+  }
+
+  /** Call it once, when the call has the key or has given up. */
+  end(): void {
+    this.outage?.end();
+    if (this.request.earlierOutages) this.request.earlierOutages.ms = this.#outageMs;
+  }
+
+  /** An outage counts from the command that failed, which may be older than this call. */
+  get #outageMs(): number {
+    const sumMs = (this.request.earlierOutages?.ms ?? 0) + this.key.outageMs - this.#outageMsBefore;
+    return sumMs && Math.min(sumMs, this.waitedMs);
   }
 
   get limit(): WaitLimit {
@@ -83,8 +129,8 @@ export class AcquirePolicy {
   /** The timeout of one attempt. It is at most half the TTL, so that a slow grant still leaves time to renew. */
   get attemptTimeoutMs(): number {
     const { waitMs, ttlMs } = this.request.timing;
-    const budgetMs =
-      waitMs === 0 ? MAX_ATTEMPT_TIMEOUT_MS : Math.max(this.remainingMs, MIN_ATTEMPT_TIMEOUT_MS);
+    const triesOnce = waitMs === 0 && !(this.key.outage && this.outage?.isAdmitted);
+    const budgetMs = triesOnce ? MAX_ATTEMPT_TIMEOUT_MS : Math.max(this.remainingMs, MIN_ATTEMPT_TIMEOUT_MS);
     return Math.min(budgetMs * this.commandsPerAttempt, ttlMs / 2, MAX_ATTEMPT_TIMEOUT_MS);
   }
 
@@ -108,7 +154,7 @@ export class AcquirePolicy {
         : 'did not respond';
     return new StoreUnavailableError(
       `Lock "${key}" was not taken within ${this.#waited}, because store "${store}" ${problem}. The lock may well be free. ` +
-        'The work did not start. Check the server, then try again.',
+        `The work did not start.${this.outage?.rejection ?? ''} Check the server, then try again.`,
       { key, store, waitedMs: this.waitedMs, cause },
     );
   }
@@ -205,6 +251,7 @@ export class AttemptPauses {
   #watch: KeyWatch | undefined;
   #wait: Wait | undefined;
   #pauses = 0;
+  #hasSubscribed = false;
   /**
    * True if a release notification arrived while an attempt was in flight. The key may then be free although the
    * response says busy, so the next pause is skipped.
@@ -223,7 +270,7 @@ export class AttemptPauses {
     { timeoutMs, signals }: WaitLimit,
     polling?: Polling,
   ): Promise<void> {
-    if (this.#pauses === 0) this.#subscribe();
+    if (response.kind === 'busy' && !this.#hasSubscribed) this.#subscribe();
     const isWatched = response.kind === 'busy' && this.#watch?.hears && polling?.awaitsRelease !== false;
     const watchedMs = timeoutMs === Infinity ? STANDBY_PAUSE_MS : WATCHED_PAUSE_MS;
     const nextMs = backoffMs(POLLS, this.#pauses++);
@@ -244,8 +291,9 @@ export class AttemptPauses {
     this.#watch?.stop();
   }
 
-  /** Subscribes to the key's release notifications. This happens only once the call has to wait between attempts. */
+  /** Subscribes to the key's release notifications. This happens only once the call has to wait for a holder. */
   #subscribe(): void {
+    this.#hasSubscribed = true;
     const { qualifiedKey, mode } = this.request;
     try {
       this.#watch = watchKey(this.store, qualifiedKey, mode.permits, () => this.#wake());

@@ -4,7 +4,7 @@ import { after, connectionRefused, noResponse } from '../../../test/scripted-sto
 import { markUnsent } from '../store/unsent.js';
 
 const KEY = 'invoice:1';
-const SKIP = { onBusy: 'skip', ttlMs: 3_000 } as const;
+const SKIP = { onBusy: 'skip', ttlMs: 3_000, outageWaitMs: 0 } as const;
 
 function skipping({ locks }: LockBench): Promise<unknown> {
   return outcomeOf(locks.withLock(KEY, SKIP, () => 'ran'));

@@ -99,7 +99,7 @@ describe('a store with release notifications', () => {
     bench.hears = true;
     store.acquires.length = 0;
     store.onAcquire = () => Promise.reject(new Error('reset'));
-    const away = outcomeOf(locks.acquire(KEY, { waitMs: 1_000 }));
+    const away = outcomeOf(locks.acquire(KEY, { waitMs: 1_000, outageWaitMs: 0 }));
     await clock.advance(1_000);
     await away;
     expect(store.acquires.length).toBeGreaterThanOrEqual(8);

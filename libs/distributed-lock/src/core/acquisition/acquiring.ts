@@ -1,7 +1,7 @@
 // Acquires locks. `LockService` has one `StoreLocks` for each store, and calls its `acquire()`, which takes these steps:
 //
 // 1. Wait for the local turn. Callers in this process queue for a key first come, first served, and only the first one
-//    contacts the store (local-key.ts). A queue alone does not prove that the key is busy. So a caller whose `waitMs`
+//    contacts the store (turn-wait.ts). A queue alone does not prove that the key is busy. So a caller whose `waitMs`
 //    ends there awaits the response to the first one, or asks for a permit itself (last-attempts.ts).
 // 2. If other replicas want the key too, wait for this replica's turn in the store's wait queue (wait-queue.ts).
 // 3. Send an attempt with a new owner id, or inherit the attempt that an earlier caller has left in flight.
@@ -10,6 +10,7 @@
 // 5. With a grant, create the `Hold`. From now on its lease is renewed (../renewal/lease-monitor.ts).
 // 6. Without one, pause until a release notification or the next poll, and go back to step 2. After `waitMs`, throw
 //    `LOCK_TIMEOUT` if the key was busy, or `STORE_UNAVAILABLE` if the last attempt failed (acquire-policy.ts).
+//    Time in an outage counts against `outageWaitMs` instead, and few calls then retry at a time (outage-wait.ts).
 // 7. Raise the fences to the new token, so that the databases reject writes of all earlier owners (fence.ts).
 // 8. Check that the lease is still held. Only then may the work begin.
 //
@@ -32,7 +33,6 @@ import { permitsDiffer } from '../options/permits.js';
 import type { Clock, Instant } from '../runtime/clock.js';
 import { ConcurrencyLimit, type EventLoopPacer } from '../runtime/concurrency-limit.js';
 import { newOwnerId } from '../runtime/platform.js';
-import type { WaitLimit } from '../runtime/wait.js';
 import { TransientMap, TransientSet } from '../runtime/transient-collections.js';
 import {
   endedTooEarly,
@@ -57,14 +57,10 @@ import { Attempts } from './attempts.js';
 import type { Fences } from './fence.js';
 import { LastAttempts } from './last-attempts.js';
 import { LocalKey, type AcquireCommand, type PendingAttempt } from './local-key.js';
+import { OutageWaiters } from './outage-wait.js';
 import { RESUMABLE } from './retained-locks.js';
+import { TurnWait, WAIT_ENDED } from './turn-wait.js';
 import { WaitQueues, type QueuePlace } from './wait-queue.js';
-
-/**
- * The name of the {@link EventLoopPacer} queue for callers that have finished waiting for their local turn. The other
- * queues are named after lock keys, which are never empty.
- */
-const WAIT_ENDED = '';
 
 /** Acquires the locks of one store, and tracks which of them this process holds or waits for. */
 export class StoreLocks {
@@ -75,6 +71,7 @@ export class StoreLocks {
   /** The recent activity of this store's locks, for the dashboard and the CLI. */
   readonly activity: ActivityLog;
   readonly reporter: Reporter;
+  readonly #outageWaiters = new OutageWaiters();
   readonly #queues: WaitQueues;
   readonly #attempts: Attempts;
   readonly #dependencies: HoldDependencies;
@@ -156,13 +153,14 @@ export class StoreLocks {
    * @param advice the fix that a timeout error suggests, if the call may be waiting for itself
    * @throws {LockTimeoutError} the key was busy for all of `waitMs`
    * @throws {LockConfigInvalidError} other callers use the key with a different number of permits
-   * @throws {StoreUnavailableError} the last attempt within `waitMs` failed or timed out
+   * @throws {StoreUnavailableError} the last attempt within `waitMs` and `outageWaitMs` failed or timed out
    * @throws {ShuttingDownError} the process began to shut down during the wait
    * @throws the reason of `request.signal`
    */
   async acquire(request: LockRequest, advice?: TimeoutAdvice): Promise<Hold> {
-    const policy = new AcquirePolicy(this.shared.clock, request, advice, this.#attempts.commandsFor(request));
     const key = this.#keys.get(request.qualifiedKey) ?? this.#newKey(request.qualifiedKey, request.mode);
+    const commands = this.#attempts.commandsFor(request);
+    const policy = new AcquirePolicy(this.shared.clock, request, key, this.#outageWaiters, advice, commands);
     const pauses = new AttemptPauses(this.shared.clock, this.store, request);
     let hold: Hold | undefined;
     let hasTurn = key.turns.tryTake();
@@ -172,15 +170,14 @@ export class StoreLocks {
       hasTurn = !hold;
       while (!hold) {
         throwIfAborted(request);
-        policy.tries += 1;
-        const outcome = await this.#attempt(
-          policy,
-          key,
-          key.pending ? undefined : this.#queues.placeFor(policy),
-        ); // steps 2 to 5
+        if (key.outage) await this.#waitToRetry(policy, key);
+        const askedAtMs = this.shared.clock.monotonicMs();
+        const place = key.pending ? undefined : this.#queues.placeFor(policy);
+        const outcome = await this.#attempt(policy, key, place); // steps 2 to 5
         if (outcome instanceof Hold) hold = outcome;
-        else if (outcome !== 'retry') await this.#pauseAfter(outcome, policy, key, pauses); // step 6
+        else if (outcome !== 'retry') await this.#pauseAfter(outcome, askedAtMs, policy, key, pauses); // step 6
       }
+      policy.outage?.end();
       if (this.shared.fences.any && request.mode.isFenced)
         await this.#raiseFences(hold, request, () => this.#raiseDelayMs(policy, key)); // step 7
       hold.assertHeld(); // step 8
@@ -192,6 +189,7 @@ export class StoreLocks {
       throw this.#reportFailure(request, cause, hold);
     } finally {
       pauses.stop();
+      policy.end();
     }
   }
 
@@ -205,8 +203,8 @@ export class StoreLocks {
   async acquireFree(requests: readonly LockRequest[], holds: Hold[]): Promise<void> {
     const inUse = requests.findIndex((request) => this.#keys.has(request.qualifiedKey) || isAborted(request));
     const attempts = requests.slice(0, inUse < 0 ? undefined : inUse).map(async (request) => {
-      const policy = new AcquirePolicy(this.shared.clock, request, undefined);
       const key = this.#newKey(request.qualifiedKey, request.mode);
+      const policy = new AcquirePolicy(this.shared.clock, request, key, this.#outageWaiters);
       key.turns.tryTake();
       policy.tries += 1;
       const pending = this.#attempts.start(request, policy, key);
@@ -298,7 +296,8 @@ export class StoreLocks {
   }
 
   #endWait(policy: AcquirePolicy, key: LocalKey): void {
-    if (!this.#waiting.delete(policy)) return;
+    // The last attempt for a permit has a key of its own, on which nobody waits.
+    if (key.waiters === 0 || !this.#waiting.delete(policy)) return;
     key.waiters -= 1;
     if (key.waiters > 0) return;
     this.#dropIfIdle(key);
@@ -344,13 +343,13 @@ export class StoreLocks {
   /** The error for a call whose `waitMs` has passed. It names the holder if the store reports one in time. */
   async #timeoutError(last: Busy | FailedAttempt, key: LocalKey, policy: AcquirePolicy): Promise<LockError> {
     if (last.kind === 'failed') return policy.unavailable(last);
-    const holder = key.hold ?? (await key.lookUpHolder(this.shared.clock, this.store));
+    const holder = key.hold ?? (await key.lookUpHolder(this.store));
     return policy.timedOut(last, holder, this.shared.flags);
   }
 
   #newKey(name: string, mode: LockMode): LocalKey {
     this.reporter.begin();
-    const key = new LocalKey(name, mode, this.#dropIfIdle, this.shared.lifecycle.track());
+    const key = new LocalKey(this.shared.clock, name, mode, this.#dropIfIdle, this.shared.lifecycle.track());
     this.#keys.set(name, key);
     return key;
   }
@@ -367,52 +366,42 @@ export class StoreLocks {
     const { request } = policy;
     throwIfAborted(request);
     this.#beginWait(policy, key);
-    if (await this.#takeTurn(request, key, policy.limit)) return undefined;
-    const outcome =
-      key.responseWithoutSending(this.shared.clock, policy.attemptTimeoutMs) ??
-      (await (request.mode.isExclusive
-        ? this.#awaitResponse(policy, key)
-        : this.#lastAttempt(policy, key, request.mode.permits)));
+    const outcome = await new TurnWait(this.shared, policy, key).run(() => this.#lastAttempt(policy, key));
+    if (outcome instanceof Hold) this.#endWait(policy, key);
     if (outcome === undefined || outcome instanceof Hold) return outcome;
     requireSamePermits(request, outcome);
     throw await this.#timeoutError(outcome, key, policy);
   }
 
-  async #takeTurn(request: LockRequest, key: LocalKey, limit: WaitLimit): Promise<boolean> {
-    const end = await key.turns.take(this.shared.clock, limit);
-    // Thousands of waits may end at once, so resume them in batches that do not block the event loop.
-    await this.shared.pace.step(WAIT_ENDED);
-    if (end === 'aborted') throwIfAborted(request);
-    return end === 'woken';
-  }
-
-  /**
-   * Waits for the response to the caller ahead, for as long as an attempt of this caller could take. Resolves with
-   * undefined if this caller gets the turn first.
-   */
-  async #awaitResponse(policy: AcquirePolicy, key: LocalKey): Promise<Busy | FailedAttempt | undefined> {
-    const { request, limit, attemptTimeoutMs: timeoutMs } = policy;
-    const { nextResponse } = key;
-    if (await this.#takeTurn(request, key, { timeoutMs, signals: [...limit.signals, nextResponse] }))
-      return undefined;
-    if (nextResponse.aborted) return nextResponse.reason as Busy | FailedAttempt;
-    // An attempt that still waits behind the store's concurrency limit is no sign of an outage.
-    return key.responseWithoutSending(this.shared.clock, timeoutMs) ?? this.#awaitResponse(policy, key);
-  }
-
   /** Asks the store for a permit, beside the caller that has the turn. */
-  #lastAttempt(policy: AcquirePolicy, key: LocalKey, permits: number): Promise<Hold | Busy | FailedAttempt> {
-    this.#endWait(policy, key);
-    return (key.lastAttempts ??= new LastAttempts(this.shared.clock, permits)).run(policy, async () => {
-      const own = this.#keyForPermit(newOwnerId(), key.mode);
-      let outcome: Hold | Busy | FailedAttempt | 'retry' = 'retry';
-      for (; outcome === 'retry' && !isAborted(policy.request); policy.tries += 1)
-        outcome = await this.#attempt(policy, own);
-      if (outcome instanceof Hold) return outcome;
-      own.pass();
+  #lastAttempt(policy: AcquirePolicy, key: LocalKey): Promise<Hold | Busy | FailedAttempt> {
+    const { clock } = this.shared;
+    return (key.lastAttempts ??= new LastAttempts(clock, key.mode.permits as number)).run(
+      policy,
+      async () => {
+        const own = this.#keyForPermit(newOwnerId(), key.mode);
+        const askedAtMs = clock.monotonicMs();
+        let outcome: Hold | Busy | FailedAttempt | 'retry' = 'retry';
+        while (outcome === 'retry' && !isAborted(policy.request)) outcome = await this.#attempt(policy, own);
+        if (outcome instanceof Hold) return outcome;
+        own.pass();
+        throwIfAborted(policy.request);
+        const response = outcome as Busy | FailedAttempt; // Only an aborted call leaves the loop with 'retry'.
+        if (response.kind === 'failed') key.noteFailure(response, askedAtMs);
+        return response;
+      },
+    );
+  }
+
+  /** In an outage, few calls retry at a time. Throws if this one must give up before it may retry. */
+  async #waitToRetry(policy: AcquirePolicy, key: LocalKey): Promise<void> {
+    policy.mayGoOn();
+    while (policy.outage && !(await policy.outage.takeSlot(this.shared.clock, policy.limit))) {
+      await this.shared.pace.step(WAIT_ENDED);
       throwIfAborted(policy.request);
-      return outcome as Busy | FailedAttempt; // Only an aborted call leaves the loop with 'retry'.
-    });
+      if (!key.outage) return;
+      if (!policy.mayGoOn()) throw policy.unavailable(key.outage.failure);
+    }
   }
 
   /**
@@ -428,6 +417,7 @@ export class StoreLocks {
     place?: QueuePlace,
   ): Promise<Hold | Busy | FailedAttempt | 'retry'> {
     const { request } = policy;
+    policy.tries += 1;
     const version = this.#attempts.leftovers.versionOf(request.qualifiedKey);
     const notDue = place?.isDue === false ? await place.checkTurn(policy) : undefined;
     if (notDue) return this.#attempts.leftovers.check(notDue, version, policy);
@@ -445,23 +435,27 @@ export class StoreLocks {
   /** Pauses before the next attempt. Throws if the call must not make another one. */
   async #pauseAfter(
     response: Busy | FailedAttempt,
+    askedAtMs: number,
     policy: AcquirePolicy,
     key: LocalKey,
     pauses: AttemptPauses,
   ): Promise<void> {
     const { request } = policy;
     throwIfAborted(request); // an abort also ends an attempt, and must not be reported as a store failure
-    if (response.kind === 'failed')
+    if (response.kind === 'failed') {
+      key.noteFailure(response, askedAtMs);
       this.shared.events.tell(request, () => ({ type: 'acquire-unanswered', cause: response.cause }));
+    } else policy.outage?.end();
     key.noteResponse(response);
     requireSamePermits(request, response);
-    const givesUp = policy.remainingMs === 0;
+    const givesUp = !policy.mayGoOn();
     // This caller will not notice a release, so its response must not reject later callers.
     if (givesUp && response.kind === 'busy') key.lastResponse = undefined;
     if (givesUp) throw await this.#timeoutError(response, key, policy);
     this.#beginWait(policy, key);
     const polling = response.kind === 'busy' ? this.#queues.stay(policy)?.polling : undefined;
     await pauses.after(response, policy.limit, polling);
+    policy.outage?.freeSlot();
   }
 
   /**

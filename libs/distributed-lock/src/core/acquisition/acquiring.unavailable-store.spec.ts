@@ -4,8 +4,9 @@ import type { Busy } from '../store/store.js';
 
 const KEY = 'invoice:1';
 const BUSY: Busy = { kind: 'busy', retryAfterMs: null };
+const NO_OUTAGE_WAIT = { defaults: { outageWaitMs: 0 } };
 
-describe('a store that is unavailable', () => {
+describe('without outageWaitMs, a store that is unavailable', () => {
   it.each([
     ['hangs', noResponse],
     ['rejects', connectionRefused],
@@ -16,7 +17,7 @@ describe('a store that is unavailable', () => {
       },
     ],
   ])('and %s is never mistaken for a busy key, and bounds the wait', async (_, trouble) => {
-    const { clock, store, locks, events } = lockBench();
+    const { clock, store, locks, events } = lockBench(NO_OUTAGE_WAIT);
     store.onAcquire = trouble;
     const call = outcomeOf(locks.acquire(KEY, { waitMs: 500 }));
     await clock.advance(760);
@@ -27,7 +28,7 @@ describe('a store that is unavailable', () => {
 
   it('has its error quoted in the message, or is reported as not responding', async () => {
     const messageOf = async (trouble: typeof connectionRefused): Promise<string> => {
-      const { clock, store, locks } = lockBench();
+      const { clock, store, locks } = lockBench(NO_OUTAGE_WAIT);
       store.onAcquire = trouble;
       const call = outcomeOf(locks.acquire(KEY, { waitMs: 500 }));
       await clock.advance(760);
@@ -42,7 +43,7 @@ describe('a store that is unavailable', () => {
 
   it('is not reported as a busy key to callers that are queued behind the attempt', async () => {
     for (const trouble of [noResponse, connectionRefused]) {
-      const { clock, store, locks } = lockBench();
+      const { clock, store, locks } = lockBench(NO_OUTAGE_WAIT);
       store.onAcquire = trouble;
       const calls = Array.from({ length: 20 }, () => outcomeOf(locks.acquire(KEY, { waitMs: 500 })));
       await clock.advance(1_000);
@@ -52,7 +53,7 @@ describe('a store that is unavailable', () => {
   });
 
   it('makes tryAcquire reject instead of reporting a busy key', async () => {
-    const { clock, store, locks } = lockBench();
+    const { clock, store, locks } = lockBench(NO_OUTAGE_WAIT);
     store.onAcquire = noResponse;
     const call = outcomeOf(locks.tryAcquire(KEY));
     await clock.advance(2_000);
@@ -60,7 +61,7 @@ describe('a store that is unavailable', () => {
   });
 
   it('and recovers within waitMs only delays the call', async () => {
-    const { clock, store, locks } = lockBench();
+    const { clock, store, locks } = lockBench(NO_OUTAGE_WAIT);
     store.onAcquire = connectionRefused;
     const acquiring = locks.acquire(KEY, { waitMs: 5_000 });
     await clock.advance(2_000);
@@ -72,7 +73,7 @@ describe('a store that is unavailable', () => {
   });
 
   it('is judged by the last attempt: busy and then unavailable, or the reverse', async () => {
-    const { clock, store, locks } = lockBench();
+    const { clock, store, locks } = lockBench(NO_OUTAGE_WAIT);
     store.onAcquire = () => (clock.monotonicMs() < 500 ? Promise.resolve(BUSY) : connectionRefused());
     const away = outcomeOf(locks.acquire(KEY, { waitMs: 1_000 }));
     await clock.advance(1_000);
@@ -95,7 +96,7 @@ describe('a store that is unavailable', () => {
     ['a grant with a token beyond 2^53', { kind: 'granted', token: 2 ** 53 }],
     ['a grant of another spelling', { kind: 'GRANTED', token: 7 }],
   ])('and responds with %s has granted nothing', async (_, response) => {
-    const { clock, store, locks } = lockBench();
+    const { clock, store, locks } = lockBench(NO_OUTAGE_WAIT);
     store.onAcquire = () => Promise.resolve(response);
     const work = jest.fn();
     const call = outcomeOf(locks.withLock(KEY, { waitMs: 0 }, work));

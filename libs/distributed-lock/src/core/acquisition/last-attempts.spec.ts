@@ -27,7 +27,9 @@ describe.each([{ permits: undefined }, { permits: 3 }])(
       async (failure) => {
         const { locks, clock, store } = slowBench();
         store.onAcquire = () => after(clock, 10, failure);
-        const calls = Array.from({ length: 20 }, () => outcomeOf(locks.tryAcquire('export', options)));
+        const calls = Array.from({ length: 20 }, () =>
+          outcomeOf(locks.tryAcquire('export', { ...options, outageWaitMs: 0 })),
+        );
         await clock.advance(2_100);
 
         expect(await Promise.all(calls)).toMatchObject(Array(20).fill({ code: 'STORE_UNAVAILABLE' }));

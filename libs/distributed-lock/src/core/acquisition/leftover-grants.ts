@@ -84,12 +84,16 @@ export class LeftoverGrants {
   async #releaseAll(qualifiedKey: string, timeoutMs: number): Promise<void> {
     const known = this.#keys.get(qualifiedKey);
     if (!known) return;
-    // A permit may be stored under the key of its slot.
-    await Promise.all(
-      [...known.all].flatMap(({ release }) => this.releases.served(this.store, release.key) ?? []),
-    );
+    // Owner ids beyond the limit are forgotten here, but may still await their first release.
+    if (known.all.size === MAX_PER_KEY) await this.releases.served(this.store, qualifiedKey);
     const releases = [...known.all].map(async (leftover) => {
-      const response = await this.store.release(leftover.release, timeoutMs);
+      const response = await this.store.release(leftover.release, timeoutMs).catch(async (cause: unknown) => {
+        // If the release is still retried in the background, one of those retries may succeed in time.
+        const served = this.releases.served(this.store, leftover.release.key);
+        if (!served) throw cause;
+        await served;
+        return this.store.release(leftover.release, timeoutMs);
+      });
       const nowMs = this.clock.monotonicMs();
       const isFirstCheck = leftover.forgetAtMs === undefined;
       leftover.forgetAtMs ??= leftover.mayArriveLate ? nowMs + LATEST_ARRIVAL_MS : nowMs;

@@ -11,6 +11,7 @@ import { lookAtKey } from '../store/permit-slots.js';
 import type { Busy, LockClaim, Grant, Holder, LockStore } from '../store/store.js';
 import type { FailedAttempt } from './acquire-policy.js';
 import type { LastAttempts } from './last-attempts.js';
+import { isOutage } from './outage-wait.js';
 
 /** The timeout for looking up the holder of a key. */
 const LOOKUP_TIMEOUT_MS = 250;
@@ -46,11 +47,15 @@ export class LocalKey implements LocalTurn {
   waiters = 0;
   awaitedSinceMs = 0;
   lastAttempts: LastAttempts | undefined = undefined;
+  /** Set from the first command for this key that got no response, until the next response. */
+  outage: { readonly sinceMs: number; failure: FailedAttempt; end?: AbortController } | undefined = undefined;
+  #pastOutagesMs = 0;
   #nextResponse: AbortController | undefined = undefined;
   /** The holder lookup in flight, if any. */
   #lookup: Promise<Holder | null | undefined> | undefined = undefined;
 
   constructor(
+    private readonly clock: Clock,
     readonly name: string,
     /** All callers in this process must use the same. */
     readonly mode: LockMode,
@@ -71,11 +76,33 @@ export class LocalKey implements LocalTurn {
     return (this.#nextResponse ??= new AbortController()).signal;
   }
 
+  /** Aborts when the present outage ends, if there is one. Its reason is as for {@link nextResponse}. */
+  get outageEnd(): AbortSignal | undefined {
+    return this.outage && (this.outage.end ??= new AbortController()).signal;
+  }
+
+  /** How long the store has been unavailable for this key in all. */
+  get outageMs(): number {
+    return this.#pastOutagesMs + (this.outage ? this.clock.monotonicMs() - this.outage.sinceMs : 0);
+  }
+
+  /** @param sentAtMs when the failed command was sent. The outage counts from then. */
+  noteFailure(failure: FailedAttempt, sentAtMs: number): void {
+    if (!isOutage(failure.cause)) return;
+    this.outage ??= { sinceMs: sentAtMs, failure };
+    this.outage.failure = failure;
+  }
+
   /** @param response undefined for a grant */
   noteResponse(response: Busy | FailedAttempt | undefined): void {
     this.lastResponse = response;
     this.#nextResponse?.abort(response ?? this.#heldHere);
     this.#nextResponse = undefined;
+    if (!this.outage || (response?.kind === 'failed' && isOutage(response.cause))) return;
+    const { end } = this.outage;
+    this.#pastOutagesMs = this.outageMs;
+    this.outage = undefined;
+    end?.abort(response ?? this.#heldHere);
   }
 
   get #heldHere(): Busy {
@@ -83,10 +110,10 @@ export class LocalKey implements LocalTurn {
   }
 
   /** Looks up the holder for a timeout error. Thousands of calls may time out together, so they share one query. */
-  lookUpHolder(clock: Clock, store: LockStore): Promise<Holder | null | undefined> {
+  lookUpHolder(store: LockStore): Promise<Holder | null | undefined> {
     const look = (): Promise<Holder | null | undefined> =>
       lookAtKey(store, this.name, this.mode.permits, LOOKUP_TIMEOUT_MS);
-    return (this.#lookup ??= withinTime(clock, LOOKUP_TIMEOUT_MS, look)
+    return (this.#lookup ??= withinTime(this.clock, LOOKUP_TIMEOUT_MS, look)
       .catch(() => undefined) // the error then names no holder
       .finally(() => (this.#lookup = undefined)));
   }
@@ -97,15 +124,19 @@ export class LocalKey implements LocalTurn {
    *
    * @param attemptTimeoutMs how long that caller would have waited for a response
    */
-  responseWithoutSending(clock: Clock, attemptTimeoutMs: number): Busy | FailedAttempt | undefined {
+  responseWithoutSending(attemptTimeoutMs: number): Busy | FailedAttempt | undefined {
     // A holder whose release is in flight no longer makes the key busy.
     const sentAtMs = this.hold ? this.hold.releasedAtMs : this.pending?.sentAt?.monotonicMs;
     if (this.hold && sentAtMs === undefined) return this.#heldHere;
-    const inFlightMs = sentAtMs === undefined ? 0 : clock.monotonicMs() - sentAtMs;
-    if (inFlightMs >= attemptTimeoutMs)
-      return { kind: 'failed', cause: new ResponseTimeoutError(inFlightMs) };
+    const inFlightMs = sentAtMs === undefined ? 0 : this.clock.monotonicMs() - sentAtMs;
+    if (sentAtMs !== undefined && inFlightMs >= attemptTimeoutMs) {
+      const failure = { kind: 'failed', cause: new ResponseTimeoutError(inFlightMs) } as const;
+      this.noteFailure(failure, sentAtMs);
+      return failure;
+    }
     // An exclusive lock that was released since then is due to the first waiter. A semaphore may have more to give.
-    return this.mode.isExclusive || this.lastResponse?.kind === 'failed' ? this.lastResponse : undefined;
+    const last = this.outage?.failure ?? this.lastResponse;
+    return this.mode.isExclusive || last?.kind === 'failed' ? last : undefined;
   }
 }
 

@@ -48,6 +48,8 @@ export interface HoldDependencies {
 export interface LocalTurn {
   /** Passes the turn to the next caller. */
   pass(): void;
+  /** Reports that the release has failed, so that the waiting callers count that time as an outage. */
+  noteFailure(failure: { readonly kind: 'failed'; readonly cause: unknown }, sentAtMs: number): void;
 }
 
 /** A transaction that retains a hold. `RetainedLocks` (../acquisition/retained-locks.ts) implements it. */

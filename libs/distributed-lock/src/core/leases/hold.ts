@@ -374,6 +374,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
 
   #onReleaseFailure(cause: unknown, state: LeaseState, release: ReleaseRequest): Error {
     this.dependencies.leftovers.noteFailedRelease(this.qualifiedKey, release);
+    this.#turn?.noteFailure({ kind: 'failed', cause }, this.releasedAtMs as number);
     this.#releaseSettled = true;
     this.#passTurn();
     // Treat the lease as lost. The machine may have slept past the lease's deadline, and without the store's response

@@ -6,12 +6,15 @@
 import { contextChain } from '../context/async-context.js';
 import { isLive, type LeaseState } from '../renewal/lease-monitor.js';
 import {
+  errorOfUnstartedWork,
+  hasCode,
   LockKeyInvalidError,
   LockConfigInvalidError,
   type LeaseLostError,
   type LossReason,
 } from '../errors/errors.js';
 import type { ReleaseResult } from './hold.js';
+import type { HoldOptions } from './hold-options.js';
 import { Lease, type Hold } from './lease.js';
 import { MANY_KEYS } from './lease-lists.js';
 
@@ -34,13 +37,48 @@ export function leaseOf(leases: readonly Lease[]): Lease {
 }
 
 /**
+ * Acquires all of these locks, or none. If the first ones expire while the call waits out an outage for a later one, it
+ * starts again.
+ *
+ * @param batchesInto returns the `acquireFree` of {@link acquireInOrder}
+ */
+export async function acquireAll<Request extends HoldOptions>(
+  requests: readonly Request[],
+  acquire: (request: Request) => Promise<Hold>,
+  batchesInto: (holds: Hold[]) => ((batch: readonly Request[]) => Promise<void>) | undefined,
+): Promise<readonly Hold[]> {
+  const shared = { isOneOfSeveral: requests.length > 1, earlierOutages: { ms: 0 } };
+  for (let outageMsBefore = 0; ; outageMsBefore = shared.earlierOutages.ms) {
+    const holds: Hold[] = [];
+    try {
+      await acquireInOrder(
+        requests,
+        holds,
+        (request) => acquire({ ...request, ...shared }),
+        batchesInto(holds),
+      );
+      for (const hold of holds) hold.assertHeld();
+      bindTogether(holds);
+      return holds;
+    } catch (error) {
+      await Promise.all(holds.map((hold) => hold.abandon()));
+      const outageMs = shared.earlierOutages.ms;
+      const hasOutlastedOutage =
+        outageMs > outageMsBefore && outageMs < (requests[0] as Request).timing.outageWaitMs;
+      if (!hasOutlastedOutage || !hasCode(error, 'LEASE_LOST', 'LEASE_UNCERTAIN'))
+        throw errorOfUnstartedWork(error);
+    }
+  }
+}
+
+/**
  * Acquires the locks in the given order. The first few are acquired one by one. After that, each batch is as large as
  * the run of free keys before it, so the number of attempts that busy keys waste stays linear.
  *
  * @param holds receives the locks, also after a failure
  * @param acquireFree appends the locks up to the first busy one to `holds`
  */
-export async function acquireInOrder<Request>(
+async function acquireInOrder<Request>(
   requests: readonly Request[],
   holds: Hold[],
   acquire: (request: Request) => Promise<Hold>,
@@ -119,7 +157,7 @@ function deferred<T>(): { readonly promise: Promise<T>; readonly resolve: (value
 }
 
 /** Links the holds of one call, so that each write under them requires all of the locks. */
-export function bindTogether(holds: readonly Hold[]): void {
+function bindTogether(holds: readonly Hold[]): void {
   if (holds.length < 2) return;
   const together = { leases: holds.map(({ lease }) => lease) };
   for (const hold of holds) hold.together = together;

@@ -27,7 +27,7 @@ import type { Hold, Lease } from '../leases/lease.js';
 import { requireLeaseOf } from '../leases/passed-leases.js';
 import { leaseFor, leaseForAll } from '../leases/resumed-lease.js';
 import { inLockOrder } from './lock-order.js';
-import { acquireInOrder, bindTogether, runUnderAll } from '../leases/several-keys.js';
+import { acquireAll, runUnderAll } from '../leases/several-keys.js';
 import { KeySpace } from '../keys/key-space.js';
 import { isList, labelledKey, type KeyInput, type KeysInput } from '../keys/keys.js';
 import { namedTenant } from '../keys/scope.js';
@@ -46,7 +46,7 @@ import {
 } from '../options/options.js';
 import { systemClock, type Clock } from '../runtime/clock.js';
 import { EventLoopPacer } from '../runtime/concurrency-limit.js';
-import { errorOfUnstartedWork, hasCode, LockConfigInvalidError } from '../errors/errors.js';
+import { hasCode, LockConfigInvalidError } from '../errors/errors.js';
 import { LockEventHub } from '../events/events.js';
 import { newOwnerId } from '../runtime/platform.js';
 import { countingStops } from '../context/run-stops.js';
@@ -154,7 +154,7 @@ export class LockService {
     });
     this.#warnings = new ChainWarnings(events);
     for (const [name, store] of Object.entries(options.stores)) {
-      resolveTiming({}, this.#defaults, store);
+      resolveTiming({}, this.#defaults, store, this.strict);
       const flags = this.inspector.flagsOf(name);
       const shared = { ...process, flags, clock, events, fences, releases, pace, lifecycle };
       this.#locks.set(name, new StoreLocks(name, store, shared));
@@ -321,7 +321,13 @@ export class LockService {
       convertOptions(options, LOCK_RULES, 'Lock options'),
       this.#defaults,
       this.#locksOf(options.store).store,
+      this.strict,
     );
+  }
+
+  /** @internal Idempotent calls inherit `outageWaitMs` from here. */
+  get defaults(): LockDefaults {
+    return this.#defaults;
   }
 
   /** @internal */
@@ -465,7 +471,7 @@ export class LockService {
   /** Checks key and options, before anything is sent. */
   #requestFor(keyInput: KeyInput, options: LockOptions, releasedBy: HoldOptions['releasedBy']): LockRequest {
     const locks = this.#locksOf(options.store);
-    const timing = resolveTiming(options, this.#defaults, locks.store);
+    const timing = resolveTiming(options, this.#defaults, locks.store, this.strict);
     const { key, template } = labelledKey(keyInput);
     checkNumbersIn(key, template, this.strict);
     this.fences.checkKey(key);
@@ -540,28 +546,16 @@ export class LockService {
     );
   }
 
-  /** Acquires all of these locks, or none. */
-  async #takeAll(
+  #takeAll(
     keys: readonly KeyInput[],
     options: LockOptions,
     releasedBy: HoldOptions['releasedBy'],
   ): Promise<readonly Hold[]> {
-    const holds: Hold[] = [];
-    try {
-      const requests = this.#requestsFor(keys, options, releasedBy);
-      await acquireInOrder(
-        requests,
-        holds,
-        (request) => this.#take({ ...request, isOneOfSeveral: requests.length > 1 }, options),
-        this.#batchTaker(options, holds),
-      );
-      for (const hold of holds) hold.assertHeld();
-    } catch (error) {
-      await Promise.all(holds.map((hold) => hold.abandon()));
-      throw errorOfUnstartedWork(error);
-    }
-    bindTogether(holds);
-    return holds;
+    return acquireAll(
+      this.#requestsFor(keys, options, releasedBy),
+      (request) => this.#take(request, options),
+      (holds) => this.#batchTaker(options, holds),
+    );
   }
 
   /**

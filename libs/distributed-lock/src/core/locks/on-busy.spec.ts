@@ -38,7 +38,7 @@ describe('withLock() with onBusy', () => {
   });
 
   it('hides neither the timeout of an inner lock nor an outage', async () => {
-    const { locks, store } = lockBench();
+    const { locks, store } = lockBench({ defaults: { outageWaitMs: 0 } });
     await store.giveToAnother('inner');
     const call = () =>
       locks.withLock('report', { onBusy: 'skip' }, () => locks.acquire('inner', { waitMs: 0 }));

@@ -3,6 +3,7 @@
 import { LockConfigInvalidError } from '../errors/errors.js';
 import { NumberRule, numberRules, valueRule } from '../validation/option-rules.js';
 import type { OptionRules } from '../validation/read-options.js';
+import type { Strictness } from '../validation/strict.js';
 import type { LockStore } from '../store/store.js';
 import { lockModeOf } from './lock-mode.js';
 import { PERMITS_RULE, requirePermits } from './permits.js';
@@ -21,6 +22,14 @@ export interface LockDefaults {
    * A scheduled run waits without a limit, unless its own `@Locked` sets this option.
    */
   readonly waitMs?: number;
+  /**
+   * How long a call waits for an unavailable store before it throws `STORE_UNAVAILABLE`. Time in an outage counts
+   * against this option instead of `waitMs`, so a skipping call waits for the store, but not for a holder. It never
+   * shortens a wait. Default 0, or 20 000 with `strict: '1.0'`.
+   *
+   * In the module's `defaults`, it also applies to idempotent calls. A held lock still expires after `ttlMs`.
+   */
+  readonly outageWaitMs?: number;
   /**
    * The maximum hold time. After it, the lock is lost with the reason `max-hold`, and `lease.signal` aborts. Your code
    * is not stopped, so set this above your longest call. `Infinity` has no limit. Default one hour.
@@ -69,9 +78,19 @@ export interface LockOptions extends LockDefaults {
 const NUMBERS = numberRules({
   ttlMs: { type: 'duration', default: 15_000, atLeast: 1 },
   waitMs: { type: 'duration', default: 5_000, atLeast: 0, infinite: true },
+  outageWaitMs: { type: 'duration', default: 0, atLeast: 0, infinite: true },
   minHoldMs: { type: 'duration', default: 0, atLeast: 0 },
   maxHoldMs: { type: 'duration', default: 3_600_000, atLeast: 1, infinite: true },
 });
+
+/** Below the usual 30 seconds after which a gateway gives up on a request. */
+const STRICT_OUTAGE_WAIT_MS = 20_000;
+
+/** The `outageWaitMs` of a lock or idempotent call that sets none. */
+export function defaultOutageWaitMs({ outageWaitMs }: LockDefaults, strict: Strictness): number {
+  if (outageWaitMs !== undefined) return outageWaitMs;
+  return strict.isAtLeast('1.0') ? STRICT_OUTAGE_WAIT_MS : NUMBERS.outageWaitMs.default;
+}
 
 /** The range of a TTL depends on the store. */
 export const TTL_RULE = NUMBERS.ttlMs;
@@ -90,6 +109,7 @@ export const SHUTDOWN_GRACE_RULE = new NumberRule('graceMs', {
 export const LOCK_DEFAULT_RULES: OptionRules<LockDefaults> = {
   ttlMs: NUMBERS.ttlMs,
   waitMs: NUMBERS.waitMs,
+  outageWaitMs: NUMBERS.outageWaitMs,
   maxHoldMs: NUMBERS.maxHoldMs,
 };
 
@@ -126,6 +146,7 @@ export type StoreName = [keyof LockStores] extends [never] ? string : keyof (Loc
 export interface LockTiming {
   readonly ttlMs: number;
   readonly waitMs: number;
+  readonly outageWaitMs: number;
   readonly minHoldMs: number;
   readonly maxHoldMs: number;
 }
@@ -135,13 +156,22 @@ export interface LockTiming {
  *
  * @throws {LockConfigInvalidError} names the option and its valid values
  */
-export function resolveTiming(options: LockOptions, defaults: LockDefaults, store: LockStore): LockTiming {
+export function resolveTiming(
+  options: LockOptions,
+  defaults: LockDefaults,
+  store: LockStore,
+  strict: Strictness,
+): LockTiming {
   if (options.permits !== undefined) requirePermits(options.permits, store);
   const configuredTtlMs = NUMBERS.ttlMs.resolve(options.ttlMs, defaults.ttlMs, {
     atLeast: store.minTtlMs,
     atMost: store.maxTtlMs,
   });
   const waitMs = NUMBERS.waitMs.resolve(options.waitMs, defaults.waitMs);
+  const outageWaitMs = NUMBERS.outageWaitMs.resolve(
+    options.outageWaitMs,
+    defaultOutageWaitMs(defaults, strict),
+  );
   const minHoldMs = NUMBERS.minHoldMs.resolve(options.minHoldMs);
   const maxHoldMs = NUMBERS.maxHoldMs.resolve(options.maxHoldMs, defaults.maxHoldMs);
   if (minHoldMs > 0 && !store.keepsReleasedKeys) {
@@ -149,7 +179,8 @@ export function resolveTiming(options: LockOptions, defaults: LockDefaults, stor
       `A ${store.kind} store cannot keep a key after its release, as minHoldMs requires. Omit minHoldMs, or name another store.`,
     );
   }
-  if (minHoldMs <= configuredTtlMs) return { ttlMs: configuredTtlMs, waitMs, minHoldMs, maxHoldMs };
+  if (minHoldMs <= configuredTtlMs)
+    return { ttlMs: configuredTtlMs, waitMs, outageWaitMs, minHoldMs, maxHoldMs };
   if (options.ttlMs !== undefined) {
     throw new LockConfigInvalidError(
       `minHoldMs (${minHoldMs}) is longer than ttlMs (${configuredTtlMs}): a crash would free the key too early. ` +
@@ -157,5 +188,5 @@ export function resolveTiming(options: LockOptions, defaults: LockDefaults, stor
     );
   }
   NUMBERS.minHoldMs.check(minHoldMs, { atLeast: 0, atMost: store.maxTtlMs });
-  return { ttlMs: minHoldMs, waitMs, minHoldMs, maxHoldMs };
+  return { ttlMs: minHoldMs, waitMs, outageWaitMs, minHoldMs, maxHoldMs };
 }

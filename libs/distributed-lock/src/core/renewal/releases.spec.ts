@@ -2,7 +2,7 @@ import { lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
 
 const KEY = 'invoice:1';
-const CALL = { ttlMs: 3_000, waitMs: 0 };
+const CALL = { ttlMs: 3_000, waitMs: 0, outageWaitMs: 0 };
 
 describe('a grant that no call uses', () => {
   it('because its response was lost is released by owner id at once', async () => {
@@ -98,7 +98,7 @@ describe('a grant that no call uses', () => {
       most = Math.max(most, ++inFlight);
       return after(clock, 5, connectionRefused).finally(() => (inFlight -= 1));
     };
-    const call = outcomeOf(locks.acquire(KEY, { ttlMs: 15_000, waitMs: 10_000 }));
+    const call = outcomeOf(locks.acquire(KEY, { ttlMs: 15_000, waitMs: 10_000, outageWaitMs: 0 }));
     await clock.advance(10_000);
     await call;
     expect(store.acquires.length).toBeGreaterThan(40);

@@ -19,7 +19,7 @@ import {
 export class TurnQueue {
   #taken = 0;
   /** The callers that wait for a turn. The set is created only when the first caller has to wait. */
-  #waiting: TransientSet<Wait> | undefined;
+  #waiting: TransientSet<Pick<Wait, 'wake'>> | undefined;
 
   constructor(private readonly turns = 1) {}
 
@@ -50,10 +50,47 @@ export class TurnQueue {
     });
   }
 
+  /** Queues a caller that may wait several times without losing its position. */
+  join(): TurnTicket {
+    const ticket: TurnTicket = new TurnTicket(() => this.#waiting?.delete(ticket));
+    if (this.tryTake()) ticket.wake();
+    else (this.#waiting ??= new TransientSet()).add(ticket);
+    return ticket;
+  }
+
   /** Releases a slot of the semaphore. It goes directly to the longest waiter, so no caller can jump the queue. */
   pass(): void {
     while (this.#waiting?.size) if (this.#waiting.shift()?.wake()) return;
     this.#taken -= 1;
+  }
+}
+
+/** A position in a {@link TurnQueue}. A caller that does not use its turn must {@link leave}. */
+export class TurnTicket {
+  hasLeft = false;
+  #hasTurn = false;
+  #wait: Wait | undefined;
+
+  constructor(private readonly dequeue: () => void) {}
+
+  /** Resolves with `woken` once the caller has the turn. After any other result it is still queued. */
+  wait(clock: Clock, limit: WaitLimit): Promise<WaitEnd> {
+    if (this.#hasTurn) return Promise.resolve('woken');
+    return new Promise((resolve) => (this.#wait = new Wait(clock, limit, resolve)));
+  }
+
+  wake(): true {
+    this.#hasTurn = true;
+    this.#wait?.wake();
+    return true;
+  }
+
+  /** Returns true if the turn has arrived meanwhile. The caller must then pass it on. */
+  leave(): boolean {
+    const mustPass = this.#hasTurn && !this.hasLeft;
+    this.hasLeft = true;
+    this.dequeue();
+    return mustPass;
   }
 }
 

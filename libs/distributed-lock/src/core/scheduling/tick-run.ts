@@ -150,7 +150,7 @@ export class TickRun {
     const signal = this.locks.lifecycle.policy && this.#closing;
     // While another replica runs the tick, wait for its lock without a limit, to take over if needed. If the
     // application has asked to repeat a failed or missed tick, wait only for the default `waitMs`.
-    const wait = origin === 'repeat' ? {} : { waitMs: Infinity, signal };
+    const wait = origin === 'repeat' ? { outageWaitMs: 0 } : { waitMs: Infinity, signal };
     const leases: Lease[] = [];
     this.#body = { isDropped: (jobLease) => this.#isDropped(leases, jobLease) };
     try {

@@ -11,7 +11,7 @@ import {
   type LockError,
 } from '../../core/index.js';
 import type { Procedure } from '../claims/claimed-attempt.js';
-import { isRetryable, retryClaim } from '../claims/claiming.js';
+import { isRetryable, retryClaim } from '../claims/claim-retries.js';
 import type { LocalCalls } from '../claims/local-calls.js';
 import { OutageProbe } from '../claims/outage-probe.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
@@ -55,7 +55,8 @@ export class FailOpen {
     call.local.failsOpen = true;
     if (!this.#mayBypass(call)) return claimRunAndSettle(call, procedure);
     // Skipping the store takes both: one blocked record fails only its call, and one lost reply only the probe.
-    const outage = this.#gaveUpAtMs === undefined ? undefined : this.#probe.failure;
+    const outage =
+      this.#gaveUpAtMs === undefined || call.options.outageWaitMs > 0 ? undefined : this.#probe.failure;
     if (outage) return this.#runUnprotected(call, procedure, outage.cause);
     try {
       return await this.#runProtected(call, procedure);
@@ -87,7 +88,8 @@ export class FailOpen {
       this.#probe.start();
       const nowMs = this.clock.monotonicMs();
       // A full or read-only store passes the probe, so each call still asks it, and may get a replay.
-      if (nowMs - (this.#gaveUpAtMs ?? -Infinity) < NO_RETRY_MS) throw failure;
+      if (nowMs - (this.#gaveUpAtMs ?? -Infinity) < NO_RETRY_MS && call.options.outageWaitMs === 0)
+        throw failure;
       return retryClaim(call, failure, nowMs + RETRY_MS, run);
     }
   }

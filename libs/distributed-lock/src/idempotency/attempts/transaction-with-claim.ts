@@ -82,6 +82,7 @@ export class TransactionWithClaim<T> implements Claim<T> {
    */
   async runAndSettle(procedure: Procedure<T>): Promise<T> {
     const earlier = await this.#readRecord();
+    this.call.local.outage?.end();
     if (earlier && isOtherRequest(earlier, this.call)) throw keyReused(this.call);
     if (earlier?.result) return this.#replay(earlier.result);
     try {

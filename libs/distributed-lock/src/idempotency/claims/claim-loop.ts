@@ -14,7 +14,7 @@
 //    - `running`: another attempt owns the record. Wait, and go back to step 1. After `waitMs`, throw
 //      `IDEMPOTENCY_IN_PROGRESS`.
 // 4. Without a response, the store may have granted the claim, so release it in the background (claiming.ts).
-//    `runOnce()` starts again at step 1 until `waitMs` has passed (`retryClaim()`).
+//    `runOnce()` starts again at step 1 until `waitMs` and `outageWaitMs` have passed (claim-retries.ts).
 //
 // What a retry gets after a crash:
 //

@@ -4,7 +4,6 @@
 import {
   Backoff,
   commandTimeoutMs,
-  hasCode,
   isLockError,
   jittered,
   newOwnerId,
@@ -35,6 +34,8 @@ export class Claiming {
   #ownerId = '';
   #wasSent = false;
   #response: Promise<ClaimAnswer> | undefined;
+  /** Whether a claim that this process has abandoned may own the record. It is `undone` after one try to free it. */
+  #ownClaims: 'none' | 'possible' | 'undone' = 'none';
 
   constructor(private readonly call: RunOnceCall) {
     this.#startedAtMs = call.clock.monotonicMs();
@@ -54,6 +55,7 @@ export class Claiming {
     this.#ownerId = newOwnerId();
     this.#response = undefined;
     this.#wasSent = false;
+    this.#noteOwnClaims();
     const claim = claimBy(this.#ownerId, this.call);
     const timeoutMs = commandTimeoutMs(options.leaseMs);
     const recover = (cause: unknown): never => {
@@ -88,7 +90,8 @@ export class Claiming {
     if (first.kind === 'claimed' || first.kind === 'done') return first;
     return claimUntilDecided(call, first, {
       claim: async () => this.#checked(await this.sendOnce()),
-      waitForOwner: () => endsWithin(call, call.options.waitMs - this.waitedMs),
+      waitForOwner: async () =>
+        (await this.#undoOwnClaims()) || endsWithin(call, call.options.waitMs - this.waitedMs),
       waitedMs: () => this.waitedMs,
     });
   }
@@ -99,7 +102,23 @@ export class Claiming {
     return new OwnedRecord(this.call, this.#ownerId, claimed, this.#sentAt);
   }
 
+  #noteOwnClaims(): void {
+    if (this.#ownClaims === 'none' && this.call.leases.hasLeftovers(this.call)) this.#ownClaims = 'possible';
+  }
+
+  /** Resolves with true if the record may have been running only because of this process, so that a new claim is due. */
+  async #undoOwnClaims(): Promise<boolean> {
+    this.#noteOwnClaims();
+    if (this.#ownClaims !== 'possible') return false;
+    this.#ownClaims = 'undone';
+    await this.call.leases
+      .undoLeftovers(this.call)
+      .catch((cause) => Promise.reject(claimUnconfirmed(this.call, cause)));
+    return true;
+  }
+
   #checked(response: ClaimAnswer | undefined): ClaimAnswer {
+    this.call.local.outage?.end();
     try {
       return requireClaimResponse(response);
     } catch (cause) {
@@ -134,41 +153,6 @@ async function claimAndNoteRecord(
   const response = requireClaimResponse(await store.claim(claim, timeoutMs));
   if (response.kind !== 'claimed') local.hasSeenRecord = true;
   return response;
-}
-
-/** Repeats a call until `untilMs` while its claim fails because the store is unavailable. Rethrows any other `failure`. */
-export async function retryClaim<T>(
-  call: RunOnceCall<T>,
-  failure: unknown,
-  untilMs: number,
-  run: () => Promise<T>,
-): Promise<T> {
-  const backoff = new Backoff(CLAIM_BACKOFF);
-  for (let error = failure; ;) {
-    if (
-      call.local.hasProceeded ||
-      !isRetryable(error) ||
-      !(await pausedBefore(untilMs, backoff.nextMs(), call))
-    )
-      throw error;
-    try {
-      return await run();
-    } catch (next) {
-      // If the store is still unavailable, keep the first error, which has the driver's reason. The error of a retry
-      // may be a bare timeout.
-      error = !call.local.hasProceeded && isRetryable(next) ? failure : next;
-    }
-  }
-}
-
-/**
- * True for a `STORE_UNAVAILABLE` error whose cause is a retryable driver error. An error without a cause is not
- * retried: it means that the store did respond and rejected the command, for example because it is full.
- */
-export function isRetryable(error: unknown): boolean {
-  if (!hasCode(error, 'STORE_UNAVAILABLE')) return false;
-  const { cause } = error as { readonly cause?: { readonly retryable?: boolean } };
-  return Boolean(cause) && cause?.retryable !== false;
 }
 
 export function claimBy(ownerId: string, { identity, options }: RunOnceCall): RecordClaim {
@@ -228,9 +212,12 @@ async function endsWithin(call: RunOnceCall, waitMs: number): Promise<boolean> {
 
 async function isRunning(call: RunOnceCall): Promise<boolean> {
   try {
-    return (await readRecord(call))?.state === 'running';
+    const record = await readRecord(call);
+    call.local.availableAtMs = call.clock.monotonicMs();
+    return record?.state === 'running';
   } catch {
-    return true; // The state is unknown, so keep polling until the wait ends.
+    // The state is unknown. With `outageWaitMs`, a new claim waits for the store. Otherwise poll until the wait ends.
+    return call.options.outageWaitMs === 0;
   }
 }
 
@@ -239,16 +226,14 @@ export const CLAIM_BACKOFF: BackoffPolicy = { firstMs: 25, maxMs: 500, factor: 1
 /**
  * Waits for about `pauseMs`. False if the call may not wait any longer: `untilMs` has passed, or a signal has aborted.
  */
-export async function pausedBefore(
-  untilMs: number,
-  pauseMs: number,
-  { clock, local, graceOver, options: { signal } }: RunOnceCall,
-): Promise<boolean> {
-  const remainingMs = untilMs - clock.monotonicMs();
+export async function pausedBefore(untilMs: number, pauseMs: number, call: RunOnceCall): Promise<boolean> {
+  const remainingMs = untilMs - call.clock.monotonicMs();
   if (remainingMs <= 0) return false;
   const timeoutMs = Math.min(jittered(pauseMs), remainingMs);
-  return (
-    (await local.pause(clock, { timeoutMs, signals: signal ? [signal, graceOver] : [graceOver] })) !==
-    'aborted'
-  );
+  return (await call.local.pause(call.clock, { timeoutMs, signals: signalsOf(call) })) !== 'aborted';
+}
+
+/** The signals that end each wait of the call before its work. */
+export function signalsOf({ graceOver, options: { signal } }: RunOnceCall): readonly AbortSignal[] {
+  return signal ? [signal, graceOver] : [graceOver];
 }

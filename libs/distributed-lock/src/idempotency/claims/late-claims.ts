@@ -59,10 +59,22 @@ export class LateClaims {
     if (claims.size === 0) this.#byRecord.delete(id);
   }
 
-  /** Call it before a new claim. Undefined if there is nothing to undo. */
-  undoNow(id: string, timeoutMs: number): Promise<unknown> | undefined {
+  has(id: string): boolean {
+    return this.#byRecord.has(id);
+  }
+
+  /**
+   * Call it before a new claim. Undefined if there is nothing to undo.
+   *
+   * @param which `all` includes the claims whose undo is still repeated in the background
+   */
+  undoNow(
+    id: string,
+    timeoutMs: number,
+    which: 'unpolled' | 'all' = 'unpolled',
+  ): Promise<unknown> | undefined {
     const claims = this.#byRecord.get(id);
-    const due = claims && [...claims].filter(({ isPolled }) => !isPolled);
+    const due = claims && [...claims].filter(({ isPolled }) => which === 'all' || !isPolled);
     return due?.length ? Promise.all(due.map((claim) => this.#undo(claim, timeoutMs))) : undefined;
   }
 

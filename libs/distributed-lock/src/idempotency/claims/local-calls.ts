@@ -1,7 +1,14 @@
 // Tracks the unfinished idempotent calls of this process by record, for `IdempotencyService`. A waiting duplicate is
 // woken when the owner finishes, so it does not depend on a timer.
 
-import { TransientMap, Wait, type Clock, type WaitEnd, type WaitLimit } from '../../core/index.js';
+import {
+  TransientMap,
+  Wait,
+  type Clock,
+  type OutageWait,
+  type WaitEnd,
+  type WaitLimit,
+} from '../../core/index.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 
 /** How long a call with `onUnavailable: 'run'` waits for one response, until it has seen its record. */
@@ -40,6 +47,10 @@ export class LocalCall {
   /** True once the call knows that its record exists. From then on, it behaves as without the option. */
   hasSeenRecord = false;
   isUnprotected = false;
+  /** When the call began, or last read its record. Its `outageWaitMs` counts from then. */
+  availableAtMs = 0;
+  /** Set while the call retries its claim. Whatever gets the store's response must end it, because the work follows. */
+  outage: OutageWait | undefined = undefined;
   #wait: Wait | undefined;
   /**
    * True if the attempt that this duplicate call waits for finished while the call was polling the store. The call then

@@ -4,6 +4,7 @@
 import {
   commandTimeoutMs,
   LeaseMonitor,
+  OutageWaiters,
   Releases,
   Renewals,
   runOutside,
@@ -200,6 +201,7 @@ const CLOSE_MS = 1_000;
 export class RecordLeases {
   renewals: Renewals;
   readonly claimQueue: ClaimQueue;
+  readonly outageWaiters = new OutageWaiters();
   readonly #lateClaims: LateClaims;
   /** The commands that store an attempt's outcome, and that the store has not confirmed yet. */
   readonly #pendingEndings: Releases<RecordRelease, 'settled' | 'refused'>;
@@ -303,6 +305,19 @@ export class RecordLeases {
     const confirmed =
       this.#pendingEndings.served(this.#store, id) ?? this.#lateClaims.undoNow(id, TIMEOUT_MS);
     return confirmed && withinTime(this.clock, local.responseWaitMs(TIMEOUT_MS), () => confirmed);
+  }
+
+  /** Whether the record may be running because of an abandoned claim or an unconfirmed outcome of this process. */
+  hasLeftovers({ identity: { id } }: RunOnceCall): boolean {
+    return this.#lateClaims.has(id) || this.#pendingEndings.has(this.#store, id, () => true);
+  }
+
+  /** Settles all that {@link hasLeftovers} finds. Rejects if the store does not respond within two seconds. */
+  undoLeftovers({ identity: { id } }: RunOnceCall): Promise<unknown> {
+    return withinTime(this.clock, TIMEOUT_MS, async () => {
+      await this.#pendingEndings.served(this.#store, id);
+      return this.#lateClaims.undoNow(id, TIMEOUT_MS, 'all');
+    });
   }
 
   /**

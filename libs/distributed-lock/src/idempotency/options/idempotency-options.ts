@@ -212,12 +212,17 @@ export interface IdempotencyDefaults {
    */
   readonly unknownRetentionMs?: number;
   /**
-   * How long a call waits for a concurrent call with the same key, or for an unavailable store. It then fails with
-   * `IDEMPOTENCY_IN_PROGRESS` or `STORE_UNAVAILABLE`. Default 10 000. Exception: a request with a client's key, such as
-   * `Idempotency-Key`, does not wait for a concurrent call, and waits one second for the store. To make such a request
-   * wait, set `waitMs` in its own `@Idempotent`.
+   * How long a call waits for a concurrent call with the same key. It then fails with `IDEMPOTENCY_IN_PROGRESS`.
+   * Default 10 000. Exception: a request with a client's key, such as `Idempotency-Key`, does not wait. To make such a
+   * request wait, set `waitMs` in its own `@Idempotent`.
    */
   readonly waitMs?: number;
+  /**
+   * How long a call waits for an unavailable store before it throws `STORE_UNAVAILABLE`. It waits at least for
+   * `waitMs`, and a request with a client's key at least for a second. Default: as for locks, except with
+   * `onUnavailable: 'run'`.
+   */
+  readonly outageWaitMs?: number;
   /**
    * After this many attempts, a crashed call is not run again and its outcome stays unknown.
    *
@@ -315,6 +320,7 @@ export const IDEMPOTENCY_DEFAULT_RULES = numberRules<keyof IdempotencyDefaults>(
   retentionMs: { type: 'duration', default: DAY_MS, atLeast: 1 },
   unknownRetentionMs: { type: 'duration', default: 30 * DAY_MS, atLeast: 1 },
   waitMs: { type: 'duration', default: 10_000, atLeast: 0, infinite: true },
+  outageWaitMs: { type: 'duration', default: 0, atLeast: 0, infinite: true },
   maxAttempts: { type: 'number', whole: true, default: 5, atLeast: 1 },
   maxResultBytes: { type: 'number', whole: true, default: 256 * 1_024, atLeast: 1 },
 });
@@ -371,6 +377,7 @@ export function resolveOptions<T>(
     defaults.unknownRetentionMs,
   );
   const waitMs = rules.waitMs.resolve(given.waitMs, defaults.waitMs);
+  const outageWaitMs = rules.outageWaitMs.resolve(given.outageWaitMs, defaults.outageWaitMs);
   const maxAttempts = rules.maxAttempts.resolve(given.maxAttempts, defaults.maxAttempts);
   const maxResultBytes = rules.maxResultBytes.resolve(given.maxResultBytes, defaults.maxResultBytes);
   const { fingerprint = NO_FINGERPRINT, onCrash = ON_CRASH_RULE.default } = options;
@@ -383,6 +390,7 @@ export function resolveOptions<T>(
     retentionMs,
     unknownRetentionMs,
     waitMs,
+    outageWaitMs,
     maxAttempts,
     maxResultBytes,
     fingerprint: asFingerprint(fingerprint),

@@ -135,6 +135,10 @@ export class IdempotentMethodCall implements Procedure<unknown> {
       ),
       steps: steps ?? 'forbidden',
       waitMs: steps?.recovery ? 0 : (method.options.waitMs ?? (failsFast ? 0 : undefined)),
+      // The next sweep repeats a recovery, and a call that fails open waits only if it says so itself.
+      outageWaitMs: steps?.recovery
+        ? 0
+        : (method.options.outageWaitMs ?? (method.options.onUnavailable === 'run' ? 0 : undefined)),
       minRetryMs: failsFast && method.options.waitMs === undefined ? REQUEST_RETRY_MS : 0,
       fingerprint,
       equivalentFingerprints,

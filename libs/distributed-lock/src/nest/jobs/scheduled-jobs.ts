@@ -237,7 +237,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     if (onBusy !== undefined && onBusy !== 'skip')
       throw new LockConfigInvalidError(`onBusy of a job is ${String(onBusy)}. Write 'skip', or omit it.`);
     const run = async (plannedAt: Date, isTick = false): Promise<void> => {
-      const wait = { waitMs: onBusy ? 0 : Infinity, signal: locks.lifecycle.closing };
+      const wait = { waitMs: onBusy ? 0 : Infinity, outageWaitMs: 0, signal: locks.lifecycle.closing };
       await locks
         .withLock(key, { ...lock, ...wait }, (lease) =>
           isTick

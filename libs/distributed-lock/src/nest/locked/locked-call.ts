@@ -179,7 +179,10 @@ export async function underLock<T>(
   const passed = pairedLock ? undefined : passedLease(method, args);
   const hasNoCallOptions = passed === undefined && signal === undefined && !isTick && !locks.fences.any;
   // A scheduled run waits without limit. At shutdown it stops waiting, and is left to another replica.
-  const wait = isTick ? { waitMs: Infinity, signal: signal ?? locks.lifecycle.closing } : { signal };
+  // In an outage, its tick is tried again as a whole.
+  const wait = isTick
+    ? { waitMs: Infinity, outageWaitMs: 0, signal: signal ?? locks.lifecycle.closing }
+    : { signal };
   const options = hasNoCallOptions
     ? method.options
     : { lease: passed, ...wait, transaction: args, ...method.options };

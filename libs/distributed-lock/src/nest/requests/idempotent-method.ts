@@ -86,7 +86,7 @@ export interface IdempotentOptions extends Omit<
   readonly required?: boolean;
   /**
    * `'run'` runs the method unprotected if the idempotency store is unavailable before it starts. Retries and
-   * duplicates then run again, so do not use it for payments. See docs/idempotency/methods.md#store-outages.
+   * duplicates then run again, so do not use it for payments. See docs/production/stores.md#outages.
    * Default `'throw'`: the call fails with `STORE_UNAVAILABLE` (503).
    *
    * - The first calls of an outage wait about two seconds, whatever `waitMs` is. Later ones skip the store until it
