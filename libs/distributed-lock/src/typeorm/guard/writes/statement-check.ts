@@ -131,13 +131,13 @@ export class StatementCheck {
   #takeStamps([write, another]: readonly FencedWrite[]): readonly Stamp[] {
     const stamps = currentPersistCall()?.stamps;
     if (!stamps || !write || another) return [];
-    const fitting = stamps.filter(({ table, verb }) => verb === write.verb && table === write.tablePath);
-    const [first] = fitting;
-    const taken =
-      write.verb === 'UPDATE'
-        ? fitting.slice(0, 1)
-        : fitting.filter(({ entity }) => entity === first?.entity);
-    stamps.splice(0, Infinity, ...stamps.filter((stamp) => !taken.includes(stamp)));
+    const fits = ({ table, verb }: Stamp): boolean => verb === write.verb && table === write.tablePath;
+    const first = stamps.find(fits);
+    if (!first) return [];
+    if (write.verb === 'UPDATE') return stamps.splice(stamps.indexOf(first), 1);
+    const taken: Stamp[] = [];
+    for (const stamp of stamps.splice(0))
+      (fits(stamp) && stamp.entity === first.entity ? taken : stamps).push(stamp);
     return taken;
   }
 
