@@ -51,7 +51,7 @@ export async function loadRelease(
   const given = {
     ...globals,
     module,
-    require: (name: string): unknown => (name.endsWith('perf_hooks') ? globals : require(name)),
+    require: (name: string): unknown => (/(?:perf_hooks|^node:timers)$/.test(name) ? globals : require(name)),
     // Releases must not find each other's global state, as they would in one process.
     globalThis: Object.setPrototypeOf({ ...globals }, runInThisContext('globalThis') as object) as object,
   };

@@ -1,6 +1,6 @@
 // A fake `Clock`, which tests advance explicitly. The entry point `/testing` exports it.
 
-import type { Clock, Timer } from '../core/index.js';
+import { nextTurn, type Clock, type Timer } from '../core/index.js';
 
 interface Scheduled {
   readonly atMs: number;
@@ -77,9 +77,6 @@ export class ManualClock implements Clock {
     return due.sort((a, b) => a.atMs - b.atMs)[0];
   }
 }
-
-/** Captured at load time, before a test can install fake timers. */
-const nextTurn = globalThis.setImmediate;
 
 /** Waits for one event-loop tick, which is enough for promise chains that need no timer. */
 function settle(): Promise<void> {

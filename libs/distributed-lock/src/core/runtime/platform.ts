@@ -6,6 +6,7 @@ import Module from 'node:module';
 import { hostname } from 'node:os';
 import { resolve } from 'node:path';
 import { performance } from 'node:perf_hooks';
+import timers from 'node:timers';
 
 export { AsyncLocalStorage, AsyncResource } from 'node:async_hooks';
 export { EventEmitter } from 'node:events';
@@ -72,8 +73,8 @@ export function requireFromApplication(specifier: string, build: 'cjs' | 'esm'):
   return undefined;
 }
 
-/** Runs `run` in the next turn of the event loop. It is looked up at import, before a test can fake it. Browsers have only timers. */
-export const nextTurn: (run: () => void) => unknown = globalThis.setImmediate ?? globalThis.setTimeout;
+/** Runs `run` in the next turn of the event loop. Jest fakes the globals, but not this module. */
+export const nextTurn: (run: () => void) => unknown = timers.setImmediate;
 
 export function emitProcessWarning(
   message: string,
