@@ -8,6 +8,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   DEPRECATED: 'You use a deprecated name. It still works',
   MESSAGE_ACKNOWLEDGED_TWICE: 'A RabbitMQ message was acknowledged twice',
   MESSAGE_NOT_ACKNOWLEDGED: 'RabbitMQ got no acknowledgement for a message, and will deliver it again',
+  MESSAGE_REJECTED_AT_SHUTDOWN: 'A shutdown rejects messages that the newest `strict` set would serve',
   METHOD_IN_SEVERAL_PROVIDERS: 'Several providers have one decorated method, and share its ticks or records',
   METHOD_REPLACED:
     'Another decorator has replaced the method. Ours works only if that one calls the original',
@@ -20,6 +21,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   PACKAGE_TOO_OLD: 'A feature that you use needs a newer version of a package',
   QUEUE_HOOK_MISSING: 'The shutdown cannot stop the workers of this version of your queue library',
   REDIS_NOT_CHECKED: 'Redis does not report its eviction policy, so it may evict locks and records',
+  REPLY_NOT_SENT: 'A handler ended after a shutdown had closed its transport',
   SHUTDOWN_HOOKS_OFF: 'Shutdown hooks are off, so a deploy cuts off locked calls',
   STORE_IN_MEMORY: 'A store is in memory, in production or in a cluster worker. No other process sees it',
   STORE_LATE: 'The boot waits for an unavailable store',

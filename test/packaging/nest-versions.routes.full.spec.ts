@@ -7,9 +7,17 @@ import { join } from 'node:path';
 import { transformFileSync } from '@swc/core';
 
 import { Replica, REPOSITORY } from '../compatibility/releases.js';
+import {
+  CLEAN_ENDING,
+  deployEditor,
+  EDITOR,
+  IN_FLIGHT,
+  TRANSPORTS,
+} from '../guarantees/deploys/editor-deploy.js';
 import { deployRentals, NOTHING_LOST, PLATFORMS, RENTALS } from '../guarantees/deploys/rentals-deploy.js';
 import { API, describeApi } from '../nest/routes/api-behaviour.js';
 import type { Commands } from '../nest/routes/api-process.js';
+import { inRotation } from '../support/rotation.js';
 import { describeWithServers } from '../support/servers/index.js';
 import { npm, packLibrary, type PackedLibrary } from './packed-library.js';
 
@@ -31,7 +39,17 @@ function compile(source: string, target: string): string {
   return target;
 }
 
-describeWithServers(['redis'], 'an existing API', () => {
+const NEST_PACKAGES =
+  'common core microservices websockets platform-express platform-fastify platform-socket.io';
+const TRANSPORT_PACKAGES = [
+  'nats@2',
+  'amqplib@0.10',
+  'amqp-connection-manager@4',
+  '@grpc/grpc-js',
+  '@grpc/proto-loader',
+];
+
+describeWithServers(['redis', 'nats', 'rabbitmq'], 'an existing API', () => {
   let library: PackedLibrary;
   beforeAll(() => void (library = packLibrary()));
   afterAll(() => library.remove());
@@ -50,12 +68,19 @@ describeWithServers(['redis'], 'an existing API', () => {
     let api: Replica<Commands>;
     beforeAll(() => {
       project = mkdtempSync(join(library.folder, 'routes-'));
-      const ofNest = ['common', 'core', 'platform-express', 'platform-fastify'].map(
-        (name) => `@nestjs/${name}@${nest}`,
-      );
+      const ofNest = NEST_PACKAGES.split(' ').map((name) => `@nestjs/${name}@${nest}`);
       writeFileSync(join(project, 'package.json'), '{}');
       npm(
-        ['install', '--ignore-scripts', '--no-audit', library.tarball, 'ioredis@5', ...ofNest, ...others],
+        [
+          'install',
+          '--ignore-scripts',
+          '--no-audit',
+          library.tarball,
+          'ioredis@5',
+          ...ofNest,
+          ...others,
+          ...TRANSPORT_PACKAGES,
+        ],
         project,
       );
       api = new Replica('installed', compile(join(REPOSITORY, API), join(project, 'main.cjs')));
@@ -68,5 +93,18 @@ describeWithServers(['redis'], 'an existing API', () => {
       const program = compile(RENTALS, join(project, 'rentals.cjs'));
       expect(await deployRentals([program], { lock: 'ours', platform })).toMatchObject(NOTHING_LOST);
     });
+
+    it.each(inRotation(Object.entries(TRANSPORTS)))(
+      'serves or moves the messages of %s',
+      async (_, transport) => {
+        const { lost, ending } = await deployEditor(
+          [compile(EDITOR, join(project, 'editor.cjs'))],
+          '1.0',
+          transport,
+        );
+        expect(lost).toBeLessThanOrEqual(2 * IN_FLIGHT);
+        expect(ending).toEqual(CLEAN_ENDING);
+      },
+    );
   });
 });

@@ -1,13 +1,11 @@
 // The option `finishOnShutdown`: a drain that admits new calls, because they may belong to work that the process has
-// accepted. `LockLifecycle` installs it. docs/adr/0026-one-life-cycle.md gives the reasons for its rules.
+// accepted. shutdown.ts installs it. docs/adr/0026-one-life-cycle.md gives the reasons for its rules.
 
+import { once } from 'node:events';
 import type { Server } from 'node:http';
-import { performance } from 'node:perf_hooks';
-import timers from 'node:timers';
 
 import {
   currentRequest,
-  MAX_NODE_DELAY_MS,
   nextTurn,
   pause,
   systemClock,
@@ -15,8 +13,18 @@ import {
   type Clock,
   type DrainPolicy,
   type Period,
+  type RequestScope,
+  type Strictness,
 } from '../core/index.js';
-import { closeHandlerIfLate } from './transports/late-requests.js';
+import type { QueueWorkers } from './queue-workers.js';
+import { realClock } from './real-clock.js';
+import {
+  closeHandlerIfLate,
+  endTcpConnection,
+  isMessage,
+  type DispatchedRequest,
+} from './transports/late-requests.js';
+import type { MessageConsumers } from './transports/message-consumers.js';
 
 /** A drain ends after this long without a call. Until then, a job or a listener may be between two calls. */
 const QUIET_MS = 100;
@@ -25,28 +33,41 @@ const MAX_HOLD_MS = 4_000;
 /** A call that was held back starts during the drain only if this much of the grace period is left for it. */
 const MIN_RUN_MS = 1_000;
 
-/** Read at import, before a test can fake them. */
-const { setTimeout, clearTimeout } = timers;
-
-/** A test advances neither its manual clock nor its fake timers while it awaits `app.close()`. */
-const realClock: Clock = {
-  ...systemClock,
-  monotonicMs: () => performance.now(),
-  schedule(delayMs, run) {
-    const timeout = setTimeout(run, Math.min(delayMs, MAX_NODE_DELAY_MS));
-    return { cancel: () => clearTimeout(timeout) };
-  },
-};
+interface Queues {
+  readonly consumers: MessageConsumers;
+  readonly workers: QueueWorkers;
+  /** The whole grace period. */
+  readonly graceMs: number;
+}
 
 /** The rules of both drains of one application. */
 export class FinishingDrain implements DrainPolicy {
   /** When the first drain began, by the clock of the requests' arrival times. */
   #beganAtMs: number | undefined;
+  /** When Nest had closed its transports, by the same clock. */
+  #transportsClosedAtMs = Infinity;
   /** When the grace period of the current drain ends, by {@link realClock}. */
   #deadlineMs = Infinity;
+  /** The requests that have made a call, and whose senders still await a reply. */
+  readonly #unanswered = new Set<RequestScope>();
+  readonly #lateMessage = new AbortController();
+  readonly #hooksMayRun = new AbortController();
+  #waitsForJobs = false;
 
   /** @param clock the module's clock. A test may advance it to end the grace period early */
-  constructor(private readonly clock: Clock) {}
+  constructor(
+    private readonly clock: Clock,
+    private readonly strict: Strictness,
+    private readonly queues: Queues,
+  ) {}
+
+  /**
+   * Whether the drain serves messages, and lets Nest go on beside running work. A program for an older set may rely on
+   * its transports until the drain has ended, and on a queue job that fails soon afterwards.
+   */
+  get #letsNestGoOn(): boolean {
+    return this.strict.isAtLeast('1.0');
+  }
 
   /** Call it just before the first drain. */
   stopAccepting(server: Server | undefined): void {
@@ -54,20 +75,71 @@ export class FinishingDrain implements DrainPolicy {
     if (server?.listening) stopListening(server);
   }
 
+  /**
+   * Resolves when the first drain has ended. A client moves to another replica only when its connection closes. So
+   * once a late message has made a call, it resolves as soon as the replies that are owed by then have been sent.
+   */
+  async untilTransportsMayClose(drained: Promise<unknown>): Promise<void> {
+    const ended = new AbortController();
+    const end = (): void => ended.abort();
+    drained.then(end, end);
+    await pause(realClock, { timeoutMs: Infinity, signals: [ended.signal, this.#lateMessage.signal] });
+    const owed = [...this.#unanswered];
+    for (let isOwing = true; isOwing && !ended.signal.aborted;) {
+      isOwing = owed.some(({ over }) => !over) || this.queues.consumers.isBusy;
+      // The last pause is for the interceptors and the transport, which send the reply after the handler has ended.
+      await pause(realClock, { timeoutMs: QUIET_MS, signals: [ended.signal] });
+    }
+  }
+
+  /**
+   * Call it when Nest has closed its transports. Resolves when `close` has ended, or when the final drain waits only for
+   * a queue job. Nest waits for that job too, and one of the application's hooks may be what ends it.
+   */
+  async untilHooksMayRun(close: () => Promise<void>): Promise<void> {
+    if (this.#letsNestGoOn) {
+      this.#transportsClosedAtMs = systemClock.monotonicMs();
+      this.queues.consumers.areTransportsClosed = true;
+      this.#waitsForJobs = true;
+    }
+    await Promise.race([close(), once(this.#hooksMayRun.signal, 'abort')]);
+  }
+
+  stopWaitingForJobs(): void {
+    this.#waitsForJobs = false;
+  }
+
   noteCall(): void {
-    if (this.#beganAtMs !== undefined) closeHandlerIfLate(this.#beganAtMs);
+    const request = currentRequest() as DispatchedRequest | undefined;
+    if (!request) return;
+    if (this.#letsNestGoOn && !request.over && !request.isEvent && !request.onEnd) {
+      this.#unanswered.add(request);
+      request.onEnd = (): void => void this.#unanswered.delete(request);
+    }
+    if (this.#beganAtMs === undefined) return;
+    if (this.#serves(request)) {
+      if (!request.isFetched && request.arrivedAtMs >= this.#beganAtMs) this.#lateMessage.abort();
+      return;
+    }
+    closeHandlerIfLate(request, this.#beganAtMs, !this.#letsNestGoOn);
+    if (this.#letsNestGoOn) endTcpConnection(request);
   }
 
   /** Holds back new event messages, which cannot be rejected, and all new work in the second half of the grace period. */
   holdBack(period: Period, signals: readonly AbortSignal[]): Promise<unknown> | undefined {
-    const { isEvent, isFetched, arrivedAtMs = -Infinity } = currentRequest() ?? {};
-    const isNewEvent = isEvent && !isFetched && arrivedAtMs >= period.closingAtMs;
+    const request = currentRequest() as DispatchedRequest | undefined;
+    const isServed = request !== undefined && this.#serves(request);
+    if (isServed && !request.over) return undefined;
+    const isNewEvent =
+      request?.isEvent && !request.isFetched && !isServed && request.arrivedAtMs >= period.closingAtMs;
     if (!isNewEvent && !period.halfOver.signal.aborted) return undefined;
     const timeoutMs = isNewEvent ? Infinity : this.#holdMs;
     return pause(realClock, { timeoutMs, signals: [...signals, period.graceOver.signal] });
   }
 
-  async waitForWork(period: Period, graceMs: number): Promise<void> {
+  async waitForWork(period: Period, graceLeftMs: number): Promise<void> {
+    const hasJob = this.#waitsForJobs && this.queues.workers.isBusy;
+    const graceMs = hasJob ? await this.#waitForJobs(period, graceLeftMs) : graceLeftMs;
     this.#deadlineMs = realClock.monotonicMs() + graceMs;
     const timeUp = new AbortController();
     const limits = [realClock, this.clock].flatMap((clock) => [
@@ -76,6 +148,31 @@ export class FinishingDrain implements DrainPolicy {
     ]);
     await untilQuiet(period, timeUp.signal);
     for (const limit of limits) limit.cancel();
+  }
+
+  /**
+   * Gives the queue jobs that have outlasted the grace period a second one, in which only the time with calls counts.
+   * Other work has `graceLeftMs` before the application's hooks run.
+   *
+   * @returns the grace period for the work that remains
+   */
+  async #waitForJobs(period: Period, graceLeftMs: number): Promise<number> {
+    const { workers, graceMs } = this.queues;
+    let usedMs = 0;
+    while (this.#waitsForJobs && workers.isBusy && usedMs < graceMs) {
+      const { active, begun } = period;
+      const fromMs = realClock.monotonicMs();
+      await pause(realClock, { timeoutMs: QUIET_MS, signals: [] });
+      const isQuiet = active === 0 && period.begun === begun;
+      if (!isQuiet) usedMs += realClock.monotonicMs() - fromMs;
+      if (isQuiet || usedMs >= graceLeftMs) this.#hooksMayRun.abort();
+    }
+    return Math.max(graceMs - usedMs, Math.min(graceLeftMs, MIN_RUN_MS));
+  }
+
+  /** True for a message that Nest can still send to another replica, by closing its transport. */
+  #serves(request: DispatchedRequest): boolean {
+    return this.#letsNestGoOn && isMessage(request) && request.arrivedAtMs < this.#transportsClosedAtMs;
   }
 
   /**

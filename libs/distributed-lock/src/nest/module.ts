@@ -24,6 +24,7 @@ import { IdempotentRoutesModule } from './idempotent/idempotent-routes.js';
 import { LockOpenApiModule } from './idempotent/openapi-module.js';
 import { explainMissingModule } from './injection/missing-module.js';
 import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './injection/service-providers.js';
+import { LockLifecycle, SHUTDOWN_MODULES } from './lifecycle.js';
 import { callerSettings, hasCaller, idempotencyOf, LOCKS, STRICTNESS } from './methods/app-services.js';
 import {
   staticOptions,
@@ -38,7 +39,6 @@ import {
 import { openLocks } from './open-stores.js';
 import { ApplicationWarnings } from './providers/application-warnings.js';
 import { expectApplication, holdEarlyWarnings } from './providers/early-warnings.js';
-import { LockLifecycle, SHUTDOWN_MODULES } from './shutdown.js';
 
 explainMissingModule();
 holdEarlyWarnings();

@@ -1,5 +1,5 @@
 // Stops the workers of `@nestjs/bullmq`, `@nestjs/bull` and `@golevelup/nestjs-rabbitmq` when the application shuts
-// down, and lets their jobs finish. `LockLifecycle` calls it. These libraries stop only in `onApplicationShutdown`, so
+// down, and lets their jobs finish. shutdown.ts calls it. These libraries stop only in `onApplicationShutdown`, so
 // they would fetch and fail jobs during the drain.
 //
 // A job that fails is left to its queue: only the application knows whether it may run again.
@@ -37,8 +37,14 @@ export class QueueWorkers {
    */
   readonly #unhooked = new Map<object, Warning>();
   #isChecked = false;
+  #busy = 0;
 
   constructor(private readonly lifecycle: Lifecycle) {}
+
+  /** After {@link stop}, true until all fetched jobs have ended. */
+  get isBusy(): boolean {
+    return this.#busy > 0;
+  }
 
   /** Hooks into the workers of the queue libraries. Call it when all providers exist. */
   watch(modules: ModulesContainer): void {
@@ -64,7 +70,7 @@ export class QueueWorkers {
   /** Stops fetching. Call it before the drain, which then waits for the jobs that are fetched. */
   stop(): void {
     for (const stop of this.#stops.values()) {
-      const untrack = this.lifecycle.track();
+      const untrack = this.#track();
       // A failure is ignored here: the queue library closes the worker again later, and reports it then.
       promiseOf(stop).then(untrack, untrack);
     }
@@ -107,9 +113,16 @@ export class QueueWorkers {
     // Cancelling a consumer does not wait for the messages that it is handling. So track each message, which makes the
     // shutdown wait for it.
     connection.wrapConsumer = (consume) =>
-      wrapConsumer(
-        this.#admitted((message) => promiseOf(() => consume(message)).finally(this.lifecycle.track())),
-      );
+      wrapConsumer(this.#admitted((message) => promiseOf(() => consume(message)).finally(this.#track())));
+  }
+
+  #track(): () => void {
+    const untrack = this.lifecycle.track();
+    this.#busy += 1;
+    return () => {
+      this.#busy -= 1;
+      untrack();
+    };
   }
 
   #noteMissing(owner: object, library: keyof typeof TESTED_VERSIONS, member: string): void {

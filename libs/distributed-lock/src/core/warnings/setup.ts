@@ -28,6 +28,11 @@ export const SETUP_WARNINGS = {
       `RabbitMQ got no acknowledgement for a message (${ending}), and will deliver it again: ${reason}.`,
     fix: 'Make the handler @Idempotent.',
   },
+  MESSAGE_REJECTED_AT_SHUTDOWN: {
+    message:
+      'The shutdown rejects WebSocket or microservice messages, and their clients stay connected until it ends.',
+    fix: "Set strict: '1.0' beside finishOnShutdown: true. Messages are then served, or go to another replica.",
+  },
   METHOD_IN_SEVERAL_PROVIDERS: {
     message: ({ method, providers, effect }: Values<'method' | 'providers' | 'effect'>) =>
       `${method} belongs to several providers (${providers}), which share its ${effect}.`,
@@ -96,6 +101,11 @@ export const SETUP_WARNINGS = {
     fix:
       "Add +info at the end of the user's ACL. If that is not possible or does not help, check yourself that maxmemory-policy is " +
       'noeviction, and then skip this check with allowEviction: true.',
+  },
+  REPLY_NOT_SENT: {
+    message: ({ handler }: Values<'handler'>) =>
+      `${handler} ended after the shutdown had closed its transport, so the sender got no reply.`,
+    fix: 'Let the sender retry after a timeout, and make the handler @Idempotent.',
   },
   SHUTDOWN_HOOKS_OFF: {
     message: ({ template }: Values<'template'>) =>

@@ -547,6 +547,8 @@ interface ConsumerWrappers {
   handler(context: ExecutionContext, instance: object, next: () => unknown, dispatcher: object): unknown;
   /** Wraps the promise that Nest gets from the guards, and the promise that it gets from the outermost interceptor. */
   result(result: Promise<unknown>): Promise<unknown>;
+  /** Wraps the latter promise once more. */
+  reply(result: Promise<unknown>, context: ExecutionContext, instance: object): Promise<unknown>;
 }
 
 /**
@@ -569,7 +571,8 @@ export function wrapConsumers(creator: ExternalContextCreator, wrap: ConsumerWra
     const context = this.createContext(args, instance, handler);
     context.setType(rest[0]);
     const inner = (): unknown => wrap.handler(context, instance, next, this);
-    return wrap.result(intercept.call(this, enhancers, args, instance, handler, inner, ...rest));
+    const result = intercept.call(this, enhancers, args, instance, handler, inner, ...rest);
+    return wrap.reply(wrap.result(result), context, instance);
   };
   guards.tryActivate = function (...invocation) {
     const result = tryActivate.apply(this, invocation);

@@ -1,19 +1,22 @@
-// With `finishOnShutdown`, ends the traffic that would prolong a drain on transports that cannot be stopped. A request
+// With `finishOnShutdown`, ends the traffic that would prolong a drain on transports that stay open. A request
 // is late if it arrived after the drain began. Once a late request has made a locked or idempotent call, its handler
 // is closed: further late requests are rejected before it starts. A rejection inside the handler could hit a listener
 // that nobody awaits. request-context.ts and `FinishingDrain` call this.
 
 import type { ExecutionContext } from '@nestjs/common';
 
-import { currentRequest, shuttingDown, type RequestScope } from '../../core/index.js';
+import { shuttingDown, warnOnce, type RequestScope } from '../../core/index.js';
 
 export interface DispatchedRequest extends RequestScope {
   readonly context: ExecutionContext;
+  readonly arrivedAtMs: number;
   /**
    * The object of Nest that calls the handler. Each application has its own, so it tells two applications apart even
    * if they share a request-scoped class.
    */
   readonly dispatcher: object | undefined;
+  /** Called when the handler has ended. */
+  onEnd?: () => void;
 }
 
 interface ClosedHandler {
@@ -21,39 +24,58 @@ interface ClosedHandler {
   readonly type: object;
   readonly method: object;
   readonly sinceMs: number;
+  readonly warns: boolean;
 }
 
 /** By dispatcher. */
 const closedHandlers = new WeakMap<object, readonly ClosedHandler[]>();
 
-/** Closes the handler of the current request, if that arrived at `sinceMs` or later. */
-export function closeHandlerIfLate(sinceMs: number): void {
-  const request = currentRequest() as DispatchedRequest | undefined;
-  if (!request?.dispatcher || !mayReject(request, sinceMs) || isTooLate(request)) return;
+/** True for a message of a WebSocket or a microservice. */
+export function isMessage({ context }: DispatchedRequest): boolean {
+  return context.getType() === 'ws' || context.getType() === 'rpc';
+}
+
+/**
+ * Closes the handler of this request, if that arrived at `sinceMs` or later.
+ *
+ * @param hasOldSet true if `strict: '1.0'` would serve a message instead
+ */
+export function closeHandlerIfLate(request: DispatchedRequest, sinceMs: number, hasOldSet: boolean): void {
+  if (!request.dispatcher || !mayReject(request, sinceMs) || closedTo(request)) return;
   const { context, dispatcher } = request;
-  const closed = { type: context.getClass(), method: context.getHandler(), sinceMs };
+  const warns = hasOldSet && isMessage(request);
+  const closed = { type: context.getClass(), method: context.getHandler(), sinceMs, warns };
   closedHandlers.set(dispatcher, [...(closedHandlers.get(dispatcher) ?? []), closed]);
+}
+
+/** Nest 10 closes its TCP server, but not the open connections. Their clients would never move to another replica. */
+export function endTcpConnection({ context }: DispatchedRequest): void {
+  if (context.getType() !== 'rpc') return;
+  type TcpContext = { getSocketRef?(): { end?(): unknown } } | undefined;
+  context.switchToRpc().getContext<TcpContext>()?.getSocketRef?.().end?.();
 }
 
 /** Returns `handler`, or a function that rejects with `SHUTTING_DOWN` if the handler is closed to this request. */
 export function unlessTooLate(request: DispatchedRequest, handler: () => unknown): () => unknown {
-  if (!isTooLate(request)) return handler;
+  const closed = closedTo(request);
+  if (!closed) return handler;
+  if (closed.warns) warnOnce('MESSAGE_REJECTED_AT_SHUTDOWN');
   const { context } = request;
   const subject = `The request for ${context.getClass().name}.${context.getHandler().name}`;
   return () => Promise.reject(shuttingDown(subject));
 }
 
-function isTooLate(request: DispatchedRequest): boolean {
+function closedTo(request: DispatchedRequest): ClosedHandler | undefined {
   const { context, dispatcher } = request;
   const closed = (dispatcher && closedHandlers.get(dispatcher))?.find(
     ({ type, method }) => type === context.getClass() && method === context.getHandler(),
   );
-  return closed !== undefined && mayReject(request, closed.sinceMs);
+  return closed && mayReject(request, closed.sinceMs) ? closed : undefined;
 }
 
 /** True for a late request whose sender gets the rejection, and can safely retry. */
 function mayReject(request: DispatchedRequest, sinceMs: number): boolean {
-  const { arrivedAtMs = -Infinity, isEvent, isFetched, context } = request;
+  const { arrivedAtMs, isEvent, isFetched, context } = request;
   return arrivedAtMs >= sinceMs && !isEvent && !isFetched && !isNestedField(context);
 }
 

@@ -60,6 +60,13 @@ export class MessageConsumers {
   readonly #controllerTypes: readonly object[];
   readonly #instances = new WeakSet<object>();
   #isStopping = false;
+  /** Set if the drain goes on after Nest has closed the application's transports. */
+  areTransportsClosed = false;
+
+  /** The consumers of the running application that has this controller. */
+  static of(controller: object): MessageConsumers | undefined {
+    return [...(applications.get(controller.constructor) ?? [])].find((one) => one.#owns(controller));
+  }
 
   /**
    * Notes that a handler begins.
@@ -71,7 +78,7 @@ export class MessageConsumers {
     const context = host.switchToRpc().getContext<QueueContext | undefined>();
     const isRabbitMq = context?.getChannelRef && context.getMessage;
     if (!isRabbitMq && !(context?.getConsumer && context.getTopic)) return undefined;
-    const owner = [...(applications.get(controller.constructor) ?? [])].find((one) => one.#owns(controller));
+    const owner = MessageConsumers.of(controller);
     return owner && owner.#receive(context);
   }
 
@@ -84,6 +91,11 @@ export class MessageConsumers {
     );
     for (const type of this.#controllerTypes)
       applications.set(type, (applications.get(type) ?? new Set<MessageConsumers>()).add(this));
+  }
+
+  /** True while a fetched message is being handled. */
+  get isBusy(): boolean {
+    return this.#all.some(({ running }) => running > 0);
   }
 
   /** Stops fetching. Call it before the drain, which then waits for the messages that are fetched. */

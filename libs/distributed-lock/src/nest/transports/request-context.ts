@@ -5,8 +5,8 @@ import { types } from 'node:util';
 
 import type { ExecutionContext } from '@nestjs/common';
 import type { ExternalContextCreator } from '@nestjs/core';
-import { isObservable, Observable } from 'rxjs';
-import { catchError, finalize } from 'rxjs/operators';
+import { isObservable, NEVER, Observable } from 'rxjs';
+import { catchError, concatWith, dematerialize, finalize, materialize, takeWhile } from 'rxjs/operators';
 
 import {
   currentExecution,
@@ -15,6 +15,7 @@ import {
   isLockError,
   LockConfigInvalidError,
   runInRequest,
+  warn,
 } from '../../core/index.js';
 import { redacted } from '../errors/redacted-error.js';
 import { handlersOf, isEventHandler, wrapConsumers } from '../framework/nest-internals.js';
@@ -88,12 +89,43 @@ function finish(request: NestRequest): void {
   if (request.over) return;
   request.over = true;
   request.untrack?.();
+  request.onEnd?.();
   request.fetched?.end();
 }
 
 /** True for a request that outlasted the grace period. The replica that gets it next sends the reply. */
 function isReplyDropped({ fetched, isEvent }: NestRequest): boolean {
   return !isEvent && fetched?.isAbandoned() === true;
+}
+
+/**
+ * Drops the reply of a Redis or NATS request that ends after Nest has closed its transport. Nest 10 would try to send
+ * it, and the unhandled rejection would end the process during the drain.
+ */
+function unlessTransportClosed(
+  reply: Promise<unknown>,
+  context: ExecutionContext,
+  controller: object,
+): Promise<unknown> {
+  if (context.getType() !== 'rpc' || isEventHandler(context.getHandler())) return reply;
+  const ofTransport = Object(context.switchToRpc().getContext()) as object;
+  if (!('getChannel' in ofTransport || 'getSubject' in ofTransport)) return reply;
+  const maySend = (error?: unknown): boolean => {
+    if (!MessageConsumers.of(controller)?.areTransportsClosed) return true;
+    warn('REPLY_NOT_SENT', { handler: `${context.getClass().name}.${context.getHandler().name}` }, error);
+    return false;
+  };
+  const whileOpen = (stream: Observable<unknown>): Observable<unknown> =>
+    stream.pipe(
+      materialize(),
+      takeWhile(({ error }) => maySend(error)),
+      concatWith(NEVER),
+      dematerialize(),
+    );
+  return reply.then(
+    (value) => (isObservable(value) ? whileOpen(value) : maySend() ? value : noReply()),
+    (error: unknown) => (maySend(error) ? reply : noReply()),
+  );
 }
 
 /** Nest replies to every result and every error of a handler, so this never settles. */
@@ -130,6 +162,7 @@ export function wrapHandlers(creator: ExternalContextCreator): void {
     appliesTo: (handler) => Reflect.hasMetadata(HAS_CONTEXT, handler),
     handler: (context, instance, next, dispatcher) =>
       runHandler(context, next, undefined, MessageConsumers.receive(context, instance), dispatcher),
+    reply: unlessTransportClosed,
     result: (result) =>
       result.then(
         (value) => (isObservable(value) ? value.pipe(catchError(throwRedacted)) : value),
