@@ -161,7 +161,8 @@ export const UNITS: Readonly<Record<string, Unit>> = {
         await runner.commitTransaction();
         return result;
       } catch (error) {
-        await runner.rollbackTransaction();
+        // As in TypeORM's transaction(), the first error counts. The guard may have rolled back already.
+        await runner.rollbackTransaction().catch(ignore);
         throw error;
       } finally {
         await runner.release();
