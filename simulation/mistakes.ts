@@ -179,6 +179,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a process does not take its own leftover grant for another holder',
+    firstSeed: 18,
     file: 'core/acquisition/acquiring.ts',
     instead:
       "response.kind === 'busy' ? this.#attempts.leftovers.check(response, version, policy) : response",
@@ -223,7 +224,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'an owner that may have slept too long, and gets no response, gets an error',
-    firstSeed: 18,
+    firstSeed: 136,
     file: 'core/leases/hold.ts',
     instead:
       "if (state.kind === 'uncertain' && state.doubt === 'clocks') this.#lostAtRelease = 'clock-jump';",
@@ -244,7 +245,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a release without a response is sent again',
-    firstSeed: 10,
+    firstSeed: 31,
     file: 'core/renewal/releases.ts',
     instead: 'this.sendInBackground(store, request, ttlMs);\n      return onFailure(cause);',
     write: 'return onFailure(cause);',
@@ -514,7 +515,7 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a caught refusal is not tried again',
-    firstSeed: 184,
+    firstSeed: 223,
     file: 'idempotency/journal/transitions.ts',
     instead: '{ ...step, caughtAt }',
     write: 'step',

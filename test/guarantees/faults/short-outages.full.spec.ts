@@ -16,6 +16,7 @@ import { createLockTables } from 'nestjs-distributed-lock/typeorm';
 import { createClient } from 'redis';
 
 import { deferred } from '../../support/deferred.js';
+import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import { inRotation } from '../../support/rotation.js';
 import {
@@ -297,6 +298,31 @@ describeWithServers(['redis'], TITLE, () => {
   it.each(inRotation(variants))('in a stall of $forMs ms with $name', ({ deploy, forMs }) =>
     compare(deploy, stall(forMs)),
   );
+});
+
+describeWithServers(['redis'], '2,000 keys that wait for Redis', () => {
+  it('all run after a restart, with at most 32 attempts in flight', async () => {
+    const server = opened.server(await startRedis());
+    const store = redisStore({ url: server.url });
+    const locks = opened.service(store);
+    await locks.open();
+    await server.kill();
+    const failed = new Set<string>();
+    locks.events.subscribe(({ type, key }) => void (type === 'acquire-unanswered' && failed.add(key)));
+    const options = { onBusy: 'skip', outageWaitMs: 120_000 } as const;
+    const calls = Array.from({ length: 2_000 }, (_, i) => locks.withLock(`key:${i}`, options, () => 'ran'));
+    await until('each call has failed once', () => failed.size === calls.length);
+    const tryAcquire = store.tryAcquire.bind(store);
+    let [inFlight, most] = [0, 0];
+    store.tryAcquire = (...args) => {
+      most = Math.max(most, (inFlight += 1));
+      return tryAcquire(...args).finally(() => (inFlight -= 1));
+    };
+    await server.start();
+    expect(await Promise.all(calls)).toEqual(Array(calls.length).fill('ran'));
+    expect(most).toBeGreaterThan(0);
+    expect(most).toBeLessThanOrEqual(32);
+  });
 });
 
 describeWithServers(['postgres'], TITLE, () => {

@@ -35,6 +35,11 @@ class Comments {
     return this.calls.run(id);
   }
 
+  @Idempotent('draft:<id>', { ...RUN, outageWaitMs: 5_000 })
+  async save(id: string) {
+    return this.calls.run(id);
+  }
+
   @Idempotent('payment:<id>')
   async pay(id: string) {
     return this.calls.run(id);
@@ -62,7 +67,7 @@ class Replica {
   hasShownRecord = false;
   readonly locks;
 
-  constructor() {
+  constructor(defaults?: { outageWaitMs: number }) {
     const records = memoryIdempotencyStore({ clock: this.clock });
     const store = new Proxy(records, {
       get: (_, name: keyof IdempotencyStore) => {
@@ -74,7 +79,7 @@ class Replica {
       },
     });
     const onEvent = (event: IdempotencyEvent) => void this.events.push(event);
-    this.locks = LockTesting.install({ clock: this.clock, idempotency: { store, onEvent } });
+    this.locks = LockTesting.install({ clock: this.clock, idempotency: { store, onEvent, defaults } });
   }
 
   get runs(): number {
@@ -118,6 +123,21 @@ describe("a method with onUnavailable: 'run'", () => {
     jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
   });
   afterAll(() => jest.restoreAllMocks());
+
+  it('ignores the default outageWaitMs, and waits for its own', async () => {
+    await stop();
+    replica = new Replica({ outageWaitMs: 20_000 });
+    replica.faultOf = () => 'refused';
+    const { comments } = replica;
+    const endings = [
+      await add('1'),
+      await replica.finish(comments.save('2')),
+      await replica.finish(comments.pay('3')),
+    ];
+    expect(endings.map(({ result }) => result)).toMatchObject(['1', '2', { code: 'STORE_UNAVAILABLE' }]);
+    expect(endings.map(({ waitedMs }) => Math.round(waitedMs / 1_000))).toEqual([1, 5, 20]);
+    expect(replica).toMatchObject({ runs: 2, unprotected: 2 });
+  });
 
   it.each(['refused', 'silent', 'lost reply'] as const)(
     'waits only in the first call of an outage (%s), and is protected again afterwards',

@@ -94,6 +94,13 @@ describe('the outageWaitMs of an idempotent call', () => {
     expect((await call).atMs).toBeCloseTo(limitMs);
   });
 
+  it('does not apply to a purge', async () => {
+    const { locks, store, clock } = lockBench();
+    store.onAcquire = connectionRefused;
+    const service = new IdempotencyService({ store: memoryIdempotencyStore({ clock }), clock, locks });
+    expect(await outcomeOf(service.purge(locks))).toMatchObject({ code: 'STORE_UNAVAILABLE' });
+  });
+
   it('ends with a signal, and with a shutdown', async () => {
     const { clock, service, pay, outage } = setUp();
     outage(Infinity, disconnected);
