@@ -23,7 +23,9 @@ export type FitsKey<M extends Method, K> = K extends
     ? Unless<
         M,
         TakesArgumentsOf<M, A>,
-        { readonly 'the key function has to take the parameters of the method': never }
+        [A[number]] extends [never]
+          ? { readonly 'give each parameter of the key function a type, as in (id: string) => id': never }
+          : { readonly 'the key function has to take the parameters of the method': never }
       >
     : unknown;
 
