@@ -15,6 +15,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   METRICS_INCOMPLETE: 'A metric could not be recorded. Locks are not affected',
   MONGODB_DATABASE_UNNAMED: 'A MongoDB URL names no database, so the store uses `test`',
   MONGODB_KILL_REJECTED: "MongoDB does not let the next owner end a crashed owner's transaction",
+  NAMESPACE_UNDEFINED: 'The option `namespace` is given, but undefined',
   NEST_METADATA_UNKNOWN: 'This version of Nest stores the metadata of a decorator in an unknown way',
   OPTION_UNKNOWN: 'An option is unknown, and has no effect',
   OPTION_VALUE_INVALID: 'An option has an invalid value',
@@ -53,6 +54,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
 
   // Idempotent calls
   ARGUMENTS_TOO_LARGE: 'The arguments are so large that hashing them blocks the event loop',
+  ARGUMENT_KEY_REPLAYED: "A method without a key replayed by its arguments, and ignored the request's key",
   BUSINESS_KEY_SHARED: "Two methods have one key template, so one can get the other's result",
   BUSY_LOCK_IN_ROUTE: 'A route found a lock busy after it had started, and responded with 503',
   CALLER_GUESSED: '`idempotentRoutes` has no `caller`, and guesses it',
@@ -78,6 +80,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   RUNNING_UNPROTECTED: "The store is unavailable, and calls with `onUnavailable: 'run'` run without a record",
   STREAM_HELD_BACK: 'An idempotent route returns a slow stream, whose chunks reach the client late',
   VALUE_TOO_DEEP: 'Arguments or results are nested more than 1,000 levels deep',
+  USERS_SHARE_RESPONSES: "The module's `caller` is `'anybody'`, but a request has a user",
   VERSIONS_SHARE_RECORDS:
     "Two versions of a route have the same path, so one can replay the other's response",
   WRITE_BYPASSED_TRANSACTION: "A write did not use the call's transaction, so a retry would repeat it",

@@ -57,13 +57,14 @@ afterEach(async () => {
 async function application(
   { imports = [], providers = [] }: ModuleMetadata = {},
   entities: DataSourceOptions['entities'] = [Invoice, InvoiceLine, Label],
+  strict?: '0.8' | '1.0',
 ): Promise<Type> {
   dataSource = await database.connect({ entities });
   @Global()
   @Module({ providers: [{ provide: DataSource, useValue: dataSource }], exports: [DataSource] })
   class Database {}
   @Module({
-    imports: [Database, DistributedLockModule.forRoot({ store: 'memory:' }), ...imports],
+    imports: [Database, DistributedLockModule.forRoot({ store: 'memory:', strict }), ...imports],
     providers: [Billing, ...providers],
   })
   class Root {}
@@ -74,6 +75,7 @@ function boot(root: Type) {
   logged = [];
   const record = (message: string) => void (/guard|FencedBy/.test(message) && logged.push(message));
   return NestFactory.createApplicationContext(root, {
+    abortOnError: false,
     logger: { log: () => 0, warn: record, error: record },
   });
 }
@@ -102,6 +104,16 @@ describe('a fenced entity without a guard', () => {
     ).toHaveLength(1);
   });
 
+  it("fails the boot under strict: '1.0'", async () => {
+    await expect(boot(await application({}, undefined, '1.0'))).rejects.toThrow(FENCING_IS_OFF);
+  });
+
+  it("boots under strict: '0.8', which rejects its lock", async () => {
+    const app = await boot(await application({}, undefined, '0.8'));
+    await expect(app.get(Billing).pay('1')).rejects.toThrow(FENCING_IS_OFF);
+    await app.close();
+  });
+
   it('fails the audit, which does not suggest another @FencedBy', async () => {
     const { text, data, isFine } = await reportOn(await application());
     expect(isFine).toBe(false);
@@ -125,6 +137,13 @@ describe('a fenced entity with a guard', () => {
   it.each(Object.entries(ways))('from %s is not logged', async (_, metadata) => {
     const app = await boot(await application(metadata()));
     await app.get(Billing).pay('3');
+    await app.close();
+    expect(logged).toEqual([]);
+  });
+
+  it.each(Object.entries(ways))("from %s boots under strict: '1.0'", async (_, metadata) => {
+    const app = await boot(await application(metadata(), undefined, '1.0'));
+    await app.get(Billing).pay('4');
     await app.close();
     expect(logged).toEqual([]);
   });

@@ -1,6 +1,7 @@
 // Runs the code and the command of docs/production/deploying.md.
 
-import { IdempotencyService } from 'nestjs-distributed-lock';
+import { NestFactory } from '@nestjs/core';
+import { DistributedLockModule, IdempotencyService } from 'nestjs-distributed-lock';
 
 import { Opened } from '../../support/opened.js';
 import { runCommand, runSuggested } from '../../support/processes/command-line.js';
@@ -10,19 +11,28 @@ import { codeBelow, runCode } from './section-code.js';
 
 const PAGE = 'docs/production/deploying.md';
 
-function namespaceIn(env: Record<string, string>): string {
-  const forRoot = jest.fn();
+function boot(env: Record<string, string>) {
+  const forRoot = jest.fn(DistributedLockModule.forRoot);
   runCode(codeBelow(PAGE, 'Environments'), { process: { env }, DistributedLockModule: { forRoot } });
-  return forRoot.mock.calls[0][0].namespace;
+  return NestFactory.createApplicationContext(forRoot.mock.results[0]!.value, {
+    logger: false,
+    abortOnError: false,
+  });
 }
 
-describe('the namespace of an environment', () => {
-  it('has the name of the environment', () => {
-    expect(namespaceIn({ APP_ENV: 'staging' })).toBe('shop-staging');
+describe('the options of an environment', () => {
+  it('boot with both variables', async () => {
+    const app = await boot({ LOCK_STORE: 'memory:', LOCK_NAMESPACE: 'shop-staging' });
+    await expect(app.close()).resolves.toBeUndefined();
   });
 
-  it.each<Record<string, string>>([{}, { APP_ENV: '' }])('stops the boot with %j', (env) => {
-    expect(() => namespaceIn(env)).toThrow('Set APP_ENV');
+  it.each<[Record<string, string>, RegExp]>([
+    [{ LOCK_STORE: 'memory:' }, /namespace is undefined/],
+    [{ LOCK_STORE: 'memory:', LOCK_NAMESPACE: '' }, /namespace is empty/],
+    [{ LOCK_NAMESPACE: 'shop' }, /No store is set/],
+    [{}, /No store is set.*namespace is undefined/],
+  ])('stop the boot with %j, and name the option', async (env, message) => {
+    await expect(boot(env)).rejects.toThrow(message);
   });
 });
 
@@ -39,7 +49,7 @@ describeWithServers(['redis'], 'the check before a method is deleted', () => {
     const start = async () => opened.server(await startRedis()).url;
     const LOCK_STORE = await start();
     const RECORD_STORE = where === 'the lock store' ? LOCK_STORE : await start();
-    const namespace = namespaceIn({ APP_ENV: 'production' });
+    const namespace = 'shop-production';
     const service = new IdempotencyService({ store: idempotencyStoreAt(RECORD_STORE), namespace });
     opened.atEnd(() => service.close());
     const pay = (charge: () => Promise<string>) =>

@@ -23,7 +23,7 @@ interface Scene {
 
 interface Mistake {
   /** The first set that rejects it. Default 0.5. */
-  readonly since?: '0.6';
+  readonly since?: '0.6' | '1.0';
   readonly warning: string;
   readonly error: string;
   readonly advice: RegExp;
@@ -265,6 +265,14 @@ const MISTAKES: Record<string, Mistake> = {
       });
       await apps.boot({ imports: [(await apps.accounts(database)).Data, apps.root(), guard] }).then(effect);
     },
+  },
+  'the variable of the namespace is unset': {
+    since: '1.0',
+    warning: 'NAMESPACE_UNDEFINED',
+    error: AT_BOOT,
+    advice: /option namespace is undefined.*Set its variable.*omit the option/,
+    run: ({ apps, isFixed, effect }) =>
+      apps.boot({ imports: [apps.root({ namespace: isFixed ? 'shop' : undefined })] }).then(effect),
   },
   '@FencedBy has no guard': {
     warning: 'GUARD_MISSING',

@@ -200,6 +200,6 @@ describe('with caller set', () => {
 
 it('the boot error of a first route has advice for applications with and without authentication', async () => {
   await expect(deploy({}, '0.6')).rejects.toThrow(
-    /Without authentication, write forRoot\(\{ idempotency: \{ caller: 'anybody' \} \}\).*request\.user\.id/,
+    /request\.user\.id.*without authentication, write @Idempotent\(\{ caller: 'anybody' \}\)/,
   );
 });

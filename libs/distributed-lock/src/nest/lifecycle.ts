@@ -16,6 +16,7 @@ import { HttpAdapterHost, ModulesContainer } from '@nestjs/core';
 
 import { LeaderElection, LockService, systemClock, warn } from '../core/index.js';
 import { Campaigns } from './boot/campaigns.js';
+import { UnguardedEntities } from './diagnostics/unguarded-entities.js';
 import { logOutages } from './errors/store-outages.js';
 import { isUnderTest } from './framework/nest-internals.js';
 import { admitDisconnects } from './gateway-disconnects.js';
@@ -47,6 +48,7 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
     @Inject(LOCK_OPTIONS) private readonly options: DistributedLockOptions,
     @Inject(ModulesContainer) private readonly modules: ModulesContainer,
     @Inject(Campaigns) private readonly campaigns: Campaigns,
+    @Inject(UnguardedEntities) private readonly unguarded: UnguardedEntities,
     @Inject(HttpAdapterHost) adapterHost: HttpAdapterHost,
     @Inject(LeaderElection) elections: LeaderElection,
   ) {
@@ -89,8 +91,9 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
     });
   }
 
-  /** Starts the recovery of unfinished calls. */
-  startRecovery(): void {
+  /** Checks the guards, and starts the recovery of unfinished calls. */
+  afterBootstrap(): void {
+    this.unguarded.requireGuards();
     this.#pauseRecovery(!this.campaigns.isEnabled);
   }
 
@@ -132,7 +135,7 @@ function shutdownModuleAt(distance: number, name: string): Type {
     }
 
     onApplicationBootstrap(): void {
-      if (this.lifecycle.isLast('bootstrap', this)) this.lifecycle.startRecovery();
+      if (this.lifecycle.isLast('bootstrap', this)) this.lifecycle.afterBootstrap();
     }
 
     onModuleDestroy(): Promise<void> {

@@ -105,7 +105,7 @@ export interface DistributedLockOptions {
   readonly bootWaitMs?: number;
   /**
    * How long running work may continue at shutdown. Work that takes longer loses its locks, as in a crash, so set this
-   * above your slowest call. It needs `app.enableShutdownHooks()`. Default 10 000.
+   * to twice your slowest work. It needs `app.enableShutdownHooks()`. Default 10 000.
    */
   readonly shutdownGraceMs?: number;
   /**
@@ -114,6 +114,7 @@ export interface DistributedLockOptions {
    * The HTTP server stops listening when the grace period begins, and new calls are admitted. So locked work cannot
    * call its own server, an endless loop must stop at `shutdownSignal`, and a call that starts late can be cut off.
    * A call with `waitMs: Infinity` outside any request, queue job or lock counts as a standby, and is still rejected.
+   * With `strict: '1.0'`, messages are served or go to another replica, and the stores stay open for a queue job.
    * See docs/production/deploying.md.
    */
   readonly finishOnShutdown?: boolean;

@@ -12,6 +12,7 @@ import {
   raise,
   warningOf,
   type Strictness,
+  type Warning,
 } from '../core/index.js';
 import { storesAt } from '../store-loader/index.js';
 import { warnOfMemoryStores } from './diagnostics/memory-stores.js';
@@ -44,7 +45,10 @@ export async function openLocks(
   const sources = { ...options.stores, default: source ?? 'memory:' };
   const locks = new LockService({ ...options, stores, flags: flagsOf(sources, stores, ownRecords) });
   try {
-    if (source === undefined) checkMissingStore(locks.strict);
+    const unset =
+      'namespace' in options && options.namespace == null ? [warningOf('NAMESPACE_UNDEFINED')] : [];
+    if (source === undefined) checkMissingStore(locks.strict, unset);
+    locks.strict.check(...unset);
     const usesMain = main.records && recordsFollowLocks(options, needsRecords);
     const records = (await recordsFrom(ownRecords)) ?? (usesMain ? main.records : undefined);
     const patiently = waitingForStores(options.bootWaitMs ?? MODULE_RULES.bootWaitMs.default);
@@ -114,10 +118,12 @@ function flagsOf(
 /**
  * Without a configured store, locks are in memory. That is enough for one development process, and an error in
  * production.
+ *
+ * @param others further mistakes that the same error names
  */
-function checkMissingStore(strict: Strictness): void {
+function checkMissingStore(strict: Strictness, others: readonly Warning[]): void {
   const mistake = warningOf('STORE_MISSING');
-  strict.checkSilently(mistake);
+  strict.checkSilently(mistake, ...others);
   if (inProduction())
     throw invalidOption(
       'store is undefined, and NODE_ENV is "production". In memory, replicas would not see the locks of each other. Write where to keep ' +

@@ -60,7 +60,7 @@ export const STRICT_SETS: Readonly<Record<StrictVersion, readonly WarningCode[]>
   '0.6': RULES_OF_0_6,
   '0.7': RULES_OF_0_7,
   '0.8': RULES_OF_0_8,
-  '1.0': [...RULES_OF_0_8, 'STALE_COMMIT'],
+  '1.0': [...RULES_OF_0_8, 'NAMESPACE_UNDEFINED', 'STALE_COMMIT'],
 };
 export const NEWEST_STRICT: StrictVersion = '1.0';
 const OLDEST_FIRST = Object.keys(STRICT_SETS);

@@ -9,6 +9,14 @@ export const IDEMPOTENCY_WARNINGS = {
     fix: 'Select what identifies the call with the option fingerprint.',
     process: { type: 'LockLimit', code: 'LOCK_CONFIG_INVALID' },
   },
+  ARGUMENT_KEY_REPLAYED: {
+    message: ({ method }: Values<'method'>) =>
+      `${method} did not run, because an earlier call had the same arguments. It has no key, and only a route reads the ` +
+      "request's Idempotency-Key. So a second payment of the same amount would be dropped.",
+    fix:
+      "Move @Idempotent() to the route, or pass the operation's id and name it in a key: @Idempotent('payment:<paymentId>'). " +
+      'If equal arguments must run once, name them in a key. Retries of earlier calls then run again.',
+  },
   BUSINESS_KEY_SHARED: {
     message: ({ methods, template }: Values<'methods' | 'template'>) =>
       `${methods} have the same business key '${template}', so they share one record: after one of them has run, the other ` +
@@ -37,8 +45,8 @@ export const IDEMPOTENCY_WARNINGS = {
       `Nothing names the caller of ${routes}. If the user is not in request.user, one user can get the response of another ` +
       'who sent the same key.',
     fix:
-      "Without authentication, write forRoot({ idempotency: { caller: 'anybody' } }). With it, return the user's id: " +
-      'caller: (request) => request.user.id. A route can set its own caller on @Idempotent.',
+      "Return the user's id: forRoot({ idempotency: { caller: (request) => request.user.id } }). On a route without " +
+      "authentication, write @Idempotent({ caller: 'anybody' }).",
   },
   CALLER_UNIDENTIFIED: {
     message: ({ method }: Values<'method'>) =>
@@ -167,6 +175,14 @@ export const IDEMPOTENCY_WARNINGS = {
       'rejected and results are not stored.',
     fix: 'Flatten the value.',
     process: { type: 'LockLimit', code: 'LOCK_CONFIG_INVALID' },
+  },
+  USERS_SHARE_RESPONSES: {
+    message: ({ method }: Values<'method'>) =>
+      `A request for ${method} has a user, and the module has caller: 'anybody'. A user who sends another's key gets that ` +
+      "user's response.",
+    fix:
+      'Write forRoot({ idempotency: { caller: (request) => request.user.id } }). On a route that is public or shares its ' +
+      "responses, write @Idempotent({ caller: 'anybody' }).",
   },
   VERSIONS_SHARE_RECORDS: {
     message: ({ methods, route }: Values<'methods' | 'route'>) =>

@@ -63,6 +63,13 @@ export const SETUP_WARNINGS = {
       'by default after 60 to 90 seconds.',
     fix: 'Connect without serverApi.strict, to a server that allows this command.',
   },
+  NAMESPACE_UNDEFINED: {
+    message:
+      'The option namespace is undefined. This process shares no locks or records with those that have a namespace.',
+    fix:
+      'Set its variable. If that is in .env, read it in forRootAsync(), after ConfigModule has loaded it. If this ' +
+      'application has never had a namespace, omit the option, because a new namespace finds no earlier record.',
+  },
   NEST_METADATA_UNKNOWN: {
     message: ({ decorators, consequence }: Values<'decorators' | 'consequence'>) =>
       `This version of Nest stores ${decorators} in an unknown way. So ${consequence}.`,

@@ -68,6 +68,16 @@ export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {
     };
   }
 
+  /**
+   * Call it after all bootstrap hooks, in which a provider may still guard its DataSource.
+   *
+   * @throws {LockConfigInvalidError} under `strict: '1.0'`, a fenced entity has no guard
+   */
+  requireGuards(): void {
+    const entities = this.locks.strict.isAtLeast('1.0') ? unguardedEntitiesIn(this.modules) : [];
+    if (entities.length > 0) this.locks.strict.check(missingGuard(entities));
+  }
+
   #rejectLocks(dataSources: readonly DataSourceLike[]): void {
     const { fences, strict } = this.locks;
     const check = (key: string): void => {

@@ -15,6 +15,7 @@ import {
   type IdempotentCall,
   type ResultClasses,
 } from '../../idempotency/index.js';
+import { warnOfSecondClass, warnOfSharedResponses } from './doubtful-replays.js';
 import { argumentsIdentifyUser, fingerprintIn01, LegacyAddresses, type CallFacts } from './legacy-records.js';
 import { isExemptCall } from './skip-idempotency.js';
 import { isContextOfNest, isGraphQlMethod, isHttpHandler } from '../framework/nest-internals.js';
@@ -30,7 +31,7 @@ import {
   senderOf,
   userIdOf,
 } from '../requests/callers.js';
-import { clientKeyOf } from '../requests/client-key.js';
+import { clientKeyOf, hasKeyHeader } from '../requests/client-key.js';
 import { equivalentFingerprints, ifComparable, type CallData } from '../requests/equivalent-calls.js';
 import { fingerprintOfHttpRequest, type FileHashes } from '../requests/http-payload.js';
 import { routeOf, type HttpExchange } from '../requests/http-request.js';
@@ -125,6 +126,13 @@ export class CallIdentity {
     return this.#clientKey !== undefined && this.#expectsClientKey;
   }
 
+  /** True if the arguments alone are the key, although the request has an idempotency key. */
+  get ignoresClientKey(): boolean {
+    const { keyOf, options } = this.method;
+    if (keyOf || options.fingerprint !== undefined || this.#clientKey !== undefined) return false;
+    return this.#incoming !== undefined && hasKeyHeader(this.#incoming.request);
+  }
+
   get #expectsClientKey(): boolean {
     const { required, header } = this.method.options;
     return this.#isHttpOrGraphQl || required !== undefined || header !== undefined;
@@ -217,6 +225,7 @@ export class CallIdentity {
     const { method, app } = this;
     const { request, alias } = this.handled as IncomingCall;
     const isForAnybody = method.options.caller ? method.options.caller === 'anybody' : app.sharesClientKeys;
+    if (isForAnybody && !method.options.caller && request.user) warnOfSharedResponses(method);
     const caller = isForAnybody ? undefined : this.#callerOfClientKey(request);
     const key = alias === undefined ? clientKey : fingerprintOf([clientKey, alias]);
     const fingerprint = this.#fingerprint(this.#data, hashes);
@@ -328,10 +337,11 @@ export class CallIdentity {
 
   get #operation(): string {
     const { method, exchange } = this;
-    return (
-      method.options.name ??
-      (exchange ? (routeOf(exchange.request) ?? method.label) : storedNameOf(method, this.self))
-    );
+    if (method.options.name != null) return method.options.name;
+    if (exchange) return routeOf(exchange.request) ?? method.label;
+    const storedName = storedNameOf(method, this.self);
+    warnOfSecondClass(this.app, storedName, this.self);
+    return storedName;
   }
 
   /** The result of the method's `caller` option. */

@@ -41,6 +41,7 @@ import { checkRequestTransaction } from '../transports/request-transactions.js';
 import type { IncomingCall } from '../transports/transport.js';
 import { pairedLockOf } from './adjacent-lock.js';
 import { CallIdentity, type RecordAddress } from './call-identity.js';
+import { warnOfArgumentKey } from './doubtful-replays.js';
 import { finalErrorsOfRoute } from './http-failure.js';
 import { withJobFingerprint } from './job-fingerprint.js';
 import { LateResultCodec } from './late-result.js';
@@ -76,6 +77,8 @@ export class IdempotentMethodCall implements Procedure<unknown> {
   #unparsedBody: UnparsedBody | undefined;
   /** Set before the first `await`, if the call is inside a transaction that no fence tracks. */
   #untracked: UntrackedCall | undefined;
+  /** Stays true unless the call proceeds to its method, or is skipped. */
+  #isReplay = true;
 
   constructor(private readonly call: MethodCall<IdempotentMethod>) {
     updateParameters(call.method);
@@ -146,7 +149,10 @@ export class IdempotentMethodCall implements Procedure<unknown> {
       pairedLock: this.#pairedLock,
       outerTransaction: 'ignore', // checked above, with the method's name and arguments
     });
-    if (!recorder) return app.service.runProcedure(call, options, this);
+    if (!recorder) {
+      const running = app.service.runProcedure(call, options, this);
+      return identity.ignoresClientKey ? this.#warnIfReplayed(running) : running;
+    }
     let result: unknown;
     try {
       for (let waitedMs = 0; ; waitedMs += POLL_INTERVAL_MS) {
@@ -169,6 +175,7 @@ export class IdempotentMethodCall implements Procedure<unknown> {
    * `runBody`, which runs it as an attempt of that claim.
    */
   proceed(granted: Claim<unknown>): unknown {
+    this.#isReplay = false;
     const claim = guardsRetries(this.call) ? untilOutcomeIsUnknown(granted) : granted;
     const unparsed = this.#unparsedBody;
     const runBody: BodyRunner['runBody'] = (body) => {
@@ -183,10 +190,18 @@ export class IdempotentMethodCall implements Procedure<unknown> {
   }
 
   onSkipped(value: unknown): unknown {
+    this.#isReplay = false;
     return this.#recorder ? new Fallback(value) : value;
   }
 
+  async #warnIfReplayed(running: Promise<unknown>): Promise<unknown> {
+    const result = await running;
+    if (this.#isReplay) warnOfArgumentKey(this.call.method);
+    return result;
+  }
+
   async #proceedWithoutRecord(run: UnprotectedRun<unknown>): Promise<unknown> {
+    this.#isReplay = false;
     const runBody: BodyRunner['runBody'] = (body) =>
       run(async () => {
         const value = await body();

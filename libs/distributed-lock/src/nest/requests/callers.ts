@@ -120,8 +120,7 @@ export function nameByFunction(
     `The caller function in ${place}, called for ${method.label},`,
     "It gets the request if the client sends the key, and otherwise the method's arguments. If it reads request.user, " +
       'a guard must set that first. On a login, write @SkipIdempotency() in place of @Idempotent. ' +
-      `${PUBLIC_ROUTE_ADVICE} Without authentication, write ` +
-      "forRoot({ idempotency: { caller: 'anybody' } }).",
+      PUBLIC_ROUTE_ADVICE,
   ]);
   const name = nameFromResult(result);
   if (name !== undefined) return name;

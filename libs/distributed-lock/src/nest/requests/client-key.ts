@@ -2,7 +2,7 @@
 // `Idempotency-Key` as a quoted string (RFC 8941), but most clients send it without quotes.
 
 import { IdempotencyKeyInvalidError } from '../../idempotency/index.js';
-import type { IncomingCall } from '../transports/transport.js';
+import type { CallerRequest, IncomingCall } from '../transports/transport.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
 const STRING_CONTENT = String.raw`(?:[ !#-[\]-~]|\\["\\])*`;
@@ -20,6 +20,13 @@ const MAX_FIELD_LENGTH = 1_024;
 /** The default of the option `header` on HTTP. */
 export const DEFAULT_KEY_HEADER = 'Idempotency-Key';
 
+/** The default header, and those that a route has read a key from. */
+const keyHeaders = new Set([DEFAULT_KEY_HEADER]);
+
+export function hasKeyHeader({ headers }: CallerRequest): boolean {
+  return [...keyHeaders].some((name) => headers?.[name.toLowerCase()] !== undefined);
+}
+
 /**
  * The key that the client sent. `"abc"` and `abc` are the same key.
  *
@@ -31,6 +38,7 @@ export function clientKeyOf(
   isRequired: boolean,
 ): string | undefined {
   const name = options.header ?? (keyFields ? 'idempotencyKey' : DEFAULT_KEY_HEADER);
+  if (!keyFields) keyHeaders.add(name);
   const value = (keyFields ? keyFields[name] : request.headers?.[name.toLowerCase()]) ?? undefined;
   if (value === undefined && !isRequired) return undefined;
   const key = parseKey(Number.isSafeInteger(value) ? JSON.stringify(value) : value);
