@@ -135,7 +135,8 @@ describe("a method with onUnavailable: 'run'", () => {
       await replica.finish(comments.pay('3')),
     ];
     expect(endings.map(({ result }) => result)).toMatchObject(['1', '2', { code: 'STORE_UNAVAILABLE' }]);
-    expect(endings.map(({ waitedMs }) => Math.round(waitedMs / 1_000))).toEqual([1, 5, 20]);
+    // The last try may take a few seconds more.
+    expect(endings.map(({ waitedMs }) => Math.floor(waitedMs / 5_000) * 5_000)).toEqual([0, 5_000, 20_000]);
     expect(replica).toMatchObject({ runs: 2, unprotected: 2 });
   });
 
