@@ -67,7 +67,7 @@ export async function contender(kind, url, redisPort) {
 
   const store = `redis://127.0.0.1:${redisPort}`;
   const imports = library
-    ? [library.DistributedLockModule.forRoot({ store, namespace: 'billing', strict: '0.8' })]
+    ? [library.DistributedLockModule.forRoot({ store, namespace: 'billing', strict: '1.0' })]
     : [];
   const root = { module: class Application {}, imports };
   const app = await NestFactory.createApplicationContext(root, { logger: ['error'] });

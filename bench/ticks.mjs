@@ -84,7 +84,7 @@ export async function contender(name, store, options) {
   decorate(Sweeper, 'sweep', decorators, []);
   const imports = [
     ScheduleModule.forRoot(),
-    DistributedLockModule.forRoot({ store, name, namespace: 'shop', strict: '0.8' }),
+    DistributedLockModule.forRoot({ store, name, namespace: 'shop', strict: '1.0' }),
   ];
   await NestFactory.createApplicationContext(
     { module: class Shop {}, imports, providers: [Sweeper] },

@@ -82,7 +82,7 @@ function libraryModule(store, idempotency) {
   return DistributedLockModule.forRoot({
     store,
     namespace: `shop-${process.pid}`,
-    strict: '0.8',
+    strict: '1.0',
     idempotency,
   });
 }

@@ -30,6 +30,7 @@ describeOnDatabases(['postgres'], 'the recipes', () => {
     bank.afterTest(async () => rmSync(folder, { recursive: true }));
     mkdirSync(join(folder, 'src'));
     for (const { name, code } of [...GUIDE, ...files]) writeFileSync(join(folder, name), code);
+    process.env['LOCK_NAMESPACE'] = 'bank-dev';
     process.env['LOCK_STORE'] = process.env['DATABASE_URL'] = bank.url;
     return (name: string) => import(join(folder, `src/${name}.ts`));
   }

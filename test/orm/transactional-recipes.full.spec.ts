@@ -69,6 +69,7 @@ describeWithServers(['postgres', 'redis'], 'the recipes for @Transactional()', (
       const redis = locks === 'redis' ? await startRedis({ appendOnly: true }) : undefined;
       bank.afterTest(async () => redis?.stop());
       process.env['DATABASE_URL'] = `${bank.url}?application_name=recipe`;
+      process.env['LOCK_NAMESPACE'] = 'bank-dev';
       process.env['LOCK_STORE'] = redis?.url ?? process.env['DATABASE_URL'];
       const swapped = (code: string) => code.replace(/(@Locked.*)\n +(@Transactional.*)/, '$2\n  $1');
       const { AppModule, Accounts } = await load(

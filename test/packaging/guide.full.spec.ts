@@ -29,6 +29,7 @@ describeWithServers(['postgres', 'redis'], 'the guide, in a project from the new
     [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
     project = new GuideProject('docs/start/guide.md', library, {
       DATABASE_URL: postgres.url,
+      LOCK_NAMESPACE: 'shop-dev',
       REDIS_URL: redis.url,
     });
   });
@@ -66,7 +67,10 @@ describeWithServers(['postgres'], 'the payment guide, in a project from the newe
 
   beforeAll(async () => {
     postgres = await startPostgres();
-    project = new GuideProject('docs/payments/guide.md', library, { DATABASE_URL: postgres.url });
+    project = new GuideProject('docs/payments/guide.md', library, {
+      DATABASE_URL: postgres.url,
+      LOCK_NAMESPACE: 'billing-dev',
+    });
     project.shell(project.commands(/migration:run/));
   });
   afterEach(() => project.killReplicas());

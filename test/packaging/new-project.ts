@@ -35,7 +35,12 @@ export class NewProject {
   readonly #folder: string;
   readonly #versions: Versions;
 
-  constructor(tools: string, versions: Versions) {
+  /** @param variables the environment in which the application runs. Its tests run without them */
+  constructor(
+    tools: string,
+    versions: Versions,
+    private readonly variables: NodeJS.ProcessEnv = {},
+  ) {
     const name = `with-nest-${versions.nest}`;
     this.#tools = tools;
     this.#folder = join(tools, name);
@@ -97,14 +102,19 @@ export class NewProject {
 
   /** Runs a compiled file, and returns its last line, which is JSON. */
   run(file: string, environment: NodeJS.ProcessEnv = {}, node = this.#versions.node): unknown {
-    const printed = run(this.#node(node), [file], this.#folder, environment);
+    const printed = run(this.#node(node), [file], this.#folder, { ...this.variables, ...environment });
     return JSON.parse(printed.trim().split('\n').at(-1) ?? '');
   }
 
   /** What `npx nestjs-distributed-lock audit` says of the application. */
   audit(file: string, environment: NodeJS.ProcessEnv): unknown {
     const program = 'node_modules/.bin/nestjs-distributed-lock';
-    return JSON.parse(run(this.#node(), [program, 'audit', file, '--json'], this.#folder, environment));
+    return JSON.parse(
+      run(this.#node(), [program, 'audit', file, '--json'], this.#folder, {
+        ...this.variables,
+        ...environment,
+      }),
+    );
   }
 
   #node(version = this.#versions.node): string {

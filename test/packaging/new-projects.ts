@@ -19,10 +19,16 @@ const PROJECTS = [
 ] as const;
 
 const README = readFileSync(join(REPOSITORY, 'README.md'), 'utf8');
-const [LOCKED, SCHEDULED, IDEMPOTENT] = [...README.matchAll(/^```typescript\n(.*?)^```$/gms)].map(
+const [BOOK, PAY, SCHEDULED, IDEMPOTENT] = [...README.matchAll(/^```typescript\n(.*?)^```$/gms)].map(
   ([, code]) => code,
 );
 const IMPORTS = README.match(/(?<=^\+)import .*/gm) ?? [];
+const VARIABLES = Object.fromEntries(
+  /^export (LOCK_.*)$/m
+    .exec(README)![1]!
+    .split(' ')
+    .map((assignment) => assignment.split('=')),
+);
 const FOR_ROOT = README.match(/(?<=^\+) .*/gm) ?? [];
 
 /**
@@ -56,13 +62,31 @@ const program = (name: string, body: string, imports = '') => ({
   `,
 });
 
+const INSTALMENTS = program(
+  'instalments',
+  `const [log, statuses]: unknown[][] = [[], []];
+   console.log = (line) => log.push(line);
+   for (const key of ['a', 'b', 'a', 'b', '']) {
+     const headers = { 'Content-Type': 'application/json', ...(key && { 'Idempotency-Key': key }) };
+     const sent = { method: 'POST', headers, body: '{"cents":50}' };
+     statuses.push((await fetch(await app.getUrl() + '/loans/7/instalments', sent)).status);
+   }
+   return { log, statuses };`,
+);
+/** The last request has no key. */
+const booked = (log: string[]) => ({
+  log,
+  statuses: [201, 201, 201, 201, 400],
+  warnings: [expect.stringContaining('LOCK_KEY_INVALID')],
+});
+
 const LOCK = program(
   'lock',
-  `const first = await app.get(AppService).settle('42');
-   const lease = await locks.acquire('invoice:42');
-   const others = await Promise.all(['42', '43'].map((id) => app.get(AppService).settle(id).catch(codeOf)));
+  `const lease = await locks.acquire('loan:42');
+   const calls = ['42', '43'].map((id) => app.get(AppService).book(id, 'a', 50).then(({ cents }) => cents, codeOf));
+   const results = await Promise.all(calls);
    await lease.release();
-   return { results: [first, ...others] };`,
+   return { results };`,
   `import { AppService } from './app.service.js';`,
 );
 
@@ -138,22 +162,44 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
       let project: NewProject;
 
       beforeAll(() => {
-        project = new NewProject(made().tools, versions);
+        project = new NewProject(made().tools, versions, VARIABLES);
         project.install([
           from === 'git' ? `git+${pathToFileURL(REPOSITORY).href}` : made().tarball,
           `@nestjs/schedule@${nest === 12 ? 12 : 6}`,
         ]);
         addToModule(project, IMPORTS.join('\n'), 'imports', FOR_ROOT.join('\n'));
-        addMember(project, 'src/app.service.ts', `import { Locked } from 'nestjs-distributed-lock';`, LOCKED);
+        addMember(
+          project,
+          'src/app.service.ts',
+          `import { Idempotent, Locked } from 'nestjs-distributed-lock';`,
+          BOOK,
+        );
+        addMember(
+          project,
+          'src/app.controller.ts',
+          `import { Body, Headers, Param, Post } from '@nestjs/common';`,
+          PAY,
+        );
+        project.write([LOCK, INSTALMENTS]);
+        project.compile();
       });
 
-      it("runs the README's locked method after one install and two edits, without a warning", () => {
-        project.write([LOCK]);
-        project.compile();
+      it("runs the README's locked method without a server or a warning", () => {
         expect(project.run('dist/lock.js')).toEqual({
-          results: ['settled 42', 'LOCK_TIMEOUT', 'settled 43'],
+          results: ['LOCK_TIMEOUT', 50],
           warnings: [],
         });
+      });
+
+      it('books two equal instalments, and no retry', () => {
+        expect(project.run('dist/instalments.js')).toEqual(booked(['booked 50', 'booked 50']));
+      });
+
+      it.each([
+        ['LOCK_STORE', /No store is set/],
+        ['LOCK_NAMESPACE', /option namespace is undefined/],
+      ])('fails the boot without %s', (variable, message) => {
+        expect(() => project.run('dist/lock.js', { [variable]: undefined })).toThrow(message);
       });
 
       describe('and with the rest of the README', () => {
@@ -168,7 +214,7 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
           addMember(
             project,
             'src/app.controller.ts',
-            `import { Body, Post } from '@nestjs/common'; import { Idempotent } from 'nestjs-distributed-lock';`,
+            `import { randomUUID } from 'node:crypto'; import { Idempotent } from 'nestjs-distributed-lock';`,
             IDEMPOTENT,
           );
           addToModule(
@@ -186,7 +232,6 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
             'providers',
             'InvoicesService,',
           );
-          project.change('src/app.module.ts', `'memory:'`, `process.env.LOCK_STORE ?? 'memory:'`);
           project.write([...readme, JOB, ORDERS, FENCE]);
           project.compile();
         });
@@ -242,6 +287,11 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
 
           beforeAll(async () => void (redis = await startRedis()));
           afterAll(() => redis.stop());
+
+          it('replays the instalments of another process', () => {
+            const run = () => project.run('dist/instalments.js', { LOCK_STORE: redis.url });
+            expect([run(), run()]).toEqual([booked(['booked 50', 'booked 50']), booked([])]);
+          });
 
           it(`replays an order across restarts, on Node ${NODES.join(', ')}`, () => {
             const runs = NODES.map((node) => project.run('dist/orders.js', { LOCK_STORE: redis.url }, node));

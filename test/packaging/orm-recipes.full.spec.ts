@@ -226,6 +226,7 @@ describeWithServers(['postgres', 'redis'], 'a new Nest project with the packed l
       await admin.query(printTrigger());
       const printed = run(process.execPath, ['--input-type=module', '--eval', CLEAN_UP], project, {
         DATABASE_URL: database.place,
+        LOCK_NAMESPACE: 'bank-dev',
       });
       expect(JSON.parse(printed)).toEqual({ before: 'UNFENCED_WRITE', left: 0, after: 'UNFENCED_WRITE' });
     } finally {
@@ -257,6 +258,7 @@ describeWithServers(['postgres', 'redis'], 'a new Nest project with the packed l
         const printed = run(process.execPath, [`dist/${folder}/src/main.js`], project, {
           DATABASE_URL: database.place,
           LOCK_STORE: redis?.url ?? database.place,
+          LOCK_NAMESPACE: 'bank-dev',
           NODE_ENV: 'production',
         });
         expect(JSON.parse(printed.trim().split('\n').at(-1)!)).toEqual({

@@ -148,8 +148,8 @@ const MODULES = `
   DistributedLockModule.forRoot({
     store: process.env.REDIS_URL,
     namespace: 'shop',
-    strict: '0.8',
-    idempotency: { caller: 'anybody', store: process.env.DATABASE_URL },
+    strict: '1.0',
+    idempotency: { store: process.env.DATABASE_URL },
   }),
   DistributedLockTypeOrmModule.forRoot(),`;
 
@@ -191,7 +191,7 @@ function install(folder: string, tarball: string): void {
 
 function addReadme(folder: string): void {
   const readme = readFileSync(join(REPOSITORY, 'README.md'), 'utf8');
-  const [locked, job, route] = [...readme.matchAll(/^```typescript\n(.*?)^```$/gms)].map(([, code]) => code);
+  const [, , job, route] = [...readme.matchAll(/^```typescript\n(.*?)^```$/gms)].map(([, code]) => code);
   for (const { name, code } of stepsOf('README.md').at(-1) ?? []) writeFileSync(join(folder, name), code);
 
   const addToClass = (file: string, imports: string, members: string) => {
@@ -201,11 +201,11 @@ function addReadme(folder: string): void {
   addToClass(
     'src/app.service.ts',
     `import { Cron } from '@nestjs/schedule'; import { Locked } from 'nestjs-distributed-lock';`,
-    `${locked}${job}`,
+    `@Locked('invoice:<id>') async settle(id: string) {\n return 'settled ' + id; } ${job}`,
   );
   addToClass(
     'src/app.controller.ts',
-    `import { Body, Param, Post } from '@nestjs/common'; import { Idempotent } from 'nestjs-distributed-lock';`,
+    `import { randomUUID } from 'node:crypto'; import { Body, Param, Post } from '@nestjs/common'; import { Idempotent } from 'nestjs-distributed-lock';`,
     `${route} @Post('settlements/:id') async settle(@Param('id') id: string) {
       return { result: await this.appService.settle(id) };
     }`,

@@ -60,6 +60,7 @@ describe('Vendure with the documented plugin', () => {
       PORT: `${port}`,
       DATABASE_URL,
       LOCK_STORE,
+      LOCK_NAMESPACE: 'shop-dev',
       ...settings,
     };
     const child = fork('replica.cjs', { cwd: folder, env, execArgv: [] });

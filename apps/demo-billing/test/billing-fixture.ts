@@ -33,7 +33,7 @@ export async function startBilling(status: Invoice['status'], config: Partial<Ap
         ...SCHEMA,
         migrationsRun: true,
       }),
-      LockTesting.module({ strict: '0.8' }),
+      LockTesting.module({ strict: '1.0' }),
       DistributedLockTypeOrmModule.forRoot(),
       BillingModule,
     ],

@@ -93,7 +93,7 @@ describeWithServers(['redis'], 'the patterns, on two replicas', () => {
   let server: RedisServer;
   let redis: Redis;
   let tryLock: jest.SpyInstance;
-  const environment = () => ({ ...process.env, LOCK_STORE: server.url, APP_ENV: 'test' });
+  const environment = () => ({ ...process.env, LOCK_STORE: server.url, LOCK_NAMESPACE: 'shop-test' });
 
   beforeAll(async () => {
     server = await startRedis();

@@ -13,6 +13,7 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
   const opened = new Opened();
 
   it('charges and credits each top-up once on two replicas, also after failures', async () => {
+    process.env['LOCK_NAMESPACE'] = 'bank-dev';
     process.env['MONGODB_URL'] = opened.server(await startMongoReplicaSet()).url;
     // On a busy machine, twenty calls can take longer than the default waitMs.
     const forRoot = DistributedLockModule.forRoot.bind(DistributedLockModule);

@@ -15,7 +15,7 @@ export const locksConfig = registerAs('locks', (): DistributedLockOptions => {
   return {
     // Use the older rules of '0.5' if the records are in Redis or in memory. From '0.6' on, `strict` rejects steps
     // whose records are not in SQL, because a failover or a restart can lose those records.
-    strict: /^(redis|memory)/.test(records ?? '') ? '0.5' : '0.8',
+    strict: /^(redis|memory)/.test(records ?? '') ? '0.5' : '1.0',
     store: envText('LOCK_STORE') ?? inDatabase.locks,
     idempotency: {
       store: records ?? inDatabase.records,

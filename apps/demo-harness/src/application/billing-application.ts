@@ -66,7 +66,7 @@ function lockSettings(
   onEvent: IdempotencyListener | undefined,
 ): DistributedLockOptions {
   return {
-    strict: '0.8',
+    strict: '1.0',
     store: () => lockStore(storage.locks),
     defaults: { ttlMs: leaseMs, waitMs },
     idempotency: {
