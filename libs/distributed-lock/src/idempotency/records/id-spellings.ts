@@ -109,6 +109,6 @@ function replaced(holder: unknown, [name, ...rest]: Path, value: unknown): unkno
   if (name === undefined) return value;
   const properties = holder as Readonly<Record<string, unknown>>;
   const inner = replaced(properties[name], rest, value);
-  if (Array.isArray(holder)) return holder.with(Number(name), inner);
+  if (Array.isArray(holder)) return Object.assign(Array.from(holder), { [name]: inner });
   return Object.setPrototypeOf({ ...properties, [name]: inner }, Reflect.getPrototypeOf(properties));
 }

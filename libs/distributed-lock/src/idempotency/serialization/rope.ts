@@ -71,7 +71,7 @@ export function compact(text: Text): void {
 export function* chunksOf(text: Text): Iterable<string> {
   const pending: Chunks[] = typeof text === 'string' ? [text] : [text.tail, text.chunks, text.head];
   for (let next = pending.pop(); next !== undefined; next = pending.pop()) {
-    if (typeof next !== 'string') pending.push(...next.toReversed());
+    if (typeof next !== 'string') pending.push(...[...next].reverse());
     else if (next !== '') yield next;
   }
 }
