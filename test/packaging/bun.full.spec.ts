@@ -9,7 +9,7 @@ import { Opened } from '../support/opened.js';
 import { installPinned } from '../support/pinned-packages.js';
 import { freePort } from '../support/servers/free-port.js';
 import { describeWithServers, startPostgres, startRedis } from '../support/servers/index.js';
-import { packLibrary } from './packed-library.js';
+import { packLibrary, run } from './packed-library.js';
 
 /** Installing or building takes seconds, but can take minutes on a busy machine. */
 jest.setTimeout(600_000);
@@ -17,6 +17,38 @@ jest.setTimeout(600_000);
 const VERSION = '1.5.0';
 /** The package in which Bun's makers publish the program for this platform. */
 const PACKAGE = `@oven/bun-${process.platform}-${process.arch.replace('arm64', 'aarch64')}`;
+
+const installBun = (): string =>
+  join(installPinned('bun', { [PACKAGE]: VERSION }), 'node_modules', PACKAGE, 'bin/bun');
+
+/** Two services on Bun's own client. The holder releases only after the waiter has found the lock busy twice. */
+const OWN_CLIENT = `
+  import { IdempotencyService, LockService } from 'nestjs-distributed-lock';
+  import { redisIdempotencyStore, redisStore } from 'nestjs-distributed-lock/redis';
+
+  const client = new Bun.RedisClient(process.env.REDIS_URL);
+  const stores = [redisStore({ client }), redisStore({ client })];
+  const [holder, waiter] = stores.map((store) => new LockService({ stores: { default: store } }));
+  await Promise.all([holder.open(), waiter.open()]);
+  const lease = await holder.acquire('invoice:1');
+  const tryAcquire = stores[1].tryAcquire.bind(stores[1]);
+  let attempts = 0;
+  stores[1].tryAcquire = async (...args) => {
+    const response = await tryAcquire(...args);
+    if (++attempts === 2) await lease.release();
+    return response;
+  };
+  const isNewer = await waiter.withLock('invoice:1', { waitMs: 60_000 }, async ({ token }) => token > lease.token);
+
+  const calls = new IdempotencyService({ store: redisIdempotencyStore({ client }) });
+  let charges = 0;
+  const pay = () => calls.runOnce('payment:1', {}, async () => ++charges);
+  const results = [await pay(), await pay()];
+  const connections = Number(/connected_clients:(\\d+)/.exec(await client.info())[1]);
+  await Promise.all([holder.close(), waiter.close(), calls.close()]);
+  client.close();
+  console.log(JSON.stringify({ isNewer, results, connections }));
+`;
 
 /** What `nest new` contributes to the guide's project. */
 const TEMPLATE = [
@@ -53,10 +85,9 @@ describeWithServers(['postgres', 'redis'], `the guide's application on Bun ${VER
   }
 
   async function startReplica(cwd: string, variables: NodeJS.ProcessEnv) {
-    const bun = join(installPinned('bun', { [PACKAGE]: VERSION }), 'node_modules', PACKAGE, 'bin/bun');
     const port = await freePort();
     const env = { ...variables, PORT: `${port}`, APP_ENV: 'test', DO_NOT_TRACK: '1' };
-    const child = spawn(bun, ['--no-install', 'src/main.ts'], { cwd, env });
+    const child = spawn(installBun(), ['--no-install', 'src/main.ts'], { cwd, env });
     const ended = once(child, 'close');
     const stop = (signal: NodeJS.Signals) => (child.kill(signal), ended);
     opened.atEnd(() => stop('SIGKILL'));
@@ -79,6 +110,14 @@ describeWithServers(['postgres', 'redis'], `the guide's application on Bun ${VER
       lines: (pattern: RegExp) => log.split('\n').filter((line) => pattern.test(line)),
     };
   }
+
+  it("waits for a busy lock and replays a call on Bun's own Redis client, with no other connection", async () => {
+    const folder = createProject();
+    writeFileSync(join(folder, 'own-client.mjs'), OWN_CLIENT);
+    const variables = { REDIS_URL: opened.server(await startRedis()).url, DO_NOT_TRACK: '1' };
+    const output = run(installBun(), ['--no-install', 'own-client.mjs'], folder, variables);
+    expect(JSON.parse(output)).toEqual({ isNewer: true, results: [1, 1], connections: 1 });
+  });
 
   it('replays an order, sells each item once, and sends each report once, on two replicas', async () => {
     const folder = createProject();

@@ -122,7 +122,9 @@ export function nodeRedisKind(load: () => typeof NodeRedis, kind: Topology | 'po
         server: () => redis.createClient({ ...common, url }),
         pool: () => redis.createClientPool({ ...common, url }, { maximum: 4 }),
         cluster: () => redis.createCluster({ ...common, rootNodes: [{ url }], nodeAddressMap }),
-        sentinel: () => redis.createSentinel({ ...common, name, sentinelRootNodes, nodeAddressMap }),
+        // With a pool of replicas, node-redis sends them each command that it takes for a read.
+        sentinel: () =>
+          redis.createSentinel({ ...common, name, sentinelRootNodes, nodeAddressMap, replicaPoolSize: 1 }),
       };
       const client = factories[kind]() as RedisClient & Connectable;
       client.on('error', ignore);

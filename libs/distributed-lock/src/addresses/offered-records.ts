@@ -5,7 +5,8 @@ import type { StoresAt } from './store-types.js';
 const RECORDS_OF_STORE = Symbol.for('nestjs-distributed-lock/store-records');
 
 export function withRecords<Store extends object>(store: Store, records: StoresAt['records']): Store {
-  return Object.defineProperty(store, RECORDS_OF_STORE, { value: records });
+  // A proxy, as for tracing, may wrap the function only if its property is configurable.
+  return Object.defineProperty(store, RECORDS_OF_STORE, { value: records, configurable: true });
 }
 
 export function recordsOf(store: object): StoresAt['records'] {

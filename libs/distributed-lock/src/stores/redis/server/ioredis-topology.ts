@@ -37,9 +37,13 @@ const SUBSCRIBER = {
   connectTimeout: 2_000,
 };
 
-/** Duplicates the client, with its credentials, on a separate connection. */
+/**
+ * Duplicates the client, with its credentials, on a separate connection. Undefined if the copy would be no subscriber, so
+ * that waiters poll. Bun's client has `duplicate()`, but it emits no events.
+ */
 export function subscriberOf(client: RedisClient): RedisSubscriber | undefined {
-  if (!('duplicate' in client) || typeof client.duplicate !== 'function') return undefined;
+  const { duplicate, on } = client as { readonly duplicate?: unknown; readonly on?: unknown };
+  if (typeof duplicate !== 'function' || typeof on !== 'function') return undefined;
   return (client as SingleClient).duplicate(SUBSCRIBER);
 }
 

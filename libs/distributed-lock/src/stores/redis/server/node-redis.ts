@@ -31,6 +31,10 @@ interface Client extends ScriptCommands<Promise<unknown>>, Duplicable {
   multi(): Pipeline;
 }
 
+interface Sentinel extends Client {
+  sendCommand(isReadonly: boolean, command: string[]): Promise<string>;
+}
+
 interface ClusterNode {
   readonly address: string;
 }
@@ -59,8 +63,11 @@ export function adaptNodeRedis(given: NodeRedisClient): ClientAdapter {
   };
   if (isCluster(client)) return { ...common, ...adaptCluster(client, common.commands) };
   // Waiters poll on a sentinel, whose copy would connect to all its servers again, and on a pool, which has no copy.
-  if ('getMasterNode' in given)
-    return { ...common, commands: commandsOn(() => countingResends(client, common.resends)) };
+  if ('getMasterNode' in given) {
+    // With `replicaPoolSize`, `info()` would go to a replica, whereas the scripts go to the master.
+    const info = (): Promise<string> => (client as Sentinel).sendCommand(false, ['INFO']);
+    return { ...common, commands: { ...commandsOn(() => countingResends(client, common.resends)), info } };
+  }
   if (!('duplicate' in given)) return common;
   return { ...common, openSubscriber: () => new NodeRedisSubscriber(Promise.resolve(given as Client)) };
 }
