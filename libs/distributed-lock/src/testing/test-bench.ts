@@ -10,7 +10,13 @@ import {
   type LockServiceOptions,
   type LossReason,
 } from '../core/index.js';
-import { markerDatabasesOf, type IdempotencyService, type Steps } from '../idempotency/index.js';
+import {
+  knownClassesOf,
+  markerDatabasesOf,
+  type IdempotencyService,
+  type Steps,
+} from '../idempotency/index.js';
+import { declaredEntities } from './declared-entities.js';
 import { Interruptions } from './interruptions.js';
 import { mockDatabase } from './mock-database.js';
 import { TestRecordStore, TestStore } from './test-stores.js';
@@ -58,6 +64,7 @@ export class TestBench {
     this.#idempotency = idempotency;
     idempotency?.sweeps.stop(); // A test calls recover() instead.
     if (idempotency) idempotency.onSteps = (steps) => this.interruptions.applyTo(steps as Steps);
+    knownClassesOf(locks).fallbackSources = declaredEntities;
     this.#watched.add(locks);
   }
 

@@ -24,6 +24,8 @@ export interface EntityProvider {
 export class KnownClasses {
   /** The classes of the errors that methods have caught from transactions in this process, by their names. */
   readonly caughtErrors = new Map<string, ErrorClass>();
+  /** Stands in for the DataSources while the application has none. Only `LockTesting` sets it. */
+  fallbackSources: () => readonly NamedSource[] = () => [];
   readonly #providers = new Set<EntityProvider>();
   #entities: EntityClasses | undefined;
   /** The DataSource names and entity lists from which {@link #entities} was built, to detect a change. */
@@ -71,7 +73,8 @@ export class KnownClasses {
    * identity of `entityMetadatas`, because each initialization of a DataSource creates a new array.
    */
   #readEntities(): EntityClasses {
-    const sources = [...this.#providers].flatMap(({ dataSources }) => dataSources());
+    const real = [...this.#providers].flatMap(({ dataSources }) => dataSources());
+    const sources = real.length > 0 ? real : this.fallbackSources();
     const inputs = sources.flatMap(({ name, dataSource: { entityMetadatas } }) => [
       name,
       entityMetadatas,

@@ -19,11 +19,11 @@ export class EscapingLogger extends Logger {
   }
 }
 
-const CONTEXT = 'DistributedLock';
+export const LOG_CONTEXT = 'DistributedLock';
 
-export const logger = new Logger(CONTEXT);
+export const logger = new Logger(LOG_CONTEXT);
 /** For messages that contain keys or reasons. */
-export const escapingLogger = new EscapingLogger(CONTEXT);
+export const escapingLogger = new EscapingLogger(LOG_CONTEXT);
 
 /** The logger that gets a line now. With `bufferLogs` it is `'buffer'`, and Nest passes the line on later. */
 export function currentLogTarget(): unknown {

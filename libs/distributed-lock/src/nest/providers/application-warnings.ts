@@ -1,11 +1,6 @@
 // Sends the library's warnings to the application's logger, and turns them into the `warning` events of `LockEvents`.
 
-import {
-  Injectable,
-  type ConsoleLogger,
-  type OnApplicationBootstrap,
-  type OnModuleInit,
-} from '@nestjs/common';
+import { ConsoleLogger, Injectable, type OnApplicationBootstrap, type OnModuleInit } from '@nestjs/common';
 
 import {
   emitSafely,
@@ -15,8 +10,9 @@ import {
   type LockSubject,
   type LogLine,
   type Warning,
+  type WarningCode,
 } from '../../core/index.js';
-import { currentLogTarget, logger } from '../framework/loggers.js';
+import { currentLogTarget, LOG_CONTEXT, logger } from '../framework/loggers.js';
 import { mayObserveProcessWarnings, releaseEarlyWarnings } from './early-warnings.js';
 
 /** A warning. It belongs to no lock, so `key`, `template` and `store` are empty. */
@@ -26,6 +22,17 @@ export interface WarningEvent extends Warning, LockSubject {
 
 /** Bounds the memory of an application that is created and never initialized. */
 const MAX_BOOT_WARNINGS = 1_000;
+
+/** These explain why a test gets an old result, no result or a timeout, so they are printed under the testing logger too. */
+const PRINTED_IN_TESTS: ReadonlySet<string> = new Set<WarningCode>([
+  'ERROR_CLASS_UNKNOWN',
+  'NESTED_CALL_WAITS',
+  'RECORDS_NOT_RESET',
+  'REFUSAL_CLASS_UNKNOWN',
+  'RESULT_NOT_STORED',
+  'RUN_REPLAYED',
+  'STEP_RESULT_OMITTED',
+]);
 
 /** Collects the warnings of one application. The module's options depend on it, so Nest creates it before the boot can warn. */
 @Injectable()
@@ -74,7 +81,9 @@ export class ApplicationWarnings implements OnModuleInit, OnApplicationBootstrap
 
 function log(warning: LogLine): void {
   const { level, code, cause } = warning;
-  logger[level](`[${code}] ${warningText(warning)}`, ...(cause === undefined ? [] : [cause]));
+  const line = `[${code}] ${warningText(warning)}`;
+  logger[level](line, ...(cause === undefined ? [] : [cause]));
+  if (PRINTED_IN_TESTS.has(code) && isTestingLogger()) new ConsoleLogger(LOG_CONTEXT).warn(line);
 }
 
 /** True if the logger prints warnings, and no code needs them as process warnings. */
