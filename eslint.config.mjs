@@ -34,6 +34,10 @@ const FORBIDDEN = {
     'CallExpression > MemberExpression.callee[property.name="enter"][object.property.name="around"]',
     "Only BEGIN puts a transaction into the caller's context.",
   ],
+  instanceofError: [
+    'BinaryExpression[operator="instanceof"][right.name="Error"]',
+    "Use isError(). Under Jest, Node's own errors are no instances of Error.",
+  ],
   exports: ['ExportDefaultDeclaration, ExportAllDeclaration', 'Export each name explicitly.'],
 };
 
@@ -120,7 +124,7 @@ export default defineConfig(
     rules: { 'max-lines': ['error', { max: 430, skipBlankLines: true, skipComments: true }] },
   },
   forbidIn(SHIPPED),
-  forbidIn(['apps/*/src/**/*.ts'], 'newDate'),
+  forbidIn(['apps/*/src/**/*.ts'], 'newDate', 'instanceofError'),
   forbidIn(['libs/*/src/**/clock.ts'], 'dateNow'),
   forbidIn(['libs/*/src/**/transactions.ts'], 'enterTransaction'),
   // These put a transaction, a read or a connected query runner into the caller's context. No write takes its token from those.

@@ -1,3 +1,5 @@
+import { runInNewContext } from 'node:vm';
+
 import { ConflictException } from '@nestjs/common';
 import { type Attempt, UndoneError } from 'nestjs-distributed-lock';
 
@@ -384,6 +386,52 @@ describe('the recovery on another replica gets', () => {
     const error = new Error('Failed query', { cause: Object.assign(new Error(), { code: '23505' }) });
     const isDuplicate = ({ cause }: { cause: { code: string } }) => cause.code === '23505';
     expect(await recover(error, isDuplicate)).toEqual(ENDED);
+  });
+
+  it('the DOMException of a timeout, with its class and code', async () => {
+    const isTimeout = (error: unknown) =>
+      error instanceof DOMException && error.code === DOMException.TIMEOUT_ERR;
+    expect(await recover(new DOMException('too slow', 'TimeoutError'), isTimeout)).toEqual(ENDED);
+  });
+
+  it.each([true, false])(
+    'a code that is a getter of a private field (registered: %s)',
+    async (isRegistered) => {
+      class Declined extends Error {
+        readonly #code = 'declined';
+        get code() {
+          return this.#code;
+        }
+      }
+      const classes = isRegistered ? { Declined: { type: Declined } } : {};
+      const { reasons } = await recover(new Declined(), ({ code }: Declined) => code === 'declined', classes);
+      expect(reasons).toEqual([]);
+    },
+  );
+
+  it('a cause that is a getter', async () => {
+    class QueryFailed extends Error {
+      override get cause() {
+        return { code: '23505' };
+      }
+    }
+    const isDuplicate = ({ cause }: QueryFailed) => cause.code === '23505';
+    expect(await recover(new QueryFailed(), isDuplicate, { QueryFailed: { type: QueryFailed } })).toEqual(
+      ENDED,
+    );
+  });
+
+  it('a built-in error of another realm, as Node throws under Jest, without a warning', async () => {
+    const error = runInNewContext('new TypeError("fetch failed")') as Error;
+    expect(await recover(error, ({ name }: Error) => name === 'TypeError')).toEqual(ENDED);
+  });
+
+  it('no unregistered class of another realm, of which the first attempt has warned', async () => {
+    const type = runInNewContext('(class Foreign extends Error {})') as typeof Error;
+    expect(await recover(new type(), (error) => error instanceof type)).toEqual({
+      reasons: ['step-missed'],
+      isWarned: true,
+    });
   });
 
   it('no unregistered class, of which the first attempt has warned', async () => {

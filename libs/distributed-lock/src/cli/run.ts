@@ -1,6 +1,6 @@
 // Dispatches a CLI command, and turns its result or error into output and an exit code. `main.ts` calls it.
 
-import { printable, hasCode, isLockError, rootCauseMessage } from '../core/index.js';
+import { isError, printable, hasCode, isLockError, rootCauseMessage } from '../core/index.js';
 import { parseCliArgs, UsageError, type CliArgs } from './args.js';
 import { audit } from './audit.js';
 import { callCommands } from './calls.js';
@@ -52,7 +52,7 @@ function print({ text, data, isFine }: CommandResult, { json }: CliArgs, { stdou
 
 function printError(error: unknown, json: boolean, { stdout, stderr }: Terminal): ExitCode {
   const why = rootCauseMessage(error);
-  const message = error instanceof Error ? error.message : String(error);
+  const message = isError(error) ? error.message : String(error);
   const whole = isLockError(error) && !message.includes(why) ? `${message} (${why})` : message;
   const code = isLockError(error) ? error.code : 'WRONG_USE';
   if (json) stdout.write(`${JSON.stringify({ error: { code, message: whole } }, null, 2)}\n`);

@@ -7,7 +7,7 @@ import {
   type Lease,
   LockInsideTransactionError,
   rootCauseMessage,
-  types,
+  isError,
 } from '../core/index.js';
 import { driverCode } from './driver-code.js';
 
@@ -108,9 +108,7 @@ const OF_SESSION =
 /** True if the error says that the session has ended. */
 export function isSessionError(error: unknown): boolean {
   return (
-    // In a VM context, such as Jest's, a socket error of Node.js is no instance of Error.
-    (error instanceof Error || types.isNativeError(error)) &&
-    OF_SESSION.test(`${driverCode(error)} ${error.message} ${rootCauseMessage(error)}`)
+    isError(error) && OF_SESSION.test(`${driverCode(error)} ${error.message} ${rootCauseMessage(error)}`)
   );
 }
 

@@ -7,7 +7,7 @@ import { shuttingDown } from '../context/lifecycle.js';
 import type { HoldOptions } from '../leases/hold-options.js';
 import { backoffMs, jittered, type BackoffPolicy } from '../runtime/backoff.js';
 import type { Clock } from '../runtime/clock.js';
-import { types } from '../runtime/platform.js';
+import { isError } from '../errors/is-error.js';
 import { LockTimeoutError, StoreUnavailableError, RAISE_WAIT_ADVICE } from '../errors/errors.js';
 import {
   isUnresponsive,
@@ -146,10 +146,8 @@ export class AcquirePolicy {
   /** The final error if the last attempt failed or timed out. */
   unavailable({ cause }: FailedAttempt): StoreUnavailableError {
     const { key, store } = this.request;
-    // Under Jest, Node's own errors come from another VM context, and are no instances of `Error`.
-    const isError = cause instanceof Error || types.isNativeError(cause);
     const problem =
-      isError && !(cause instanceof ResponseTimeoutError)
+      isError(cause) && !(cause instanceof ResponseTimeoutError)
         ? `failed: ${cause.message.slice(0, 300)}`
         : 'did not respond';
     return new StoreUnavailableError(

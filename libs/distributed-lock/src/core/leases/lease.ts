@@ -12,6 +12,7 @@ import { hasNoToken } from '../options/permits.js';
 import { TurnQueue } from '../runtime/concurrency-limit.js';
 import { warnDeprecated } from '../warnings/deprecation.js';
 import { LockConfigInvalidError, type LeaseLostError, type LossReason } from '../errors/errors.js';
+import { isError } from '../errors/is-error.js';
 import type { WaitEnd, WaitLimit } from '../runtime/wait.js';
 import { BaseHold, type ReleaseResult } from './hold.js';
 import type { Resumption } from './hold-options.js';
@@ -188,7 +189,7 @@ export class Lease {
   async release(): Promise<ReleaseResult> {
     this.hold.isObserved = true;
     const result = await this.hold.release();
-    if (result instanceof Error) throw result;
+    if (isError(result)) throw result;
     return result;
   }
 

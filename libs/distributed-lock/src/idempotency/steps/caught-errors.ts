@@ -10,7 +10,7 @@
 // 5. Without `strict`, if the method rethrows the error in the end, the error counts as uncaught, and is removed from
 // the journal.
 
-import { isLockError, warnOnce } from '../../core/index.js';
+import { isError, isLockError, warnOnce } from '../../core/index.js';
 import type { CaughtError, Operation, SavedStep } from '../journal/saved-call.js';
 import { begunAfter, withCaughtErrors, withoutCaughtError } from '../journal/transitions.js';
 import type { ErrorClass } from '../options/step-options.js';
@@ -25,7 +25,8 @@ import { SavedRefusals } from './saved-refusals.js';
 
 /** The properties in which ORMs keep the error of the driver. */
 const NESTED = ['cause', 'driverError'];
-const BUILT_IN: readonly ErrorClass[] = [Error, RangeError, TypeError];
+/** The sandbox of an old Jest has no `DOMException`. */
+const BUILT_IN: readonly ErrorClass[] = [Error, RangeError, TypeError, globalThis.DOMException ?? Error];
 
 export class CaughtErrors {
   /**
@@ -85,9 +86,8 @@ export class CaughtErrors {
     if (this.#mayRunAgain(run, stored)) return;
     progress.requireOwner();
     const codec = this.#codec;
-    const copy = codec.revive(stored.error);
-    for (const [property, nested] of Object.entries(stored.nested ?? {}))
-      Object.assign(copy, { [property]: codec.revive(nested) });
+    const nested = Object.entries(stored.nested ?? {}).map(([key, one]) => [key, codec.revive(one)] as const);
+    const copy = codec.revive(stored.error, Object.fromEntries(nested));
     this.#copies.add(copy);
     run.replayedErrors.add(name);
     throw copy;
@@ -269,7 +269,10 @@ export class CaughtErrors {
    */
   #rememberClass(error: unknown): void {
     const { call } = this.progress;
-    const type = error instanceof Error ? (error.constructor as ErrorClass) : Error;
+    const type = isError(error) ? (error.constructor as ErrorClass) : Error;
+    // A built-in class of another realm is restored as the class with its name in this one.
+    if (!Object.prototype.isPrototypeOf.call(Error, type) && BUILT_IN.some(({ name }) => name === type.name))
+      return;
     const registered = Object.values(call.options.classes ?? {}).map((one): unknown => one.type);
     if ([...this.#frameworkClasses, ...registered].includes(type)) return;
     knownClassesOf(call).caughtErrors.set(type.name, type);

@@ -44,9 +44,10 @@ export class SavedRefusals {
     // Raise the length limit of a stored error property by the length of the message, because a property may repeat the
     // message, as `response` of Nest's exceptions does.
     const maxLength = MAX_PROPERTY_LENGTH + JSON.stringify(text ?? '').length;
-    const properties = Object.entries({ ...(error as object), name, message: text ?? message }).filter(
-      ([, value]) => isReturnable(value, classes, maxLength),
-    );
+    // A `catch` tests the code, which may be a getter, as in a `DOMException`.
+    const code = codeOf(Object(error) as object);
+    const all = { ...(error as object), ...code, name, message: text ?? message };
+    const properties = Object.entries(all).filter(([, value]) => isReturnable(value, classes, maxLength));
     const registered = Object.entries(classes).find(([, { type }]) => type === constructor)?.[0];
     const bases = this.listed.filter((type) => error instanceof type);
     const nearest = bases.find((type) => !bases.some((other) => other.prototype instanceof type));
@@ -57,11 +58,17 @@ export class SavedRefusals {
     };
   }
 
-  revive(saved: SavedError): Error {
-    const error = Object.assign(new Error(), fromTypedJson(saved.properties, this.classes));
+  /** @param nested further properties of the copy, such as its `cause` */
+  revive(saved: SavedError, nested: object = {}): Error {
+    // The properties are assigned before the class is set, because the class may have getters with their names.
+    const error = Object.assign(new Error(), fromTypedJson(saved.properties, this.classes), nested);
     const prototype = (this.#ownClassOf(saved) ?? this.#listedClassOf(saved))?.prototype as
       object | undefined;
-    return prototype ? (Object.setPrototypeOf(error, prototype) as Error) : error;
+    if (prototype) Object.setPrototypeOf(error, prototype);
+    if (!('code' in error) || codeOf(error)) return error;
+    // An earlier release has not stored the code, and the getter of the class fails on a copy.
+    const value = error instanceof DOMException ? new DOMException('', error.name).code : undefined;
+    return Object.defineProperty(error, 'code', { value, writable: true, configurable: true });
   }
 
   /** How closely the error that {@link revive} would return matches the class of the original. */
@@ -87,5 +94,14 @@ export class SavedRefusals {
   #listedAs(name: string | undefined): ErrorClass | undefined {
     const [only, another] = new Set(this.listed.filter((type) => name && type.name === name));
     return another ? undefined : only;
+  }
+}
+
+/** Undefined if the error has no code that can be read. */
+function codeOf(error: object): { readonly code: unknown } | undefined {
+  try {
+    return 'code' in error ? { code: error.code } : undefined;
+  } catch {
+    return undefined; // The getter needs private state that this object lacks.
   }
 }

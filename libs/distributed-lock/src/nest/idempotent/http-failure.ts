@@ -11,7 +11,7 @@ import {
   UnprocessableEntityException,
 } from '@nestjs/common';
 
-import { WarnOnce, warn } from '../../core/index.js';
+import { isError, WarnOnce, warn } from '../../core/index.js';
 import { isCausedByContention, RERUN_CAUTION, type FinalErrors } from '../../idempotency/index.js';
 import { LockHttpException } from '../errors/lock-problem.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
@@ -132,7 +132,7 @@ export function exceptionFrom({ status, response, message, isStandard, instance 
 function bodyOf(exception: HttpException): string | object {
   const response = exception.getResponse();
   if (typeof response === 'string') return response;
-  if (!(response instanceof Error)) return JSON.parse(JSON.stringify(response)) as object;
+  if (!isError(response)) return JSON.parse(JSON.stringify(response)) as object;
   const statusCode = exception.getStatus();
   return { statusCode, message: STATUS_CODES[statusCode] };
 }

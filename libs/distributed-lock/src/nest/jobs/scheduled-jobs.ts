@@ -6,6 +6,7 @@ import { ModulesContainer } from '@nestjs/core';
 
 import {
   DEFAULT_STORE,
+  isError,
   isLockError,
   labelledKey,
   LOCK_RULES,
@@ -323,7 +324,7 @@ const TTL_ADVICE = ' If the job blocks the event loop, set ttlMs to at least twi
 function logTick(event: LockEvent, isShuttingDown: boolean): void {
   if (!('plannedAt' in event)) return;
   const run = { job: event.key, plannedAt: event.plannedAt.toISOString() };
-  const cause = 'cause' in event && event.cause instanceof Error ? ` ${event.cause.message}` : '';
+  const cause = 'cause' in event && isError(event.cause) ? ` ${event.cause.message}` : '';
   const earlier = ('earlier' in event && event.earlier) || [];
   const first = earlier.at(-1)?.toISOString();
   const more =

@@ -12,6 +12,7 @@ import { Inject } from '@nestjs/common';
 import type { StoreUrl } from '../../addresses/index.js';
 import {
   globalSlot,
+  isError,
   LockConfigInvalidError,
   ownStore,
   type Clock,
@@ -388,7 +389,7 @@ export function callerSettings(
 /** Warns when a result cannot be stored, so that the problem shows before a retry fails. */
 function warnOfOmittedResult(event: IdempotencyEvent): void {
   if (event.type !== 'result-omitted') return;
-  const why = event.cause instanceof Error ? event.cause.message : String(event.cause);
+  const why = isError(event.cause) ? event.cause.message : String(event.cause);
   warn('RESULT_NOT_STORED', { method: event.label, subject: 'result', reason: why });
 }
 

@@ -1,6 +1,7 @@
 // Sends statements on connections of `pg`, `mysql2` and `mariadb`, guards them and handles their errors. The adapters
 // share it.
 
+import { isError } from '../../core/index.js';
 import { type AdapterOptions, type AdapterQuery, type AdapterResult, hasMethod, sqlOf } from '../adapter.js';
 
 /** A connection of `pg` or `mysql2/promise`. */
@@ -145,7 +146,7 @@ export function guarded<Connection extends object>(
         } catch (error) {
           const callback = args.at(-1);
           if (typeof callback === 'function') return process.nextTick(callback, error);
-          return Promise.reject(error instanceof Error ? error : new Error(String(error)));
+          return Promise.reject(isError(error) ? error : new Error(String(error)));
         }
       };
     },

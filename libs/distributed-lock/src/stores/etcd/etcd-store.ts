@@ -3,6 +3,7 @@
 import { randomBytes } from 'node:crypto';
 
 import {
+  isError,
   LockConfigInvalidError,
   NativeTokens,
   type OptionRules,
@@ -311,4 +312,4 @@ function adviceOn(cause: unknown, keyPrefix: string): string | undefined {
   );
 }
 
-const messageOf = (error: unknown): string => (error instanceof Error ? error.message : String(error));
+const messageOf = (error: unknown): string => (isError(error) ? error.message : String(error));

@@ -2,6 +2,7 @@
 
 import {
   heldSince,
+  isError,
   type Busy,
   type LockClaim,
   type Grant,
@@ -135,7 +136,7 @@ export class RedisPermits {
 
 function responseIn(reply: unknown): string {
   const [response] = reply as readonly unknown[];
-  if (response instanceof Error) throw response;
+  if (isError(response)) throw response;
   return String(response);
 }
 

@@ -2,7 +2,7 @@
 
 import { createHash } from 'node:crypto';
 
-import { markUnsent, nextTurn } from '../../../core/index.js';
+import { isError, markUnsent, nextTurn } from '../../../core/index.js';
 import { messageOf, type RedisClient, type RedisConnection } from './connection.js';
 
 /** A Lua script with its SHA-1 digest, for EVALSHA. */
@@ -264,7 +264,7 @@ function splitIntoBatches(requests: ScriptRequest[], batchSize: number): ScriptR
 
 function settleRequest({ key, read, resolve, reject }: ScriptRequest, response: unknown): void {
   try {
-    if (response instanceof Error) throw response;
+    if (isError(response)) throw response;
     resolve(read(response, key));
   } catch (error) {
     reject(error);

@@ -31,7 +31,7 @@
 import { randomBytes } from 'node:crypto';
 import { isDate } from 'node:util/types';
 
-import { type Lease, matchKey, spellingsOf } from '../../../core/index.js';
+import { isError, type Lease, matchKey, spellingsOf } from '../../../core/index.js';
 import {
   asBinaryText,
   type Dialect,
@@ -212,7 +212,7 @@ export class GuardExpressions {
 
   /** True for the error of {@link orFail}. */
   isRejection(error: unknown): boolean {
-    return error instanceof Error && error.message.includes(this.#rejection);
+    return isError(error) && error.message.includes(this.#rejection);
   }
 
   /** `held`: the statement has a guard with a token. `free`: it inserts rows without one. Null: it has no guard. */
