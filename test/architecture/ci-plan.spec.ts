@@ -1,3 +1,4 @@
+import { spawnSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
@@ -42,6 +43,27 @@ describe('the specs that CI runs', () => {
     expect(specs.filter((spec) => isFull(spec) && !reached.has(spec)).sort()).toEqual(tooLong.sort());
     expect(samples.filter((sample) => sample.length !== ROTATED_SPECS)).toEqual([]);
     expect(rotatedSpecs('0', required, [...specs].reverse())).toEqual(samples[0]);
+  });
+});
+
+describe('the parts of CI', () => {
+  const read = (file: string) => readFileSync(join(REPOSITORY, file), 'utf8');
+
+  it('each have a job in the workflow', () => {
+    const lists = [...read('.github/workflows/ci.yml').matchAll(/'(\[".*\])'/g)];
+    const [scheduled, ofCommit] = lists.map(([, list]) => JSON.parse(list!));
+    const script = read('.ci/run');
+    expect(ofCommit).toEqual(/^PARTS=\((.*)\)$/m.exec(script)![1]!.split(' '));
+    expect([...ofCommit, ...scheduled]).toEqual(script.match(/(?<=^part_)[\w-]+/gm));
+  });
+
+  it('do not start if one of the given names is unknown', () => {
+    const ended = spawnSync('bash', ['.ci/run', 'test', 'tests'], { cwd: REPOSITORY, encoding: 'utf8' });
+    expect(ended).toMatchObject({
+      status: 2,
+      stdout: '',
+      stderr: expect.stringContaining('no part "tests"'),
+    });
   });
 });
 

@@ -54,6 +54,8 @@ describe('the suites', () => {
 
   it('all run in CI', () => {
     const script = readFileSync(join(REPOSITORY, '.ci/run'), 'utf8');
-    expect(script).toMatch(/^part .* npm test\npart .* npm run test:matrix$/m);
+    expect(script).toMatch(/^PARTS=\(test matrix /m);
+    expect(script).toMatch(/^part_test\(\) \{\n.* npm test$/m);
+    expect(script).toMatch(/^part_matrix\(\) \{\n.* npm run test:matrix$/m);
   });
 });
