@@ -216,6 +216,7 @@ export default defineConfig({
           page('Custom stores and adapters', '/reference/extending'),
           page('Benchmarks', '/reference/benchmarks'),
           page('Glossary', '/reference/glossary'),
+          page('Versioning', '/reference/versioning'),
         ],
       },
       {
