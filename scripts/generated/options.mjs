@@ -101,7 +101,7 @@ const SHORTER_TYPES = /** @type {const} */ ([
 
 const HEAD = `# Options
 
-Your editor shows each option's details. An option that ends in \`Ms\` is a number of milliseconds, so parse an environment variable before you pass it. Text such as \`30s\` works at run time, but does not compile.
+Your editor shows each option's details. An option that ends in \`Ms\` takes a number of milliseconds. Convert an environment variable with \`Number()\`.
 `;
 
 /** @returns {string} the page: a heading for each function, and a paragraph for each of its options */
