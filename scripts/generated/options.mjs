@@ -78,12 +78,17 @@ const INTRODUCTIONS = new Map([
 ]);
 
 /** Options whose details warn of a silent loss of data, or define the default. The page shows their whole docstring. */
-const SHOWN_WHOLE = ['caller', 'finalErrors', 'findLegacyRecords', 'name', 'required', 'transactional'];
+const SHOWN_WHOLE = ['caller', 'findLegacyRecords', 'name', 'required', 'transactional'];
 
-/** Options whose details are on another page. This page shows their first paragraph, and links there. */
+/** Options whose details are on another page. This page shows their first paragraph and default value, and links there. */
 const DETAILS_AT = new Map([
   ['currentManager', 'docs/fencing/transactional.md'],
+  ['fenceOnAcquire', 'docs/fencing/typeorm.md#several-databases-and-read-replicas'],
+  ['finalErrors', 'docs/idempotency/routes.md#which-errors-are-replayed'],
   ['idleLimitMs', 'docs/fencing/transactions.md#idle-transactions'],
+  ['onCrash', 'docs/idempotency/methods.md#after-a-crash'],
+  ['onlyDelegates', 'docs/reference/errors.md#a-busy-lock-inside-another-call'],
+  ['onUnknown', 'docs/payments/steps.md#when-the-outcome-is-unknown'],
 ]);
 
 /** Options that mean the same beside a store's URL and in its factory, although their docstrings differ. */
@@ -198,7 +203,8 @@ function optionsOf(checker, symbol, name) {
 /** @param {string} option @param {string[]} parts of its docstring @returns {string[]} */
 function shownParts(option, parts) {
   const page = DETAILS_AT.get(option);
-  if (page) return [...parts.slice(0, 1), `See ${page}.`];
+  const byDefault = /^- (`[^`]+`) \(default\)/m.exec(parts.join('\n'))?.[1];
+  if (page) return [...parts.slice(0, 1), ...(byDefault ? [`Default ${byDefault}.`] : []), `See ${page}.`];
   return SHOWN_WHOLE.includes(option) ? parts : summaryOf(parts);
 }
 
