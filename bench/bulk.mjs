@@ -18,6 +18,7 @@ import {
   peakMemoryOf,
   startProcess,
 } from './setup/processes.mjs';
+import { figureOf } from './setup/rounds.mjs';
 
 const SERVERS = { PostgreSQL: ['postgres', startPostgres], MariaDB: ['mariadb', startMariaDb] };
 /** For each process. A write whose memory grows with the square of its rows then fails, and the machine does not. */
@@ -38,12 +39,15 @@ const insertAndUpsert = (manager, Row, rows) =>
     await upsert(inner, Row, rows);
   });
 
-/** With `hasOwnKey`, each row has a lock of its own, and none is held. Otherwise all are under the lock of their order. */
+/**
+ * With `hasOwnKey`, each row has a lock of its own, and none is held. Otherwise all are under the lock of their order.
+ * `share` reduces the rows of a write for which TypeORM's own time grows with their square.
+ */
 const WRITES = {
   '`insert()`': { write: insert },
   '`upsert()`': { write: upsert, exist: true },
   '`save()`, new rows': { write: save },
-  '`save()`, changed rows': { write: save, exist: true },
+  '`save()`, changed rows': { write: save, exist: true, share: 1 / 4 },
   '`insert()`, own ids': { write: insert, hasOwnKey: true },
   '`insert()` and `upsert()`, own ids': { write: insertAndUpsert, hasOwnKey: true },
   '`save()`, own ids': { write: save, hasOwnKey: true },
@@ -51,26 +55,28 @@ const WRITES = {
 
 /** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
 export async function measure({ bulkRows }) {
-  const sizes = [bulkRows / 4, bulkRows];
   const rows = [];
   for (const [database, [type, start]] of Object.entries(SERVERS)) {
     const server = await start();
     try {
       limitMemory(server.pid, MOST_BYTES);
-      for (const name of Object.keys(WRITES)) {
+      for (const [name, { share = 1 }] of Object.entries(WRITES)) {
+        const sizes = [Math.ceil((share * bulkRows) / 4), share * bulkRows];
         const [plainSmall, plain] = await run('plain', type, server, name, sizes);
         const [small, fenced] = await run('fenced', type, server, name, sizes);
-        const both = (figure) => `${Math.round(fenced[figure])} / ${Math.round(plain[figure])}`;
-        const ratios = [small.cpuMs / plainSmall.cpuMs, fenced.cpuMs / plain.cpuMs];
-        rows.push([database, name, ...['ms', 'cpuMs', 'nodeMb', 'serverMb'].map(both), ...ratios]);
+        const both = (figure) => [fenced[figure], plain[figure]].map(Math.round);
+        const ratios = [fenced.cpuMs / plain.cpuMs, small.cpuMs / plainSmall.cpuMs].map((ratio) =>
+          figureOf([ratio]),
+        );
+        rows.push([database, name, sizes[1], ...['ms', 'cpuMs', 'nodeMb', 'serverMb'].map(both), ...ratios]);
       }
     } finally {
       await server.stop();
     }
   }
-  const ratios = sizes.map((size) => `CPU ratio, ${size.toLocaleString('en')} rows`);
-  const head = ['Database', 'Write', 'Time, ms', 'CPU, ms', 'Node, MB', 'Server, MB', ...ratios];
-  return [{ block: 'bulk', title: `${bulkRows.toLocaleString('en')} rows, fenced / plain`, head, rows }];
+  const ratios = ['CPU ratio', 'With a quarter of the rows'];
+  const head = ['Database', 'Write', 'Rows', 'Time, ms', 'CPU, ms', 'Node, MB', 'Server, MB', ...ratios];
+  return [{ block: 'bulk', title: 'Bulk writes, fenced / plain', head, rows }];
 }
 
 async function run(contenderName, type, { url, pid }, name, sizes) {

@@ -7,7 +7,7 @@ import { DataSource, EntitySchema } from 'typeorm';
 import { startPostgres } from './setup/postgres-server.mjs';
 import { startContenders, stop } from './setup/processes.mjs';
 import { startRedis } from './setup/redis-server.mjs';
-import { interleave, median, runRound, warmUp, warmUpText } from './setup/rounds.mjs';
+import { figureOf, interleave, median, runRound, warmUp, warmUpText } from './setup/rounds.mjs';
 
 const OPERATIONS = {
   'unfenced-save': 'Unfenced read and `save()`',
@@ -20,7 +20,8 @@ const ROWS = 10_000;
 export async function measure(effort) {
   const [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
   const head = ['Operation', 'Unguarded, ms', 'Guarded, ms', 'Ratio', 'Warm-up'];
-  const result = { block: 'no-locks', title: 'Code that takes no lock', head, rows: [] };
+  const method = `${effort.rounds} rounds of ${effort.roundMs} ms`;
+  const result = { block: 'no-locks', title: 'Code that takes no lock', method, head, rows: [] };
   let contenders = [];
   try {
     contenders = await startContenders(import.meta.filename, ['plain', 'guarded'], postgres.url, redis.port);
@@ -36,7 +37,7 @@ export async function measure(effort) {
         label,
         plain,
         guarded,
-        (guarded / plain).toFixed(2),
+        figureOf([guarded / plain]),
         warmUpText({ ...warmUps.guarded, isWarm }),
       ]);
     }

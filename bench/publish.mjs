@@ -1,5 +1,5 @@
 // node bench/publish.mjs RESULTS_FILE [--root FOLDER]
-// Turns a results file of `run.mjs` into the tables and the chart of docs/reference/benchmarks.md and the README.
+// Turns a results file of `run.mjs --runs 3` into the tables and the chart of docs/reference/benchmarks.md and the README.
 import { readFileSync } from 'node:fs';
 import { parseArgs } from 'node:util';
 
@@ -11,16 +11,17 @@ try {
     options: { root: { type: 'string', default: ROOT } },
   });
   if (positionals.length !== 1) throw new Error('Name one results file of `npm run bench`.');
-  await writePages(readRun(positionals[0]), values.root);
+  await writePages(readReport(positionals[0]), values.root);
   console.log(`Updated the pages in ${values.root}.`);
 } catch (error) {
   console.error(error.message);
   process.exitCode = 2;
 }
 
-/** @param {string} file @returns {import('./report/tables.mjs').Run} */
-function readRun(file) {
-  const run = JSON.parse(readFileSync(file, 'utf8'));
-  if (!run?.effort || !run.results) throw new Error(`${file} is not a results file of \`npm run bench\`.`);
-  return run;
+/** @param {string} file @returns {import('./report/tables.mjs').Report} */
+function readReport(file) {
+  const report = JSON.parse(readFileSync(file, 'utf8'));
+  if (!report?.effort || !report.tables)
+    throw new Error(`${file} is not a results file of \`npm run bench\`.`);
+  return report;
 }

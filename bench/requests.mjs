@@ -12,24 +12,18 @@ import { figureOf, interleave, median, warmUp, warmUpText } from './setup/rounds
 /**
  * @typedef {object} Row One contender in one comparison.
  * @property {string} label
- * @property {string | undefined} readme
  * @property {import('./requests/deployment.mjs').Sample[]} samples
  * @property {number} rate the median, rounded as the tables show it
  * @property {number} baselineRate
+ * @property {number} cpuRatio the CPU time of Node and the servers, divided by that of the baseline
  * @property {import('./setup/rounds.mjs').WarmUp} warmUp
  */
 
-/** @param {Effort} effort @returns {Promise<Result[]>} */
-export async function measure(effort) {
-  generatePrismaClient();
-  const [results, allRows] = [[], []];
-  for (const table of TABLES) {
-    const rows = await measureTable(table, effort);
-    results.push(resultOf(table, rows));
-    allRows.push(...rows);
-    console.log(`Measured after ${Math.round(process.uptime())} s: ${table.title}`);
-  }
-  return [...results, summaryOf(allRows)];
+/** @param {Effort} effort @param {string} block the name of a table @returns {Promise<Result[]>} */
+export async function measure(effort, block) {
+  const table = TABLES.find((one) => one.block === block);
+  if (table.usesPrisma) generatePrismaClient();
+  return [resultOf(table, await measureTable(table, effort), effort)];
 }
 
 /** @param {Table} table @param {Effort} effort @returns {Promise<Row[]>} */
@@ -51,25 +45,26 @@ export function measureTable({ hasDatabase, warmUpFactor, comparisons }, effort)
  * @param {Comparison} comparison @param {Record<string, import('./requests/deployment.mjs').Deployment>} deployments
  * @param {Effort} effort @param {number} fewestRequests of each warm-up @returns {Promise<Row[]>}
  */
-async function compare({ workload, baseline, labels, readme }, deployments, effort, fewestRequests) {
+async function compare({ workload, baseline, labels }, deployments, effort, fewestRequests) {
   const contenders = Object.keys(labels).map((name) => deployments[name]);
   const run = (deployment, forMs) => deployment.run(workload, forMs);
   const warmUps = await warmUp(contenders, effort, run, fewestRequests);
   const samples = await interleave(contenders, effort, run);
   for (const { verify } of contenders) await verify(workload);
   const rateOf = (name) => Math.round(median(samples[name].map(({ rate }) => rate)));
+  const cpuMsOf = (name) => median(samples[name].map((one) => one.nodeMs + one.postgresMs + one.redisMs));
   return Object.entries(labels).map(([name, label]) => ({
     label,
-    readme: readme?.[name],
     samples: samples[name],
     rate: rateOf(name),
     baselineRate: rateOf(baseline),
+    cpuRatio: cpuMsOf(name) / cpuMsOf(baseline),
     warmUp: warmUps[name],
   }));
 }
 
-/** @param {Table} table @param {Row[]} rows @returns {Result} */
-function resultOf({ block, title, hasDatabase }, rows) {
+/** @param {Table} table @param {Row[]} rows @param {Effort} effort @returns {Result} */
+export function resultOf({ block, title, hasDatabase }, rows, { rounds, roundMs }) {
   const costs = hasDatabase
     ? [
         ['Node, ms', 'nodeMs', 2],
@@ -84,26 +79,15 @@ function resultOf({ block, title, hasDatabase }, rows) {
   return {
     block,
     title,
-    head: ['Contender', 'Requests/s', 'Ratio', ...costs.map(([head]) => head), 'Warm-up'],
+    method: `${rounds} rounds of ${roundMs} ms`,
+    head: ['Contender', 'Requests/s', 'Ratio', 'CPU ratio', ...costs.map(([head]) => head), 'Warm-up'],
     rows: rows.map((row) => [
       row.label,
       ratesOf(row),
-      (row.rate / row.baselineRate).toFixed(2),
+      figureOf([row.rate / row.baselineRate]),
+      figureOf([row.cpuRatio]),
       ...costs.map(([, counter, digits]) => median(row.samples.map((one) => one[counter])).toFixed(digits)),
       warmUpText(row.warmUp),
     ]),
-    bars: rows.map((row) => [row.label, ratesOf(row)]),
-  };
-}
-
-/** @param {Row[]} rows @returns {Result} */
-function summaryOf(rows) {
-  return {
-    block: 'cost',
-    title: 'For the README',
-    head: ['Requests/s', 'This library', 'Baseline'],
-    rows: rows
-      .filter(({ readme }) => readme)
-      .map(({ readme, rate, baselineRate }) => [readme, rate, baselineRate]),
   };
 }

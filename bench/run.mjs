@@ -1,7 +1,7 @@
-// npm run bench -- [measurement …] [--rounds N] [--round-ms MS] [--warm-up-ms MS] [--smoke] [--json FILE] [--write]
+// npm run bench -- [measurement …] [--runs N] [--rounds N] [--round-ms MS] [--warm-up-ms MS] [--smoke] [--json FILE] [--write]
 // Runs measurements, prints their tables and writes a results file. Exits with 1 only for a wrong result.
-// --warm-up-ms limits the warm-up, and --smoke only checks that the benchmark runs. publish.mjs copies the file of
-// --json into the docs.
+// --write runs each measurement three times, and puts the medians into the docs. --warm-up-ms limits the warm-up, and
+// --smoke only checks that the benchmark runs. publish.mjs copies the file of --json into the docs.
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { parseArgs } from 'node:util';
@@ -9,13 +9,17 @@ import { parseArgs } from 'node:util';
 import { format } from 'prettier';
 
 import { ROOT, writePages } from './report/page.mjs';
+import { medianOfRuns, PUBLISHED_RUNS } from './report/runs.mjs';
 import { tableOf } from './report/tables.mjs';
+import { TABLES } from './requests/comparisons.mjs';
 import { describeMachine } from './setup/machine.mjs';
 import { installPeers } from './setup/peers.mjs';
 
+/** Each table of `requests.mjs` is a measurement. The name `requests` stands for all of them. */
+const REQUESTS = TABLES.map(({ block }) => block);
 /** The measurements whose results the documentation shows. They run by default. */
-const PUBLISHED = ['requests', 'no-locks', 'ticks', 'bulk'];
-const MEASUREMENTS = [...PUBLISHED, 'idempotent-route', 'payload', 'memory'];
+const PUBLISHED = [...REQUESTS, 'no-locks', 'ticks', 'bulk'];
+const MEASUREMENTS = [...PUBLISHED, 'idempotent-route', 'gathering', 'payload', 'memory'];
 /** @type {import('./setup/rounds.mjs').Effort} */
 const EFFORT = {
   rounds: 5,
@@ -40,42 +44,53 @@ const SMOKE_TEST = {
   bulkRows: 40,
 };
 
-const { options, measurements, effort } = readArguments();
+const { options, measurements, runs, effort } = readArguments();
 const node = parseInt(process.versions.node);
 const file = options.json ?? join(import.meta.dirname, `../.cache/bench/results-node${node}.json`);
 mkdirSync(dirname(file), { recursive: true });
 installPeers();
 
-/** @type {import('./report/tables.mjs').Run} */
-const run = {
-  machine: describeMachine(),
-  effort,
-  isSmokeTest: options.smoke === true,
-  tookMs: 0,
-  results: [],
-};
+/** @type {import('./report/tables.mjs').Report} */
+const report = { machine: describeMachine(), effort, isSmokeTest: options.smoke === true, tables: [] };
 for (const measurement of measurements) {
-  const { measure } = await import(`./${measurement}.mjs`);
-  const results = await measure(effort);
-  run.results.push(...results);
-  run.tookMs = performance.now();
-  writeFileSync(file, JSON.stringify(run, null, 2)); // after each measurement, so that an interrupted run keeps its results
-  await print(...results.flatMap((result) => [`### ${result.title}`, tableOf(result)]));
+  const tables = await repeat(measurement);
+  if (runs === PUBLISHED_RUNS) for (const table of tables) await print(medianOfRuns(table), 'medians');
+  // Save after each measurement, so that an interrupted benchmark keeps its results.
+  report.tables.push(...tables);
+  writeFileSync(file, JSON.stringify(report, null, 2));
+  if (options.write && PUBLISHED.includes(measurement)) await writePages(report, ROOT);
 }
-if (options.write) await writePages(run, ROOT);
 
-console.log(run.machine);
-if (run.isSmokeTest) console.log('This was a smoke test: its times mean nothing.');
+console.log(report.machine);
+if (report.isSmokeTest) console.log('This was a smoke test: its times mean nothing.');
 console.log(`Took ${Math.round(process.uptime())} s. The results are in ${file}.`);
 
-/** @param {string[]} paragraphs @returns {Promise<void>} */
-async function print(...paragraphs) {
-  console.log(await format(paragraphs.join('\n\n'), { parser: 'markdown' }));
+/**
+ * Each run starts its own servers and processes.
+ * @param {string} measurement @returns {Promise<import('./setup/results.mjs').Result[][]>} the runs of each table
+ */
+async function repeat(measurement) {
+  const { measure } = await import(
+    REQUESTS.includes(measurement) ? './requests.mjs' : `./${measurement}.mjs`
+  );
+  const tables = [];
+  for (let run = 1; run <= runs; run += 1) {
+    for (const [index, result] of (await measure(effort, measurement)).entries()) {
+      (tables[index] ??= []).push(result);
+      await print(result, `run ${run} of ${runs}, after ${Math.round(process.uptime())} s`);
+    }
+  }
+  return tables;
+}
+
+/** @param {import('./setup/results.mjs').Result} result @param {string} remark @returns {Promise<void>} */
+async function print(result, remark) {
+  console.log(await format(`### ${result.title}: ${remark}\n\n${tableOf(result)}`, { parser: 'markdown' }));
 }
 
 /** Parses the command line. Exits with code 2 if an argument is invalid. */
 function readArguments() {
-  const texts = ['json', 'rounds', 'round-ms', 'warm-up-ms'];
+  const texts = ['json', 'runs', 'rounds', 'round-ms', 'warm-up-ms'];
   try {
     const { values, positionals } = parseArgs({
       allowPositionals: true,
@@ -84,18 +99,25 @@ function readArguments() {
         ...['smoke', 'write'].map((name) => [name, { type: 'boolean' }]),
       ]),
     });
-    const unknown = positionals.find((name) => !MEASUREMENTS.includes(name));
+    const named = positionals.flatMap((name) => (name === 'requests' ? REQUESTS : name));
+    const unknown = named.find((name) => !MEASUREMENTS.includes(name));
     if (unknown)
-      throw new Error(`There is no measurement "${unknown}"; there are: ${MEASUREMENTS.join(', ')}.`);
+      throw new Error(
+        `There is no measurement "${unknown}"; there are: requests, ${MEASUREMENTS.join(', ')}.`,
+      );
     if (values.smoke && values.write)
       throw new Error('The times of a smoke test cannot be published. Omit --smoke or --write.');
-    const measurements = positionals.length > 0 ? positionals : PUBLISHED;
+    const runs = positiveInteger('runs', values.runs ?? (values.write ? PUBLISHED_RUNS : 1));
+    if (values.write && runs !== PUBLISHED_RUNS)
+      throw new Error(`--write publishes the median of ${PUBLISHED_RUNS} runs. Omit --runs.`);
+    const measurements = named.length > 0 ? [...new Set(named)] : PUBLISHED;
     if (values.write && !measurements.some((name) => PUBLISHED.includes(name)))
       throw new Error(`--write needs one of these measurements: ${PUBLISHED.join(', ')}.`);
     const { rounds, roundMs, warmUpMs, ...fixed } = values.smoke ? SMOKE_TEST : EFFORT;
     return {
       options: values,
       measurements,
+      runs,
       effort: {
         rounds: positiveInteger('rounds', values.rounds ?? rounds),
         roundMs: positiveInteger('round-ms', values['round-ms'] ?? roundMs),

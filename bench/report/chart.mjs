@@ -1,6 +1,6 @@
 // Draws the bar chart of the documentation, for `page.mjs`. Labels stand above the bars, so that it fits a phone without scaling.
 
-/** @typedef {Required<Pick<import('../setup/results.mjs').Result, 'title' | 'bars'>>[]} Groups A label in `**` marks a bar of this library. */
+/** @typedef {{ title: string, bars: [label: string, rate: import('../setup/rounds.mjs').Figure][] }[]} Groups A label in `**` marks a bar of this library. */
 
 const WIDTH = 360;
 const MARGIN = 16;

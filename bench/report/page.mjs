@@ -1,52 +1,66 @@
-// Writes the results of a run into the documentation, for `publish.mjs` and `run.mjs --write`.
+// Writes results into the documentation, for `publish.mjs` and `run.mjs --write`.
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 
 import { format, resolveConfig } from 'prettier';
 
+import { TABLES } from '../requests/comparisons.mjs';
 import { chartOf } from './chart.mjs';
-import { tableOf } from './tables.mjs';
+import { medianOfRuns } from './runs.mjs';
+import { ratesIn, tableOf } from './tables.mjs';
 
 export const ROOT = join(import.meta.dirname, '../..');
-const PAGES = ['docs/reference/benchmarks.md', 'README.md'];
-const CHART = 'public/benchmarks.svg';
+const PAGE = 'docs/reference/benchmarks.md';
+const CHART = 'docs/public/benchmarks.svg';
+const BLOCK = /(<!-- ([\w-]+) -->)([^]*?)(<!-- end of \2 -->)/g;
 
 /**
- * The pages have a block between `<!-- NAME -->` and `<!-- end of NAME -->` for each table, the chart and the machine.
- * Blocks without a result stay as they are.
+ * The pages have a block between `<!-- NAME -->` and `<!-- end of NAME -->` for each table. A block states how it was
+ * measured, so those without a result can stay as they are. The chart and the README then copy their rates from the page.
  *
- * @param {import('./tables.mjs').Run} run @param {string} root the repository, or a folder with copies of the pages
+ * @param {import('./tables.mjs').Report} report @param {string} root the repository, or a folder with copies of the pages
  * @returns {Promise<void>}
  */
-export async function writePages({ machine, effort, isSmokeTest, tookMs, results }, root) {
+export async function writePages({ machine, isSmokeTest, tables }, root) {
   if (resolve(root) === ROOT && isSmokeTest)
     throw new Error('The times of a smoke test mean nothing, and cannot be published. Run without --smoke.');
-  const published = results.filter(({ block }) => block);
+  const published = tables.map(medianOfRuns).filter(({ block }) => block);
   if (published.length === 0) throw new Error('The pages show none of these measurements.');
-  const blocks = new Map(published.map((result) => [result.block, tableOf(result)]));
-  const minutes = (tookMs / 60_000).toFixed(1);
-  blocks.set(
-    'machine',
-    `${machine} ${effort.rounds} rounds of ${effort.roundMs} ms. The run took ${minutes} minutes.`,
+  const textOf = (result) =>
+    `${tableOf(result)}\n\n${machine} Medians of three runs${result.method ? `, each with ${result.method}` : ''}.`;
+  const page = await replaceBlocks(root, PAGE, new Map(published.map((one) => [one.block, textOf(one)])));
+
+  const rates = new Map([...page.matchAll(BLOCK)].map(([, , name, text]) => [name, ratesIn(text)]));
+  const groups = TABLES.map(({ block, title }) => ({ title, bars: [...rates.get(block)] }));
+  mkdirSync(join(root, CHART, '..'), { recursive: true });
+  writeFileSync(
+    join(root, CHART),
+    chartOf('Requests per second', 'Whiskers show the ranges in the tables.', groups),
   );
-  const charted = results.filter(({ bars }) => bars);
-  if (charted.length > 0) blocks.set('chart', writeChart(charted, join(root, 'docs')));
-  for (const page of PAGES) {
-    const text = readFileSync(join(root, page), 'utf8').replace(
-      /(<!-- ([\w-]+) -->)[^]*?(<!-- end of \2 -->)/g,
-      (block, begin, name, end) => (blocks.has(name) ? [begin, blocks.get(name), end].join('\n\n') : block),
-    );
-    const options = { ...(await resolveConfig(join(ROOT, page))), parser: 'markdown' };
-    writeFileSync(join(root, page), await format(text, options));
-  }
+  await replaceBlocks(root, 'README.md', new Map([['cost', costTableOf(rates)]]));
 }
 
-/** @param {import('./chart.mjs').Groups} groups @param {string} folder of the page @returns {string} the image, as Markdown */
-function writeChart(groups, folder) {
-  mkdirSync(join(folder, 'public'), { recursive: true });
-  writeFileSync(
-    join(folder, CHART),
-    chartOf('Requests per second', 'Medians. Whiskers show the quartiles.', groups),
+/** @param {Map<string, Map<string, import('../setup/rounds.mjs').Figure>>} rates by block and label @returns {string} */
+function costTableOf(rates) {
+  const rows = TABLES.flatMap(({ block, comparisons }) =>
+    comparisons.flatMap(({ labels, readme = [] }) =>
+      readme.map(([title, ...names]) => [
+        title,
+        ...names.map((name) => rates.get(block).get(labels[name])?.figure),
+      ]),
+    ),
   );
-  return `![Bar chart of the requests per second in the tables below.](../${CHART})`;
+  // A contender that the page does not show yet has no rate.
+  const measured = rows.filter((row) => !row.includes(undefined));
+  return tableOf({ head: ['Requests/s', 'This library', 'Baseline'], rows: measured });
+}
+
+/** @param {string} root @param {string} page @param {Map<string, string>} blocks @returns {Promise<string>} the new text */
+async function replaceBlocks(root, page, blocks) {
+  const replaced = readFileSync(join(root, page), 'utf8').replace(BLOCK, (block, begin, name, _text, end) =>
+    blocks.has(name) ? [begin, blocks.get(name), end].join('\n\n') : block,
+  );
+  const text = await format(replaced, { ...(await resolveConfig(join(ROOT, page))), parser: 'markdown' });
+  writeFileSync(join(root, page), text);
+  return text;
 }

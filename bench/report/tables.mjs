@@ -2,12 +2,11 @@
 
 /** @typedef {import('../setup/results.mjs').Result} Result */
 /**
- * @typedef {object} Run The content of a results file.
+ * @typedef {object} Report The content of a results file.
  * @property {string} machine
  * @property {import('../setup/rounds.mjs').Effort} effort
  * @property {boolean} isSmokeTest
- * @property {number} tookMs
- * @property {Result[]} results
+ * @property {Result[][]} tables the runs of each table
  */
 
 /** @param {Result} result @returns {string} */
@@ -15,9 +14,24 @@ export function tableOf({ head, rows }) {
   return [head, head.map(() => '---'), ...rows].map((row) => `| ${row.map(textOf).join(' | ')} |`).join('\n');
 }
 
-/** @param {Result['rows'][number][number]} cell @returns {string} */
+/**
+ * Reads the labels and the rates back from a table of `requests.mjs`.
+ * @param {string} markdown @returns {Map<string, import('../setup/rounds.mjs').Figure>}
+ */
+export function ratesIn(markdown) {
+  const rows = markdown.matchAll(/^\| (.+?) +\| ([\d,.]+)(?: \(([\d,.]+)–([\d,.]+)\))? +\|/gm);
+  return new Map(
+    [...rows].map(([, label, ...texts]) => {
+      const [figure, low, high] = texts.map((text) => Number((text ?? texts[0]).replaceAll(',', '')));
+      return [label, { figure, low, high }];
+    }),
+  );
+}
+
+/** @param {import('../setup/results.mjs').Cell} cell @returns {string} */
 function textOf(cell) {
   if (typeof cell === 'string') return cell;
+  if (Array.isArray(cell)) return cell.map(textOf).join(' / ');
   if (typeof cell === 'number')
     return cell.toLocaleString('en', { maximumFractionDigits: cell < 100 ? 2 : 0 });
   const [figure, low, high] = [cell.figure, cell.low, cell.high].map((value) =>

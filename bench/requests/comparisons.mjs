@@ -5,13 +5,14 @@
  * @property {import('./deployment.mjs').Workload} workload
  * @property {string} baseline
  * @property {Record<string, string>} labels by the names of `application.mjs`. Those of this library are bold
- * @property {Record<string, string>} [readme] the labels of the contenders that the README shows
+ * @property {[title: string, contender: string, baseline: string][]} [readme] its rows in the README
  */
 /**
  * @typedef {object} Table Its comparisons share their applications and servers.
- * @property {string} block
+ * @property {string} [block]
  * @property {string} title
  * @property {boolean} hasDatabase
+ * @property {boolean} [usesPrisma]
  * @property {number} warmUpFactor multiplies the time limit of the warm-up. Slow requests need longer to make their code hot
  * @property {Comparison[]} comparisons
  */
@@ -37,19 +38,19 @@ export const TABLES = [
         workload: { path: 'locked', lines },
         baseline,
         labels: { routes: '**`@Locked`**', plain_routes: 'redis-semaphore' },
-        readme: { routes: 'Locked method' },
+        readme: [['Locked method', 'routes', baseline]],
       },
       {
         workload: { path: 'idempotent', lines, isIdempotent: true },
         baseline,
         labels: { routes: '**`@Idempotent`**', plain_routes: 'node-idempotency' },
-        readme: { routes: 'Idempotent route' },
+        readme: [['Idempotent route', 'routes', baseline]],
       },
       {
         workload: { path: 'idempotent', lines, isIdempotent: true, isReplay: true },
         baseline,
         labels: { routes: '**`@Idempotent`, replay**', plain_routes: 'node-idempotency, replay' },
-        readme: { routes: 'Its replay' },
+        readme: [['Its replay', 'routes', baseline]],
       },
     ],
   },
@@ -65,9 +66,14 @@ export const TABLES = [
         labels: {
           update: '**`@Locked`, fenced**',
           prepared_update: '**With `preparedStatements`**',
+          careful_fence: 'Careful hand-written fence',
+          tuned_fence: 'Tuned hand-written fence',
           plain_update: 'redis-semaphore',
         },
-        readme: { update: 'Fenced update, TypeORM' },
+        readme: [
+          ['Fenced update, TypeORM', 'update', 'plain_update'],
+          ['The same, against a hand-written fence', 'update', 'careful_fence'],
+        ],
       },
     ],
   },
@@ -75,6 +81,7 @@ export const TABLES = [
     block: 'transaction',
     title: 'A fenced transaction',
     hasDatabase: true,
+    usesPrisma: true,
     warmUpFactor: 2.5,
     comparisons: [
       {
@@ -90,7 +97,7 @@ export const TABLES = [
         workload: { path: 'pay', lines: 0 },
         baseline: 'plain_prisma',
         labels: { fenced_prisma: '**Prisma, fenced**', plain_prisma: 'Prisma, redis-semaphore' },
-        readme: { fenced_prisma: 'Fenced transaction, Prisma' },
+        readme: [['Fenced transaction, Prisma', 'fenced_prisma', 'plain_prisma']],
       },
     ],
   },
@@ -122,7 +129,10 @@ export const TABLES = [
           plain_pending_row: 'Hand-made pending row',
           row_lock: 'Row lock',
         },
-        readme: { steps: 'Payment with steps', pending_row: 'Pending payment' },
+        readme: [
+          ['Payment with steps', 'steps', 'plain_pending_row'],
+          ['Pending payment', 'pending_row', 'plain_pending_row'],
+        ],
       },
     ],
   },

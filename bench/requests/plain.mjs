@@ -1,18 +1,28 @@
 // The baselines of the benchmark: implementations that do not use this library. `application.mjs` serves them.
 import { UseInterceptors } from '@nestjs/common';
 import { Redis } from 'ioredis';
+import pg from 'pg';
 import { DataSource } from 'typeorm';
 
 import { requirePeer } from '../setup/peers.mjs';
 import { pgLayer, prismaLayer } from './data-layers.mjs';
-import { chargeCard, markPaid, order, payWithPendingRow } from './work.mjs';
+import { carefulFence, TOKEN_COLUMN, tokenLock, tunedFence } from './hand-written-fences.mjs';
+import { chargeCard, effects, markPaid, order, payWithPendingRow } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
+/** @typedef {import('./hand-written-fences.mjs').Fence} Fence */
 /** @typedef {import('./work.mjs').Handler} Handler */
 
 /** @type {Record<string, (urls: import('./application.mjs').Urls) => Contender>} */
 export const CONTENDERS = {
   plain_update: ({ redis }) => withDatabase((database) => underMutex(redis, markPaid.bind(null, database))),
+  careful_fence: ({ redis }) => ({ ...withFence(redis, carefulFence), tokenColumn: () => TOKEN_COLUMN }),
+  tuned_fence: (urls) =>
+    withFence(urls.redis, async (database) => {
+      const connection = new pg.Client(urls.database);
+      await connection.connect();
+      return tunedFence(database, connection);
+    }),
   plain_pg: ({ redis }) => inOwnTransaction(redis, pgLayer),
   plain_prisma: ({ redis }) => inOwnTransaction(redis, prismaLayer),
   plain_pending_row: ({ redis }) =>
@@ -40,9 +50,26 @@ export const CONTENDERS = {
     ),
 };
 
-/** @param {(database: DataSource) => Handler} handlerOf @returns {Contender} */
+/** @param {(database: DataSource) => Handler | Promise<Handler>} handlerOf @returns {Contender} */
 function withDatabase(handlerOf) {
   return { routes: { pay: { handlerOf: (app) => handlerOf(app.get(DataSource)) } } };
+}
+
+/**
+ * Does the work of `markPaid()` behind a hand-written fence.
+ * @param {string} url of Redis @param {(database: DataSource) => Fence | Promise<Fence>} fenceOn @returns {Contender}
+ */
+function withFence(url, fenceOn) {
+  return withDatabase(async (database) => {
+    const [withLock, fence] = [tokenLock(new Redis(url)), await fenceOn(database)];
+    return (id) =>
+      withLock(`invoice:${id}`, async (token) => {
+        await fence.raise(id, token);
+        effects.count += 1;
+        await fence.update(id, token, { status: 'PAID' });
+        return { id };
+      });
+  });
 }
 
 /** @param {string} url of Redis @param {import('./data-layers.mjs').DataLayerOn} layerOn @returns {Contender} */

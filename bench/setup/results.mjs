@@ -1,12 +1,13 @@
 // What a measurement returns to `run.mjs`.
 
+/** @typedef {string | number | number[] | import('./rounds.mjs').Figure} Cell A list is shown as `a / b`. */
 /**
  * @typedef {object} Result One table.
- * @property {string} [block] its place in docs/reference/benchmarks.md or the README. Without one, it is only printed
+ * @property {string} [block] its place in docs/reference/benchmarks.md. Without one, it is only printed
  * @property {string} title
  * @property {string[]} head
- * @property {(string | number | import('./rounds.mjs').Figure)[][]} rows
- * @property {[label: string, rate: import('./rounds.mjs').Figure][]} [bars] its part of the chart
+ * @property {Cell[][]} rows
+ * @property {string} [method] what one run consists of, if flags can change that
  */
 
 export {};

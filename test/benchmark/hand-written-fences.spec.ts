@@ -1,0 +1,89 @@
+// The benchmark compares this library with two hand-written fences. That is only fair if they reject stale writes.
+import { Redis } from 'ioredis';
+import { Client } from 'pg';
+import { DataSource, EntitySchema } from 'typeorm';
+
+import {
+  carefulFence,
+  TOKEN_COLUMN,
+  tokenLock,
+  tunedFence,
+  type Fence,
+} from '../../bench/requests/hand-written-fences.mjs';
+import { startPostgres, type PostgresServer } from '../support/servers/postgres-server.js';
+import { startRedis, type RedisServer } from '../support/servers/redis-server.js';
+
+const Invoice = new EntitySchema<{ id: string; status: string; lockToken: string }>({
+  name: 'invoice',
+  columns: { id: { type: 'text', primary: true }, status: { type: 'text' }, lockToken: TOKEN_COLUMN },
+});
+
+let servers: [PostgresServer, RedisServer];
+let database: DataSource;
+let connection: Client;
+let redis: Redis;
+
+beforeAll(async () => {
+  servers = await Promise.all([startPostgres(), startRedis()]);
+  const [{ url }, redisServer] = servers;
+  database = await new DataSource({ type: 'postgres', url, entities: [Invoice] }).initialize();
+  connection = new Client(url);
+  await connection.connect();
+  redis = new Redis(redisServer.url);
+});
+
+afterAll(async () => {
+  await Promise.all([database.destroy(), connection.end(), redis.quit()]);
+  await Promise.all(servers.map((server) => server.stop()));
+});
+
+const statusOf = async (id: string) => (await database.manager.findOneByOrFail(Invoice, { id })).status;
+
+describe.each([
+  ['careful', async () => carefulFence(database)],
+  ['tuned', () => tunedFence(database, connection)],
+])('the %s hand-written fence', (_name, create) => {
+  let fence: Fence;
+
+  beforeEach(async () => {
+    await database.synchronize(true);
+    await database.manager.insert(
+      Invoice,
+      ['1', '2'].map((id) => ({ id, status: 'OPEN' })),
+    );
+    fence = await create();
+  });
+
+  it('rejects a stale write before and after the write of the new owner', async () => {
+    const withLock = tokenLock(redis);
+    await withLock('invoice:1', async (stale) => {
+      await fence.raise('1', stale);
+      await expect(withLock('invoice:1', async () => undefined)).rejects.toThrow('is locked');
+      await redis.del('invoice:1'); // the lease expires
+      await withLock('invoice:1', async (token) => {
+        await fence.raise('1', token);
+        await expect(fence.update('1', stale, { status: 'VOID' })).rejects.toThrow('is stale');
+        expect(await statusOf('1')).toBe('OPEN');
+        await fence.update('1', token, { status: 'PAID' });
+      });
+      await expect(fence.update('1', stale, { status: 'VOID' })).rejects.toThrow('is stale');
+    });
+    expect([await statusOf('1'), await statusOf('2')]).toEqual(['PAID', 'OPEN']);
+  });
+
+  it('rejects a late raise of an older token, and no other raise beside it', async () => {
+    await fence.raise('1', 5);
+    const raises = await Promise.allSettled([fence.raise('1', 4), fence.raise('2', 3)]);
+    expect(raises.map(({ status }) => status)).toEqual(['rejected', 'fulfilled']);
+    await expect(fence.update('1', 4, { status: 'VOID' })).rejects.toThrow('is stale');
+    await fence.update('1', 5, { status: 'PAID' });
+    expect(await statusOf('1')).toBe('PAID');
+  });
+
+  it('keeps the higher of two concurrent tokens', async () => {
+    await Promise.allSettled([fence.raise('1', 7), fence.raise('1', 6)]);
+    await expect(fence.update('1', 6, { status: 'VOID' })).rejects.toThrow('is stale');
+    await fence.update('1', 7, { status: 'PAID' });
+    expect(await statusOf('1')).toBe('PAID');
+  });
+});
