@@ -71,8 +71,8 @@ export class LockServer implements Server {
   readonly looks = new Map<string, () => void>();
   /** For each process and key, the owner because of which its latest attempt found the key busy. */
   readonly #blockers = new Map<string, string | undefined>();
-  /** Owners that were granted a key again by a duplicate of their request, which no client can know of. */
-  readonly #duplicates = new Set<string>();
+  /** How often the request of each owner has arrived. No client can know what a duplicate has been granted. */
+  readonly #arrivals = new Map<string, number>();
   /** Keys that have to stay taken until that time, and by whom. */
   readonly #promised = new Map<string, { readonly token: number; readonly untilMs: number }>();
   /** Called when a key was granted, renewed or released. */
@@ -128,7 +128,7 @@ export class LockServer implements Server {
     return (
       ownerId !== undefined &&
       nameIn(ownerId) === who &&
-      !this.#duplicates.has(ownerId) &&
+      this.#arrivals.get(ownerId) === 1 &&
       this.failovers === 0
     );
   }
@@ -231,6 +231,7 @@ export class LockServer implements Server {
 
   async #acquire(claim: LockClaim, delivery: Delivery) {
     const { key, ownerId, ttlMs } = claim;
+    this.#arrivals.set(ownerId, (this.#arrivals.get(ownerId) ?? 0) + 1);
     const response = await this.#store.tryAcquire(claim, 0);
     this.#copy((store) => store.tryAcquire(claim, 0));
     if (response.kind !== 'granted') return response;
@@ -247,7 +248,6 @@ export class LockServer implements Server {
     const isNewer = token > last || token === this.#tokenOf.get(ownerId); // the second response to a repeated request
     witness.expect(isNewer, 'tokens only rise', () => `${key} got ${token} after ${last}`);
     this.#tokens.set(key, Math.max(token, last));
-    if (this.#tokenOf.has(ownerId)) this.#duplicates.add(ownerId);
     this.#tokenOf.set(ownerId, token);
     witness.note(this.name, () => `gives ${key} to ${nameIn(ownerId)}, with token …${token % 1e8}`);
     witness.saw(key, 'granted');

@@ -1,6 +1,8 @@
 import { runInNewContext } from 'node:vm';
 import { gate, lockBench, outcomeOf, settled, type LockBench } from '../../../test/lock-bench.js';
 import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
+import { memoryStore } from '../../stores/memory/index.js';
+import type { LockClaim } from '../store/store.js';
 import { markUnsent } from '../store/unsent.js';
 
 const KEY = 'invoice:1';
@@ -52,6 +54,19 @@ describe('a skipping call runs although its own process has left a lock behind',
     const deliver = await abandonAttempt(bench);
     await bench.clock.advance(600_000);
     await deliver();
+    recover(bench);
+    expect(await skipping(bench)).toBe('ran');
+  });
+
+  it.each([
+    ['rejected', connectionRefused],
+    ['unanswered', noResponse],
+  ])('by an attempt that timed out before a hundred %s ones', async (_, trouble) => {
+    const bench = lockBench();
+    const deliveries: (() => Promise<unknown>)[] = [];
+    bench.store.onAcquire = (_, forward) => (deliveries.push(forward) === 1 ? noResponse() : trouble());
+    for (let i = 0; i <= 100; i += 1) await Promise.all([skipping(bench), bench.clock.advance(1_500)]);
+    await deliveries[0]?.();
     recover(bench);
     expect(await skipping(bench)).toBe('ran');
   });
@@ -138,14 +153,18 @@ describe('a busy key after an outage', () => {
     expect([acquires.length, releases.length]).toEqual(before);
   });
 
-  it('costs a bounded number of releases, however many calls have failed', async () => {
-    const bench = lockBench();
-    for (let i = 0; i < 100; i += 1) await abandonAttempt(bench);
-    recover(bench);
-    await bench.store.giveToAnother(KEY);
-    bench.store.releases.length = 0;
-    expect(await skipping(bench)).toBeUndefined();
-    expect(new Set(bench.store.releases.map(({ ownerId }) => ownerId)).size).toBe(32);
+  it('costs only the release of its holder, however many calls have failed', async () => {
+    const store = memoryStore();
+    const bench = lockBench({ stores: { default: store } });
+    const tryAcquire = jest.spyOn(store, 'tryAcquire').mockImplementation(connectionRefused);
+    for (let i = 0; i < 100; i += 1) await skipping(bench);
+    await settled();
+    const [late] = tryAcquire.mock.calls[50] as [LockClaim, number];
+    tryAcquire.mockRestore();
+    await store.tryAcquire(late, 1_000);
+    const release = jest.spyOn(store, 'release');
+    expect(await bench.locks.tryAcquire(KEY)).not.toBeNull();
+    expect(release.mock.calls.map(([{ ownerId }]) => ownerId)).toEqual([late.ownerId]);
   });
 });
 

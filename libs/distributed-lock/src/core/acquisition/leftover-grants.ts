@@ -5,16 +5,18 @@
 import type { Releases } from '../renewal/releases.js';
 import type { Clock } from '../runtime/clock.js';
 import { withinTime } from '../runtime/wait.js';
-import type { Busy, LockClaim, LockStore, ReleaseRequest } from '../store/store.js';
+import { lookAtKey } from '../store/permit-slots.js';
+import type { Busy, LockClaim, LockStore, ReleaseAnswer, ReleaseRequest } from '../store/store.js';
 import { LATEST_ARRIVAL_MS } from '../store/unsent.js';
-import type { AcquirePolicy, FailedAttempt } from './acquire-policy.js';
+import type { AcquirePolicy, FailedAttempt, LockRequest } from './acquire-policy.js';
 
-/** Bounds the releases that one busy response costs. The oldest owner id is forgotten first. */
-const MAX_PER_KEY = 32;
-/** Bounds memory. The key that has been remembered for longest is forgotten first. */
-const MAX_KEYS = 10_000;
+/** If a key has more leftovers, the store is asked for its holders, and only those are released. */
+const MAX_RELEASES = 8;
+/** Bounds memory. The oldest leftover is forgotten first. */
+const MAX_LEFTOVERS = 20_000;
 
 interface Leftover {
+  readonly qualifiedKey: string;
   readonly release: ReleaseRequest;
   /** True for a failed attempt, whose request may reach the store after its release. */
   readonly mayArriveLate: boolean;
@@ -29,6 +31,7 @@ interface KeyLeftovers {
 }
 
 export class LeftoverGrants {
+  readonly #all = new Set<Leftover>();
   readonly #keys = new Map<string, KeyLeftovers>();
   #events = 0;
 
@@ -45,16 +48,16 @@ export class LeftoverGrants {
    */
   release(qualifiedKey: string, claim: LockClaim, mayArriveLate: boolean, underWay?: Promise<unknown>): void {
     const { key, ownerId, ttlMs, permits } = claim;
-    const leftover = { release: { key, ownerId, keepForMs: 0, permits }, mayArriveLate };
-    const known = this.#add(qualifiedKey, leftover);
-    const onResponse = (response: string): void =>
-      this.#noteRelease(qualifiedKey, known, leftover, response === 'released' || !mayArriveLate);
+    const leftover = { qualifiedKey, release: { key, ownerId, keepForMs: 0, permits }, mayArriveLate };
+    this.#add(leftover);
+    const onResponse = (response: ReleaseAnswer): void =>
+      this.#noteChange(leftover, response === 'released' || !mayArriveLate);
     this.releases.sendInBackground(this.store, leftover.release, ttlMs, { underWay, onResponse });
   }
 
   /** Remembers the failed release of a hold, which `Releases` retries. */
   noteFailedRelease(qualifiedKey: string, release: ReleaseRequest): void {
-    this.#add(qualifiedKey, { release, mayArriveLate: false });
+    this.#add({ qualifiedKey, release, mayArriveLate: false });
   }
 
   /** Read it before asking the store for the key, and pass it to {@link check}. It is 0 if there are no leftovers. */
@@ -73,7 +76,7 @@ export class LeftoverGrants {
   ): Busy | Promise<Busy | FailedAttempt | 'retry'> {
     if (versionBefore === 0 && this.versionOf(policy.request.qualifiedKey) === 0) return busy;
     const { request, attemptTimeoutMs, limit } = policy;
-    const releaseAll = (): Promise<void> => this.#releaseAll(request.qualifiedKey, attemptTimeoutMs);
+    const releaseAll = (): Promise<void> => this.#releaseAll(request, attemptTimeoutMs);
     return withinTime<void, Busy | FailedAttempt | 'retry'>(this.clock, attemptTimeoutMs, releaseAll, {
       signals: limit.signals,
       read: () => (this.versionOf(request.qualifiedKey) === versionBefore ? busy : 'retry'),
@@ -81,47 +84,57 @@ export class LeftoverGrants {
     });
   }
 
-  async #releaseAll(qualifiedKey: string, timeoutMs: number): Promise<void> {
-    const known = this.#keys.get(qualifiedKey);
-    if (!known) return;
-    // Owner ids beyond the limit are forgotten here, but may still await their first release.
-    if (known.all.size === MAX_PER_KEY) await this.releases.served(this.store, qualifiedKey);
-    const releases = [...known.all].map(async (leftover) => {
-      const response = await this.store.release(leftover.release, timeoutMs).catch(async (cause: unknown) => {
-        // If the release is still retried in the background, one of those retries may succeed in time.
-        const served = this.releases.served(this.store, leftover.release.key);
-        if (!served) throw cause;
-        await served;
-        return this.store.release(leftover.release, timeoutMs);
-      });
-      const nowMs = this.clock.monotonicMs();
-      const isFirstCheck = leftover.forgetAtMs === undefined;
-      leftover.forgetAtMs ??= leftover.mayArriveLate ? nowMs + LATEST_ARRIVAL_MS : nowMs;
-      const isOver = response === 'released' || nowMs >= leftover.forgetAtMs;
-      if (isOver || isFirstCheck) this.#noteRelease(qualifiedKey, known, leftover, isOver);
+  async #releaseAll({ qualifiedKey, mode }: LockRequest, timeoutMs: number): Promise<void> {
+    const all = [...(this.#keys.get(qualifiedKey)?.all ?? [])];
+    const holder =
+      all.length > MAX_RELEASES
+        ? await lookAtKey(this.store, qualifiedKey, mode.permits, timeoutMs)
+        : undefined;
+    const owners = holder ? [holder, ...(holder.others ?? [])].map(({ ownerId }) => ownerId) : [];
+    const suspects =
+      holder === undefined ? all : all.filter(({ release }) => owners.includes(release.ownerId));
+    const releases = suspects.map(async (leftover) => {
+      if ((await this.#send(leftover.release, timeoutMs)) === 'released') this.#noteChange(leftover, true);
     });
     await Promise.all(releases);
+    const nowMs = this.clock.monotonicMs();
+    for (const leftover of all) {
+      const isFirstCheck = leftover.forgetAtMs === undefined;
+      leftover.forgetAtMs ??= leftover.mayArriveLate ? nowMs + LATEST_ARRIVAL_MS : nowMs;
+      if (isFirstCheck || nowMs >= leftover.forgetAtMs)
+        this.#noteChange(leftover, nowMs >= leftover.forgetAtMs);
+    }
   }
 
-  #add(qualifiedKey: string, leftover: Leftover): KeyLeftovers {
-    const known = this.#keys.get(qualifiedKey) ?? { all: new Set(), version: 0 };
-    this.#keys.set(qualifiedKey, known);
+  /** If the release fails and is still retried in the background, one of those retries may succeed in time. */
+  async #send(release: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {
+    try {
+      return await this.store.release(release, timeoutMs);
+    } catch (cause) {
+      const served = this.releases.served(this.store, release.key);
+      if (!served) throw cause;
+      await served;
+      return this.store.release(release, timeoutMs);
+    }
+  }
+
+  #add(leftover: Leftover): void {
+    const known = this.#keys.get(leftover.qualifiedKey) ?? { all: new Set(), version: 0 };
+    this.#keys.set(leftover.qualifiedKey, known);
     known.all.add(leftover);
     known.version = this.#events += 1;
-    if (known.all.size > MAX_PER_KEY) deleteOldest(known.all);
-    if (this.#keys.size > MAX_KEYS) deleteOldest(this.#keys);
-    return known;
+    if (this.#all.add(leftover).size > MAX_LEFTOVERS)
+      this.#noteChange(this.#all.values().next().value as Leftover, true);
   }
 
-  /** @param isOver true if the owner id can no longer hold the key */
-  #noteRelease(qualifiedKey: string, known: KeyLeftovers, leftover: Leftover, isOver: boolean): void {
+  /** @param isOver true if the leftover can be forgotten */
+  #noteChange(leftover: Leftover, isOver: boolean): void {
+    const known = this.#keys.get(leftover.qualifiedKey);
+    if (!known) return;
     known.version = this.#events += 1;
-    if (isOver) known.all.delete(leftover);
-    if (known.all.size === 0 && this.#keys.get(qualifiedKey) === known) this.#keys.delete(qualifiedKey);
+    if (!isOver) return;
+    this.#all.delete(leftover);
+    known.all.delete(leftover);
+    if (known.all.size === 0) this.#keys.delete(leftover.qualifiedKey);
   }
-}
-
-function deleteOldest<Key>(collection: Set<Key> | Map<Key, unknown>): void {
-  const [oldest] = collection.keys();
-  collection.delete(oldest as Key);
 }
