@@ -144,7 +144,7 @@ export class IdempotencyService {
   readonly inspector: CallInspector;
   /** @internal */
   readonly sweeps: Sweeps;
-  /** @internal For `LockTesting`. */
+  /** @internal The hook through which `LockTesting` sees the steps of an attempt. */
   onSteps: StepsHook | undefined;
   readonly #store: IdempotencyStore;
   readonly #defaults: Required<IdempotencyDefaults>;
@@ -251,7 +251,7 @@ export class IdempotencyService {
     return this.#store.kind;
   }
 
-  /** @internal For `LockTesting`. False if the store cannot delete all its records. */
+  /** @internal Deletes all records, for `LockTesting`. Returns false if the store cannot do that. */
   async resetForTest(): Promise<boolean> {
     await this.#store.resetForTest?.();
     return this.#store.resetForTest !== undefined;

@@ -5,7 +5,7 @@ import timers from 'node:timers';
 
 import { MAX_NODE_DELAY_MS, systemClock, type Clock } from '../core/index.js';
 
-/** Read at import, before a test can fake them. */
+/** The timers are read at import, before a test can fake them. */
 const { setTimeout, clearTimeout } = timers;
 const FROZEN_AFTER_MS = 1_000;
 

@@ -8,7 +8,7 @@ import { type ClassifiedSql, classify, type Dialect } from '../sql/index.js';
 import { type Effect, Transaction } from '../transaction/index.js';
 import type { UnitOfWork } from './adapter.js';
 
-/** Undefined if there is nothing to wait for. Otherwise the result of the statement waits for it. */
+/** A check that the result of a statement waits for. It returns undefined if there is nothing to wait for. */
 type StatementCheck = (
   sql: ClassifiedSql | undefined,
   effect: Effect | undefined,

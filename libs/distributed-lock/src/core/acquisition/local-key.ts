@@ -26,7 +26,7 @@ export interface PendingAttempt {
   claim: LockClaim;
   /** Undefined while the claim is queued behind the store's concurrency limit. */
   sentAt: Instant | undefined;
-  /** Never rejects. */
+  /** This promise never rejects. */
   response: Promise<Grant | Busy | FailedAttempt>;
   /** True while no caller waits for the response: the sender has given up, and no other has arrived. */
   isUnwanted: boolean;
@@ -57,7 +57,7 @@ export class LocalKey implements LocalTurn {
   constructor(
     private readonly clock: Clock,
     readonly name: string,
-    /** All callers in this process must use the same. */
+    /** All callers in this process must use the same mode. */
     readonly mode: LockMode,
     private readonly dropIfIdle: (key: LocalKey) => void,
     /** A shutdown waits for the key until this is called. */

@@ -59,7 +59,7 @@ export class OutageWait {
     this.#hasSlot = false;
   }
 
-  /** Safe to call twice. */
+  /** Ends the wait. It is safe to call it twice. */
   end(): void {
     this.freeSlot();
     if (!this.isAdmitted) return;

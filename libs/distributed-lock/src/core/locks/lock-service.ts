@@ -113,7 +113,7 @@ export class LockService {
   readonly inspector: Inspector;
   /** @internal */
   readonly untracked: UntrackedTransactions;
-  /** @internal For `NamespaceWatch`. Empty without a namespace, and undefined with `otherNamespaces: 'ignore'`. */
+  /** @internal The namespace for `NamespaceWatch`. It is empty without one, and undefined with `otherNamespaces: 'ignore'`. */
   readonly watchedNamespace: string | undefined;
   readonly #defaults: LockDefaults;
   readonly #keys: KeySpace;

@@ -24,7 +24,7 @@ export const ID_LENGTH = ID_BYTES * 2;
 const pool = Buffer.alloc(ID_BYTES * 256);
 let used = pool.length;
 
-/** 128 random bits in hex. */
+/** Returns 128 random bits in hex. */
 export function newOwnerId(): string {
   if (used === pool.length) {
     randomFillSync(pool);
@@ -35,7 +35,7 @@ export function newOwnerId(): string {
   return id;
 }
 
-/** 43 characters of base64url. */
+/** Returns the hash as 43 characters of base64url. */
 export function sha256(text: string): string {
   // hash() exists from Node.js 20.12 on. It creates no native object, which is most of the cost for a short text.
   return (

@@ -16,7 +16,7 @@ export interface BodyProgress {
   hasCaughtShutdown?: boolean;
   /** True if the body has thrown any error after `shutdownSignal.throwIfAborted()` has thrown in it. */
   hasThrownAfterStop?: boolean;
-  /** Set until the body starts. Checks whether the job is paused, or a newer tick has superseded a catch-up. */
+  /** This function exists until the body starts. Checks whether the job is paused, or a newer tick has superseded a catch-up. */
   isDropped?: ((jobLease: Lease) => Promise<boolean>) | undefined;
   /** The error to report if that check has thrown. */
   notStarted?: Error | undefined;

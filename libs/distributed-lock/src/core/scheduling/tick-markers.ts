@@ -115,7 +115,7 @@ export class TickMarkers {
     return this.#set('due');
   }
 
-  /** Written under the tick's lock, before each run. Returns false if an earlier run has begun. */
+  /** The marker is written under the tick's lock, before each run. Returns false if an earlier run has begun. */
   markBegun(): Promise<boolean> {
     return this.#set('begun', this.historyMs);
   }

@@ -64,7 +64,7 @@ export interface Tick extends LockLocation {
 export interface Pause {
   readonly name: string;
   readonly sinceMs: number;
-  /** Set by a resume. The entry stays for a day, because ticks that were planned in the pause may still be waiting. */
+  /** A resume sets this time. The entry stays for a day, because ticks that were planned in the pause may still be waiting. */
   readonly untilMs?: number;
   readonly reason: string;
 }

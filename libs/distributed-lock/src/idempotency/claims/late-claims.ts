@@ -64,7 +64,7 @@ export class LateClaims {
   }
 
   /**
-   * Call it before a new claim. Undefined if there is nothing to undo.
+   * Call it before a new claim. Returns undefined if there is nothing to undo.
    *
    * @param which `all` includes the claims whose undo is still repeated in the background
    */

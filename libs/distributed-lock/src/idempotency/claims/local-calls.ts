@@ -49,7 +49,7 @@ export class LocalCall {
   isUnprotected = false;
   /** When the call began, or last read its record. Its `outageWaitMs` counts from then. */
   availableAtMs = 0;
-  /** Set while the call retries its claim. Whatever gets the store's response must end it, because the work follows. */
+  /** The wait in which the call retries its claim. Whatever gets the store's response must end it, because the work follows. */
   outage: OutageWait | undefined = undefined;
   #wait: Wait | undefined;
   /**

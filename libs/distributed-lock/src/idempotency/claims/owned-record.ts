@@ -371,7 +371,7 @@ interface RecordLease extends LockClaim {
 
 interface RecordRelease {
   readonly key: string;
-  /** Absent for an HTTP response. */
+  /** The record of an HTTP response has no identity here. */
   readonly identity?: RecordIdentity;
   readonly ownerId: string;
   readonly ending: RecordEnding | FinalAnswer;

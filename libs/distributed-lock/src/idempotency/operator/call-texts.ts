@@ -8,7 +8,7 @@ import type { CallView } from './call-view.js';
 export const UNCHECKED_RESULT =
   "The fields of this step's result are not known, so it cannot be checked. It must be exactly what the step's function returns.";
 
-/** By their labels. An empty fact is not shown. */
+/** Returns the facts of a call by their labels. An empty fact is not shown. */
 export function factsOf(
   { id, method, operation, caller, unfinished, record, actions }: CallView,
   describeDuration: (ms: number) => string,

@@ -95,7 +95,7 @@ type NoInferring<T> = [T][T extends unknown ? 0 : never];
 
 /** Options of one call of `runOnce()`. */
 export interface RunOnceOptions<T> extends IdempotencyDefaults {
-  /** @internal Set by `@Idempotent`. A method without `@CurrentAttempt()` cannot have steps. */
+  /** @internal `@Idempotent` sets this option. A method without `@CurrentAttempt()` cannot have steps. */
   readonly steps?: MethodWithSteps | 'forbidden' | undefined;
   /** @internal The lock that the call acquires after its claim, if the two can share their round trips. */
   readonly pairedLock?: PairedLock | undefined;
@@ -307,7 +307,7 @@ export interface ResolvedOptions<T> extends Required<IdempotencyDefaults> {
   readonly pairedLock: PairedLock | undefined;
   readonly allowsSteps: boolean;
   readonly perTick?: true;
-  /** Set for a decorated method with `@CurrentAttempt()`. */
+  /** The decorated method, if it has `@CurrentAttempt()`. */
   readonly steps: MethodWithSteps | undefined;
   /** How long the store retains a record without a result after its lease has expired. */
   readonly keepMs: number;

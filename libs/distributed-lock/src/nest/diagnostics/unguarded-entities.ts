@@ -9,7 +9,7 @@ import { type KeyTemplate, LockService, matchKey, raise, warningOf, type Warning
 import { providersOf } from '../framework/nest-internals.js';
 import { isDataSource } from './data-sources.js';
 
-/** Set in typeorm/fence/fenced-by.ts. */
+/** The mark that typeorm/fence/fenced-by.ts sets. */
 const FENCED_BY = Symbol.for('nestjs-distributed-lock/fenced-by');
 const HAS_GUARD = Symbol.for('nestjs-distributed-lock/has-guard');
 

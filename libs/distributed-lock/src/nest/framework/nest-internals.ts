@@ -12,11 +12,11 @@ import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 const HTTP_PATH = 'path';
 /** The HTTP method of a route, as a `RequestMethod`. */
 const HTTP_METHOD = 'method';
-/** `@Version()`, or the option `version` of `@Controller()`. */
+/** The metadata key of `@Version()`, and of the option `version` of `@Controller()`. */
 const VERSION = '__version__';
-/** `@HttpCode()` */
+/** The metadata key of `@HttpCode()`. */
 const HTTP_CODE = '__httpCode__';
-/** `@Sse()` */
+/** The metadata key of `@Sse()`. */
 const SERVER_SENT_EVENTS = '__sse__';
 /** The metadata key that `@Res({ passthrough: true })` sets. */
 const PASSTHROUGH = '__responsePassthrough__';

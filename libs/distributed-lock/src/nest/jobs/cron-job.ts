@@ -10,7 +10,7 @@ export interface CronJob {
   readonly running?: boolean;
   readonly waitForCompletion?: boolean;
   readonly errorHandler?: ((error: unknown) => void) | null;
-  /** Private. It is set when the job is first started. */
+  /** This private field of `cron` is set when the job is first started. */
   readonly _timeout?: unknown;
   start: (this: CronJob) => unknown;
   stop: (this: CronJob) => unknown;

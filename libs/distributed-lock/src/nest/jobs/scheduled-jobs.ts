@@ -114,7 +114,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     return this.jobs.list();
   }
 
-  /** @internal As {@link list}, for the metrics. */
+  /** @internal Works like {@link list}, for the metrics. */
   listLocal(): Promise<LocalJobStatus[]> {
     return this.jobs.listLocal();
   }
@@ -162,7 +162,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     await this.repeatObserved(name, plannedAt, { confirmed: confirmed === true });
   }
 
-  /** @internal As {@link repeat}, for the dashboard. */
+  /** @internal Works like {@link repeat}, for the dashboard. */
   repeatObserved(name: string, plannedAt: Date, request: RepeatRequest): Promise<void> {
     return runOutside(() => this.jobs.repeat(name, plannedAt, request));
   }
@@ -181,7 +181,7 @@ export class ScheduledJobs implements OnApplicationBootstrap {
     await this.runNowObserved(name, { confirmed: confirmed === true });
   }
 
-  /** @internal As {@link runNow}, for the dashboard. */
+  /** @internal Works like {@link runNow}, for the dashboard. */
   runNowObserved(name: string, request: RepeatRequest): Promise<void> {
     return runOutside(() => this.jobs.runNow(name, request));
   }

@@ -314,7 +314,7 @@ export interface AppIdempotency {
 }
 
 /**
- * Keyed by the `LockService` of the application. Copies of this package share the map, so the fields of its values must
+ * The map's key is the `LockService` of the application. Copies of this package share the map, so the fields of its values must
  * keep their names.
  */
 const idempotencies = (globalSlot<WeakMap<LockService, AppIdempotency>>('idempotency').value ??=

@@ -11,7 +11,7 @@ const PARAMETER = String.raw`; *[a-z*][a-z\d_.*-]*(?:=(?:"${STRING_CONTENT}"|[!#
 const QUOTED = new RegExp(`^"(${STRING_CONTENT})"(?:${PARAMETER})*$`);
 /** No comma, because two headers arrive as one with a comma between them. */
 const UNQUOTED = /^[ !#-+\--[\]-~]+$/;
-/** Only what HTTP allows around a value. trim() removes more, and would let invalid keys pass. */
+/** Matches only the space that HTTP allows around a value. trim() removes more, and would let invalid keys pass. */
 const SURROUNDING_SPACE = /^[ \t]+|[ \t]+$/g;
 const MAX_KEY_LENGTH = 255;
 /** Bounds the work of the patterns on transports that do not limit a header's size. */

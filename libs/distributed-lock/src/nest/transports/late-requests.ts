@@ -27,7 +27,7 @@ interface ClosedHandler {
   readonly warns: boolean;
 }
 
-/** By dispatcher. */
+/** The closed handlers of each dispatcher. */
 const closedHandlers = new WeakMap<object, readonly ClosedHandler[]>();
 
 /** True for a message of a WebSocket or a microservice. */

@@ -55,7 +55,7 @@ const applications = new WeakMap<object, Set<MessageConsumers>>();
 
 /** The consumers of one application. */
 export class MessageConsumers {
-  /** By channel or Kafka consumer, and then by consumer tag or topic. */
+  /** The subscriptions, by channel or Kafka consumer, and then by consumer tag or topic. */
   readonly #subscriptions = new Map<object, Map<string, Subscription>>();
   readonly #controllerTypes: readonly object[];
   readonly #instances = new WeakSet<object>();

@@ -25,7 +25,7 @@ import { isOrderedAcrossKeys, type OrderedToken } from './token-order.js';
  */
 export interface Floor {
   readonly token: number;
-  /** By the clock of the database. Until then, no row with a higher token is removed. */
+  /** A time on the clock of the database. Until then, no row with a higher token is removed. */
   readonly knownUntilMicros: number;
 }
 
@@ -277,7 +277,7 @@ export class FencePurge {
     return floor;
   }
 
-  /** Only the rows of this lock store. The purge of another store removes its own. */
+  /** Selects only the rows of this lock store. The purge of another store removes its own. */
   #oldRows(storeId: string, upTo: number, nowMicros: number): OldRows {
     const { dialect, table } = this;
     const [key, store, token] = [this.#name('key'), this.#name('store_id'), this.#name('token')];

@@ -27,7 +27,7 @@ type Flag = boolean | number | string | null;
 
 interface CatalogRow {
   readonly position: number | string;
-  /** Null if the column is missing. */
+  /** This flag is null if the column is missing. */
   readonly not_null: Flag;
   readonly is_view: Flag;
   readonly not_null_domain?: string | null;
@@ -39,7 +39,7 @@ const TABLES_PER_QUERY = 20;
 
 const storages = new WeakMap<FencedEntity, TokenStorage>();
 
-/** Undefined until {@link readTokenStorages} has found the entity's table. */
+/** Returns undefined until {@link readTokenStorages} has found the entity's table. */
 export function tokenStorageOf(entity: FencedEntity): TokenStorage | undefined {
   return storages.get(entity);
 }

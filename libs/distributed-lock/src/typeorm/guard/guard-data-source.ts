@@ -251,7 +251,7 @@ type GuardSettings = Settings<GuardOptions, typeof RULES> & {
 /** The guards of one DataSource, for the rest of this package. */
 export interface DataSourceGuard extends TransactionGuard {
   readonly reads: FencedReads;
-  /** Undefined for an entity that is not fenced. */
+  /** Returns undefined for an entity that is not fenced. */
   entityOf(metadata: EntityMetadata): FencedEntity | undefined;
   /**
    * Checks that the parts of a lock key that stand for integer columns are in canonical form. Called with the key of

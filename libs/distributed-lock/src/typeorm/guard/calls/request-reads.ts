@@ -82,7 +82,7 @@ export interface RowSnapshot {
  * such as `20` as `'20.00'`.
  */
 interface OwnWrite {
-  /** In the order of the entity's columns. Undefined for a column that was not written. */
+  /** The values, in the order of the entity's columns. A column that was not written has undefined. */
   readonly values: readonly unknown[];
   /**
    * The fencing token that the write stored in the row. While the row has that token, no other owner has written it.

@@ -101,7 +101,7 @@ export interface WriteStatement {
   onRowPassed?: (() => void)[];
   /** Called if it has matched no row, and so has written nothing. */
   onNoRow?: () => void;
-  /** Run after it has succeeded, in its transaction. They stamp the rows that did not exist before it. */
+  /** These functions run after the write has succeeded, in its transaction. They stamp the rows that did not exist before it. */
   lateStamps?: (() => Promise<unknown>)[];
   /** True when the policy has already decided that the statement may run without a guard. */
   exempt?: boolean;

@@ -24,7 +24,7 @@ interface Connections {
 export class Statement {
   readonly connection: ConnectionState;
   readonly classified: ClassifiedSql;
-  /** Null unless it begins or ends a transaction. */
+  /** How the statement begins or ends a transaction. It is null for any other statement. */
   readonly control: Control;
   /** True for a stamp or probe of the guard, and for what a query subscriber sends meanwhile. */
   readonly isAuxiliary: boolean;

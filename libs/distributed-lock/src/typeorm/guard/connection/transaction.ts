@@ -65,7 +65,7 @@ export interface NewRow {
 
 export class GuardedTransaction extends Transaction {
   /**
-   * Set once a write was rejected as stale. The transaction is still open but must not commit, even if user code has
+   * The error of a write that was rejected as stale. The transaction is still open but must not commit, even if user code has
    * caught the error. In contrast, the field `failure` means that the transaction has already rolled back, or that
    * a savepoint is in doubt.
    */

@@ -49,9 +49,9 @@ export interface WriteToken {
   readonly key: string;
   readonly qualifiedKey: string;
   readonly token: number;
-  /** Null for a received token, whose owner this process does not know. */
+  /** The owner's id. It is null for a received token, whose owner this process does not know. */
   readonly ownerId: string | null;
-  /** Null for a received token: its sender has the lease. */
+  /** The lease is null for a received token, because its sender has it. */
   readonly lease: Lease | null;
   /** The locks that were taken together with this one. The write needs them, too. */
   readonly beside?: readonly WriteToken[];
@@ -127,14 +127,14 @@ export class GuardExpressions {
   constructor(
     private readonly dialect: Dialect,
     private readonly fenceTable: string,
-    /** PostgreSQL only. */
+    /** Only PostgreSQL has prepared statements here. */
     private readonly prepared?: PreparedStatements,
   ) {
     this.#literals = { text: (value) => textLiteral(dialect, value), token: String };
   }
 
   /**
-   * For existing rows. With the lock on `invoice:7` and its token 41, on SQLite:
+   * Returns the guard for existing rows. With the lock on `invoice:7` and its token 41, on SQLite:
    *
    * ```sql
    * CASE WHEN CAST("id" AS TEXT) COLLATE BINARY IN ('7')     -- the lock protects this row
@@ -177,7 +177,7 @@ export class GuardExpressions {
     return `${this.#free}${qualifier}${this.#name(tokenColumn.databaseName)}`;
   }
 
-  /** For a new row whose lock is held. */
+  /** Returns the guard for a new row whose lock is held. */
   forInsert(writeToken: WriteToken): string {
     return this.#guard(
       this.#held,
@@ -188,14 +188,14 @@ export class GuardExpressions {
     );
   }
 
-  /** For a new row whose lock is not held. It passes only if none of these keys has a row in the fence. */
+  /** Returns the guard for a new row whose lock is not held. It passes only if none of these keys has a row in the fence. */
   forFreeInsert(freeKeys: readonly string[]): string {
     const cases: Cases = (values) => ` WHEN NOT ${this.#hasFence(freeKeys, values)} THEN 0`;
     return this.#guard(this.#free, cases, { freeKeys });
   }
 
   /**
-   * For a new row whose key the database generates. No call can have locked that key, so there is nothing to check.
+   * Returns the guard for a new row whose key the database generates. No call can have locked that key, so there is nothing to check.
    */
   forGeneratedKey(): string {
     return `${this.#free} 0`;
@@ -400,7 +400,7 @@ const NOT_NULL_VIOLATION = /^(?:23502|SQLITE_CONSTRAINT_NOTNULL|ER_BAD_NULL_ERRO
 
 interface NotNullViolation {
   readonly message: string;
-  /** PostgreSQL only. */
+  /** Only PostgreSQL reports the table and the column. */
   readonly table?: string;
   readonly column?: string;
   /** The domain, if that rejected the value. */

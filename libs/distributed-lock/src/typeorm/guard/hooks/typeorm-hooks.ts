@@ -127,8 +127,8 @@ export function interceptBuilders(dataSource: DataSource, interceptors: BuilderI
 }
 
 /**
- * For SQLite. There TypeORM writes numbers into the text of a statement, so each text is new and has to be compiled. With this, they are
- * parameters.
+ * On SQLite, TypeORM writes numbers into the text of a statement, so each text is new and has to be compiled. This layer
+ * turns them into parameters.
  *
  * The driver would bind the number 7 as 7.0. SQLite treats `'7' + 0` like the literal 7.
  */

@@ -63,7 +63,7 @@ export class OuterTransactions {
   }
 
   /**
-   * Called before each statement but BEGIN, COMMIT and ROLLBACK. Undefined when there is nothing to wait for.
+   * Called before each statement but BEGIN, COMMIT and ROLLBACK. Returns undefined if there is nothing to wait for.
    *
    * @throws {LockInsideTransactionError} a guarded write may rest on stale reads
    * @throws {OutsideTransactionError} the statement bypasses a transaction whose lock its call has resumed

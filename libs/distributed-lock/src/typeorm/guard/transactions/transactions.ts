@@ -45,7 +45,7 @@ export class Transactions {
   readonly #stateKey = Symbol('ConnectionState');
   /** The transactions and idempotent calls that this code runs in. */
   readonly #around = new AsyncContext<Transaction | IdempotentCall>();
-  /** Set while {@link pipelined} runs. */
+  /** The pipelines in use while {@link pipelined} runs. */
   #pipelines: Pipelines | undefined;
 
   /** @param oneConnectionForAll true on SQLite: a statement may come between those of another call's transaction */

@@ -290,7 +290,7 @@ export class BuilderGuards {
   }
 }
 
-/** Undefined unless the builder is being executed. */
+/** Returns undefined unless the builder is being executed. */
 function statementOf(builder: StatementBuilder): WriteStatement | undefined {
   const statement = currentStatement();
   return statement?.builder === builder ? statement : undefined;

@@ -137,7 +137,7 @@ export class FencedReads {
     private readonly stamps: RowStamps,
   ) {}
 
-  /** Null when there is no such row. @throws {FencedOutError} a newer owner has the lock, also when there is no row */
+  /** Returns null if there is no such row. @throws {FencedOutError} a newer owner has the lock, also when there is no row */
   read(entity: FencedEntity, id: unknown, manager: EntityManager): Promise<ObjectLiteral | null> {
     return new WriteCall('readAndFence()', entity.name).run(() => this.#read(entity, id, manager));
   }

@@ -47,7 +47,7 @@ export class SingleSaves {
   /** The entities whose rows are updated with one statement. */
   readonly #entities = new Map<EntityMetadata, FencedEntity>();
   readonly #ownSubscribers = new Set<EntitySubscriberInterface>();
-  /** By lock: how many loads of fenced rows are running under it. */
+  /** The number of loads of fenced rows that are running under each lock. */
   readonly #reads = new WeakMap<Lease, number>();
 
   /** @param canCancel whether a statement that outlasts its lock can be cancelled. If not, only the check before COMMIT stops it */

@@ -20,9 +20,9 @@ type Step = Pick<Stamp, 'run'>;
 interface FencedTable {
   /** The entity whose lock it is. */
   readonly entity: FencedEntity;
-  /** As TypeORM spells it. */
+  /** The table's name, as TypeORM spells it. */
   readonly tablePath: string;
-  /** As `writesOf()` spells it. */
+  /** The table's name, as `writesOf()` spells it. */
   readonly names: readonly string[];
 }
 

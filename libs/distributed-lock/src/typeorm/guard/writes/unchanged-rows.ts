@@ -112,7 +112,7 @@ export class UnchangedRows {
     else keys.others.set(key, role === 'given' ? persist.expectedLockToken : keys.others.get(key));
   }
 
-  /** Null if the key is unknown. Undefined for a new row, which no lock protects yet. */
+  /** Returns null if the key is unknown, and undefined for a new row, which no lock protects yet. */
   #keyOf(entity: FencedEntity, row: object, parentKey: string | null | undefined): string | null | undefined {
     const key = validKeyOf(entity, row);
     if (key !== null) return key;
