@@ -69,6 +69,7 @@ export class AsyncResource {
 export class EventEmitter {}
 
 export const types = {
+  isNativeError: (value: unknown) => value instanceof Error,
   isDate: (value: unknown) => value instanceof Date,
   isMap: (value: unknown) => value instanceof Map,
   isSet: (value: unknown) => value instanceof Set,
