@@ -1,4 +1,6 @@
 // Pays an invoice with a saved card, for the payments controller and for queue consumers.
+import assert from 'node:assert/strict';
+
 import { ConflictException, Inject, Injectable } from '@nestjs/common';
 import { InjectRepository } from '@nestjs/typeorm';
 import { CurrentAttempt, Idempotent, LockContext, Locked, type Attempt } from 'nestjs-distributed-lock';
@@ -45,51 +47,54 @@ export class BillingService {
     card?: string,
     @CurrentAttempt() attempt?: Attempt<EntityManager>,
   ): Promise<Receipt> {
-    const input =
-      (await unreservedCharge(this.invoices, id, card, attempt!)) ??
-      (await attempt!.transaction('reserve', (manager) => reserve(manager, id, card)));
+    assert(attempt); // the library fills it in
+    const input = await this.#reserve(id, card, attempt);
     if (!input) return receiptFor(await this.invoices.findOneByOrFail({ id }));
 
-    const { chargeId } = await this.#charge(input, attempt!);
-    const receipt = await attempt!.transaction('book', async (manager) => {
+    const fencingToken = this.lock.token; // each attempt has a higher one, so it is no part of the step's input
+    const { chargeId } = await attempt
+      .step(
+        'charge',
+        input,
+        (input, idempotencyKey) => this.gateway.charge({ ...input, idempotencyKey, fencingToken }),
+        { ...gatewayStep<ChargeResult>(this.config), key: attempt.idempotencyKey },
+      )
+      .catch(async (error: unknown) => {
+        if (!isRefusal(error)) throw error; // the card may be charged, so the invoice stays reserved
+        await attempt.transaction('decline', async (manager) => {
+          const status = error instanceof CardDeclinedError ? 'DECLINED' : 'READY';
+          await manager.update(Invoice, { id }, { status });
+        });
+        throw error;
+      });
+    const receipt = await attempt.transaction('book', async (manager) => {
       const settled = { status: 'SETTLED', settledAt: new Date().toISOString(), chargeId } as const;
       await manager.update(Invoice, { id }, settled); // the database rejects it if the lock has a newer owner
       return receiptFor({ id, ...input, ...settled });
     });
-    await attempt!.step('receipt', receipt, (input) => this.mailer.send(input), {
+    await attempt.step('receipt', receipt, (input) => this.mailer.send(input), {
       onUnknown: 'rerun', // a second mail is better than none
       keyTtlMs: Infinity,
     });
     return receipt;
   }
 
-  async #charge(input: ChargeRequest, attempt: Attempt<EntityManager>): Promise<ChargeResult> {
-    const fencingToken = this.lock.token; // each attempt has a higher one, so it is no part of the step's input
-    try {
-      return await attempt.step(
-        'charge',
-        input,
-        (input, idempotencyKey) => this.gateway.charge({ ...input, idempotencyKey, fencingToken }),
-        { ...gatewayStep(this.config), key: attempt.idempotencyKey },
-      );
-    } catch (error) {
-      if (!isRefusal(error)) throw error; // the card may be charged, so the invoice stays reserved
-      await attempt.transaction('decline', async (manager) => {
-        const status = error instanceof CardDeclinedError ? 'DECLINED' : 'READY';
-        await manager.update(Invoice, { id: input.invoiceId }, { status });
-      });
-      throw error;
-    }
+  /** Marks the invoice, and returns the input of its charge. Returns null if it is paid. */
+  async #reserve(
+    id: string,
+    card: string | undefined,
+    attempt: Attempt<EntityManager>,
+  ): Promise<ChargeRequest | null> {
+    const begun = await unreservedCharge(this.invoices, id, card, attempt); // a new application omits this
+    if (begun) return begun;
+    return attempt.transaction('reserve', async (manager) => {
+      const { status, amountMinor, currency } = await manager.findOneByOrFail(Invoice, { id });
+      if (status === 'SETTLED') return null;
+      // CHARGING passes: an invoice has one call at a time, so the call that has set it is over.
+      if (status === 'IN_CHECKOUT' || status === 'VOID')
+        throw new ConflictException(`Invoice ${id} is ${status}.`);
+      await manager.update(Invoice, { id }, { status: 'CHARGING', wasReserved: true });
+      return { invoiceId: id, amountMinor, currency, card };
+    });
   }
-}
-
-/** Marks the invoice, and returns the input of its charge. Returns null if it is paid. */
-async function reserve(manager: EntityManager, id: string, card?: string): Promise<ChargeRequest | null> {
-  const { status, amountMinor, currency } = await manager.findOneByOrFail(Invoice, { id });
-  if (status === 'SETTLED') return null;
-  // CHARGING passes: an invoice has one call at a time, so the call that has set it is over.
-  if (status === 'IN_CHECKOUT' || status === 'VOID')
-    throw new ConflictException(`Invoice ${id} is ${status}.`);
-  await manager.update(Invoice, { id }, { status: 'CHARGING', wasReserved: true });
-  return { invoiceId: id, amountMinor, currency, card };
 }

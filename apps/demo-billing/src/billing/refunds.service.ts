@@ -1,4 +1,6 @@
 // Refunds a part of a paid invoice, for the payments controller.
+import assert from 'node:assert/strict';
+
 import { ConflictException, Inject, Injectable } from '@nestjs/common';
 import { CurrentAttempt, Idempotent, LockContext, Locked, type Attempt } from 'nestjs-distributed-lock';
 import type { EntityManager } from 'typeorm';
@@ -33,9 +35,10 @@ export class RefundsService {
     money: Money,
     @CurrentAttempt() attempt?: Attempt<EntityManager>,
   ): Promise<RefundDto> {
+    assert(attempt); // the library fills it in
     const { amountMinor } = money;
     const change = (name: string, apply: (invoice: Invoice) => void): Promise<void> =>
-      attempt!.transaction(name, async (manager) => {
+      attempt.transaction(name, async (manager) => {
         const invoice = await manager.findOneByOrFail(Invoice, { id });
         apply(invoice);
         await manager.save(invoice);
@@ -46,17 +49,18 @@ export class RefundsService {
       invoice.refundPendingMinor += amountMinor;
     });
     const fencingToken = this.lock.token;
-    try {
-      await attempt!.step(
+    await attempt
+      .step(
         'refund',
         { invoiceId: id, ...money },
         (input, idempotencyKey) => this.gateway.refund({ ...input, idempotencyKey, fencingToken }),
         gatewayStep<void>(this.config),
-      );
-    } catch (error) {
-      if (isRefusal(error)) await change('release', (invoice) => (invoice.refundPendingMinor -= amountMinor));
-      throw error;
-    }
+      )
+      .catch(async (error: unknown) => {
+        if (isRefusal(error))
+          await change('release', (invoice) => (invoice.refundPendingMinor -= amountMinor));
+        throw error;
+      });
     await change('book', (invoice) => {
       invoice.refundPendingMinor -= amountMinor;
       invoice.refundedMinor += amountMinor;
