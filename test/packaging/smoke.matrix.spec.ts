@@ -4,6 +4,7 @@ import { pathsBelow } from '../architecture/repository-files.js';
 import { openInEditor, type OpenFile } from './editor.js';
 import { describeExistingProjects } from './existing-projects.js';
 import { ENTRY_POINTS, NAME, packLibrary, readJson, run, type PackedLibrary } from './packed-library.js';
+import { describePublishedTypes } from './published-types.js';
 
 describe('the tarball of npm pack', () => {
   let library: PackedLibrary;
@@ -188,6 +189,7 @@ describe('the tarball of npm pack', () => {
     });
   });
 
+  describePublishedTypes(() => library);
   describeExistingProjects(() => library);
 
   it('runs its CLI', () => {

@@ -4,6 +4,9 @@
 // - A member in released-internals.json stays, because programs may use it, and is marked as deprecated. TypeScript cannot hide a member
 //   that still compiles. The sources do not carry that tag, or our own uses would be struck through. The list never grows.
 // - A deprecated re-export gets its tag back, which the bundler drops.
+// - A class that an entry point exports as a type stays a type. The bundler would declare a value that the code lacks.
+// - An interface that its file does not export becomes a type alias. A user's declaration cannot name either, but TypeScript
+//   writes out an alias, and fails on an interface. One that extends another stays as it is.
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import ts from 'typescript';
@@ -21,16 +24,36 @@ const DEPRECATED =
  * @returns {string}
  */
 export function publishedDeclarations(code, entryCode) {
-  const deprecations = deprecatedExports(entryCode);
-  const edits = parse(code).statements.flatMap((statement) =>
-    ts.isClassDeclaration(statement) || ts.isInterfaceDeclaration(statement)
-      ? memberEdits(statement)
-      : exportEdits(statement, deprecations),
+  const entry = parse(entryCode).statements;
+  const deprecations = deprecatedExports(entry);
+  const types = new Set(
+    entry
+      .flatMap(exportsOf)
+      .filter(isTypeOnly)
+      .map(({ name }) => name.text),
   );
+  const { statements } = parse(code);
+  const exported = new Set(statements.flatMap(exportsOf).map((one) => (one.propertyName ?? one.name).text));
+  const edits = statements.flatMap((statement) => {
+    if (ts.isClassDeclaration(statement)) return memberEdits(statement);
+    if (!ts.isInterfaceDeclaration(statement)) return exportEdits(statement, deprecations, types);
+    return [...(exported.has(statement.name.text) ? [] : aliasEdits(statement)), ...memberEdits(statement)];
+  });
   return edits.reduceRight(
     (edited, { start, end, text }) => edited.slice(0, start) + text + edited.slice(end),
     code,
   );
+}
+
+/** @param {ts.InterfaceDeclaration} declaration @returns {Edit[]} */
+function aliasEdits(declaration) {
+  const { name, heritageClauses, members } = declaration;
+  if (heritageClauses) return [];
+  const brace = members.pos - 1;
+  return [
+    { start: declaration.getStart(), end: name.getStart(), text: 'type ' },
+    { start: brace, end: brace, text: '= ' },
+  ];
 }
 
 /** @param {ts.ClassDeclaration | ts.InterfaceDeclaration} owner @returns {Edit[]} */
@@ -47,20 +70,27 @@ function memberEdits({ name, members }) {
   });
 }
 
-/** @param {ts.Statement} statement @param {Map<string, string>} deprecations @returns {Edit[]} */
-function exportEdits(statement, deprecations) {
-  return exportsOf(statement).flatMap((specifier) => {
+/** @param {ts.Statement} statement @param {Map<string, string>} deprecations @param {Set<string>} types @returns {Edit[]} */
+function exportEdits(statement, deprecations, types) {
+  return exportsOf(statement).map((specifier) => {
     const tag = deprecations.get(specifier.name.text);
     const start = specifier.getStart();
     // On a line of its own, or TypeScript takes it for a trailing comment of the previous name.
-    return tag ? [{ start, end: start, text: `\n/** ${tag} */\n` }] : [];
+    const comment = tag ? `\n/** ${tag} */\n` : '';
+    const keyword = types.has(specifier.name.text) && !isTypeOnly(specifier) ? 'type ' : '';
+    return { start, end: start, text: comment + keyword };
   });
 }
 
-/** @param {string} entryCode @returns {Map<string, string>} the tag of each name in a deprecated `export { … } from` */
-function deprecatedExports(entryCode) {
+/** @param {ts.ExportSpecifier} specifier @returns {boolean} */
+function isTypeOnly(specifier) {
+  return specifier.isTypeOnly || specifier.parent.parent.isTypeOnly;
+}
+
+/** @param {readonly ts.Statement[]} entry @returns {Map<string, string>} the tag of each name in a deprecated `export { … } from` */
+function deprecatedExports(entry) {
   return new Map(
-    parse(entryCode).statements.flatMap((statement) => {
+    entry.flatMap((statement) => {
       const tag = tagOf(statement, 'deprecated')?.getText().trim();
       return tag ? exportsOf(statement).map(({ name }) => /** @type {const} */ ([name.text, tag])) : [];
     }),

@@ -21,9 +21,7 @@ export interface StoresAt {
 }
 
 /** A fence with its own connections. The caller closes it. */
-export interface OwnFence extends Fence {
-  close(): Promise<void>;
-}
+export type OwnFence = Fence & { close(): Promise<void> };
 
 export interface InspectionTerms {
   /** The server's role: to store locks, or to reject stale writes. */

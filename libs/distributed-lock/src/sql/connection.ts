@@ -20,14 +20,14 @@ export interface SqlSession {
 }
 
 /** A connection borrowed from a pool. Its statements autocommit. */
-export interface OwnSession extends SqlSession {
+export type OwnSession = SqlSession & {
   /** The driver's connection. */
   readonly connection: ServerConnection;
   /** False once `prepared` has found that this connection cannot keep prepared statements, as behind a pooler. */
   readonly keepsPlans?: boolean;
   /** Returns the connection to its pool. A second call does nothing. */
   release(): void;
-}
+};
 
 /** Connections that this package has opened. The application never uses them. */
 export interface SqlPool {

@@ -39,7 +39,7 @@ export {
   type InsertOnceOptions,
   leaseBatch,
   type LeaseBatchOptions,
-  type LeasedRow,
+  LeasedRow,
   type LockedTransaction,
   managerOf,
   readAndFence,

@@ -16,15 +16,14 @@ import { currentLogTarget, LOG_CONTEXT, logger } from '../framework/loggers.js';
 import { mayObserveProcessWarnings, releaseEarlyWarnings } from './early-warnings.js';
 
 /** A warning. It belongs to no lock, so `key`, `template` and `store` are empty. */
-export interface WarningEvent extends Warning, LockSubject {
-  readonly type: 'warning';
-}
+export type WarningEvent = Warning & LockSubject & { readonly type: 'warning' };
 
 /** Bounds the memory of an application that is created and never initialized. */
 const MAX_BOOT_WARNINGS = 1_000;
 
 /** These explain why a test gets an old result, no result or a timeout, so they are printed under the testing logger too. */
 const PRINTED_IN_TESTS: ReadonlySet<string> = new Set<WarningCode>([
+  'ARGUMENT_KEY_REPLAYED',
   'ERROR_CLASS_UNKNOWN',
   'NESTED_CALL_WAITS',
   'RECORDS_NOT_RESET',

@@ -1,7 +1,7 @@
 // Reports Redis settings that make locks unsafe. The CLI's `doctor` command calls it, through `inspect` of
 // `storesAt()`.
 
-import type { InspectionTerms, ServerReport } from '../../addresses/index.js';
+import type { ServerReport } from '../../addresses/index.js';
 import { systemClock } from '../../core/index.js';
 import {
   linksToMasters,
@@ -24,7 +24,7 @@ const QUERY_TIMEOUT_MS = 5_000;
  */
 export async function inspectRedis(
   place: RedisTarget,
-  { minReplicas = 0 }: Pick<InspectionTerms, 'minReplicas'>,
+  { minReplicas = 0 }: { readonly minReplicas?: number },
 ): Promise<readonly ServerReport[]> {
   const link = connectTo(place, 'redisStore');
   try {
