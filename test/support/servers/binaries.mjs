@@ -142,9 +142,10 @@ const SERVERS = {
   },
   consul: {
     programs: ['consul'],
-    packages: ['consul'],
-    otherSuite: 'bullseye',
-    advice: 'no consul was found: install Consul 1.8 or later (Debian 11: apt-get install consul)',
+    packages: ['consul=1.7.3'], // the newest there. No supported release of Debian has Consul
+    fromCondaForge: true,
+    advice:
+      'no consul was found: install Consul, or install micromamba, with which npm run test:matrix fetches it from conda-forge',
   },
   rabbitmq: {
     programs: ['erlexec'],
