@@ -41,13 +41,13 @@ const insertAndUpsert = (manager, Row, rows) =>
 
 /**
  * With `hasOwnKey`, each row has a lock of its own, and none is held. Otherwise all are under the lock of their order.
- * `share` reduces the rows of a write for which TypeORM's own time grows with their square.
+ * `divisor` reduces the rows of a write that sends a statement for each row, and would take most of the run's time.
  */
 const WRITES = {
   '`insert()`': { write: insert },
   '`upsert()`': { write: upsert, exist: true },
   '`save()`, new rows': { write: save },
-  '`save()`, changed rows': { write: save, exist: true, share: 1 / 4 },
+  '`save()`, changed rows': { write: save, exist: true, divisor: 10 },
   '`insert()`, own ids': { write: insert, hasOwnKey: true },
   '`insert()` and `upsert()`, own ids': { write: insertAndUpsert, hasOwnKey: true },
   '`save()`, own ids': { write: save, hasOwnKey: true },
@@ -60,8 +60,8 @@ export async function measure({ bulkRows }) {
     const server = await start();
     try {
       limitMemory(server.pid, MOST_BYTES);
-      for (const [name, { share = 1 }] of Object.entries(WRITES)) {
-        const sizes = [Math.ceil((share * bulkRows) / 4), share * bulkRows];
+      for (const [name, { divisor = 1 }] of Object.entries(WRITES)) {
+        const sizes = [bulkRows / divisor / 4, bulkRows / divisor];
         const [plainSmall, plain] = await run('plain', type, server, name, sizes);
         const [small, fenced] = await run('fenced', type, server, name, sizes);
         const both = (figure) => [fenced[figure], plain[figure]].map(Math.round);
