@@ -5,7 +5,7 @@ import { minify } from '@swc/core';
 import { build, type Plugin } from 'esbuild';
 import { GIVEN } from '../given.js';
 import { bundleWorld, type SourceChange } from '../load-world.js';
-import { withoutProse, withoutUnused } from './smaller.js';
+import { INTERNAL_NAMES, withoutProse, withoutUnused } from './smaller.js';
 
 const BROWSER = resolve(import.meta.dirname, 'browser');
 /** What idempotency uses of Node's `Buffer` in a story: sizes of results, and the revision of an unfinished call. */
@@ -45,11 +45,12 @@ async function bundle(entry: string, outfile: string, world: Plugin): Promise<vo
     target: 'es2022',
     minify: true,
     keepNames: entry === 'story.ts', // errors are shown with their names
+    ...(entry === 'main.ts' && { mangleProps: INTERNAL_NAMES }),
     plugins: [world],
   });
   // What is small already gets smaller by a sixteenth.
   const { code } = await minify(outputFiles[0]?.text ?? '', {
-    compress: { toplevel: true },
+    compress: { toplevel: true, passes: 3, pure_getters: true },
     mangle: { toplevel: true },
   });
   await writeFile(outfile, code);

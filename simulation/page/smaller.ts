@@ -13,7 +13,7 @@ import type { Plugin } from 'esbuild';
  * jobs, the dashboard and metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|outage-wait|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue|slot-search|permit-slots|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|outage-wait|is-error|open-store|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue|slot-search|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
@@ -37,6 +37,12 @@ export const withoutUnused: Plugin = {
     bundler.onLoad({ filter: /errors\/remote-errors\.ts$/ }, async ({ path }) => ({
       contents: `${(await readFile(path, 'utf8')).replace('export function errorFieldsOf', 'function unused')}
         export const errorFieldsOf = (error) => error ?? {};`,
+      loader: 'ts',
+    }));
+    // The page has no permits.
+    bundler.onLoad({ filter: /store\/permit-slots\.ts$/ }, async ({ path }) => ({
+      contents: `${(await readFile(path, 'utf8')).replace(/export (?:async )?function (lookAtKey|watchKey|hasSlots)\b/g, 'async function unused$1')}
+        export const lookAtKey = async (store, key) => store.look(key), watchKey = () => undefined, hasSlots = watchKey;`,
       loader: 'ts',
     }));
     bundler.onLoad({ filter: UNUSED }, async ({ path }) => {
@@ -67,7 +73,7 @@ const PROSE =
  * failover, shutdown and the system clock.
  */
 const UNUSED_METHODS: Readonly<Record<string, string>> = {
-  AcquirePolicy: 'help timedOut waited raiseDelayMs',
+  AcquirePolicy: 'help timedOut unavailable waited raiseDelayMs end',
   AmbientTransactions: 'add track requireOutside onRelease untrackedOf watchRecord report isInTransaction',
   Attempts: 'leaveToNext responseWithin',
   Bank: 'requireFence',
@@ -84,29 +90,42 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   LeaseMonitor: 'extend stopRenewing',
   Lifecycle:
     'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime holdBack policyFor noteEffects notePending',
-  LocalKey: 'lookUpHolder responseWithoutSending nextResponse outageEnd',
+  LocalKey: 'lookUpHolder responseWithoutSending nextResponse outageEnd noteFailure heldHere',
   LockError: 'extensions',
-  LockServer: 'failOver keepFor hasSuccessor repeatTo watch',
+  LockServer: 'failOver isBlockedByItself keepFor hasSuccessor repeatTo watch',
   LockService:
     'open acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
     'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join ' +
     'allStores storeNamed kindOf hasTenants contextFor checkTransaction qualify leases busy',
-  MemoryStore: 'look board',
+  MemoryStore: 'board',
   NodeTimer: 'arm',
   NumberRule: 'named expected',
-  Releases: 'close',
+  Releases: 'close has',
   Renewals: 'renewAfresh',
   ReplicaClock: 'goBack',
   SharedTimer: 'add remove arm fire',
   StoreLocks:
     'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn raiseDelayMs keyForPermit ' +
-    'waitToRetry lastAttempt holds busy',
+    'waitToRetry reportFailure localKey lastAttempt holds busy',
   Terminations: 'terminateIfForced',
   TransactionTrackers: 'runIdempotent outerTransaction contextFor isInTransaction resumeRules',
   TurnQueue: 'take join',
+  TurnTicket: 'wait wake leave',
   Waiters: 'watch wakeAll',
-  Witness: 'judge isCalm',
+  Witness: 'judge isCalm hasNoFaults expectPatience',
 };
+
+/** Matches property names that only the library uses, and never as text. The page's bundle shortens them. */
+export const INTERNAL_NAMES = new RegExp(
+  [
+    '[oO]utage|[lL]eftover|[rR]esponse|Release|[rR]enewal|[tT]ransaction|[tT]ermina|[aA]dmi|Nested|[nN]amespace|AtOnce$',
+    '^(?:note|before|require|release|await|retry|may|commands|tell|owner)[A-Z]',
+    '^(?:is|has)(?:Un|Out|Ex|Aw|Ob|Cut|From|At|Ig|Wait|Fail|Back)',
+    '^(?:dependencies|lifecycle|execution|qualifiedKey|attemptTimeoutMs|monotonicMs|remainingMs|graceOver|concurrency)$',
+    '^(?:requestedAtMs|forgetAtMs|longestTtlMs|maxHoldMs|minHoldMs|sendInBackground|versionOf|dropIfIdle|tryAcquire)$',
+    '^(?:stateChanged|createLease|userEnded|workEnded|lossError|retainedBy|resumption|assertHeld|rejectionAdvice)$',
+  ].join('|'),
+);
 
 /** The code without the texts of errors and of notes, and without the bodies of unused methods. */
 export function withoutProse(code: string): string {
