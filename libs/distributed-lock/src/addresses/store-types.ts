@@ -43,7 +43,7 @@ export interface ConnectionTerms {
 
 /** The result of inspecting one server. */
 export interface ServerReport {
-  /** Without its password. */
+  /** The address without its password. */
   readonly address: string;
   /** The problems that make locks unsafe on this server. Each names the problem, its consequence and its fix. */
   readonly findings: readonly string[];

@@ -63,7 +63,7 @@ export class TransactionScope extends Transaction {
     return Promise.allSettled([result]).then(() => checked.then(() => result)) as T;
   };
 
-  /** Like `guard`, for our own statements, which no lock or record depends on. */
+  /** Works like `guard`, for our own statements, which no lock or record depends on. */
   sendOwn<T>(send: () => T, sql: string): T {
     return this.#send(send, this.classify?.(sql));
   }

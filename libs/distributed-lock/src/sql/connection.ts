@@ -50,7 +50,7 @@ export interface SqlDatabase extends TablePlace {
   openPool(size: number): Promise<SqlPool>;
 }
 
-/** Also the longest wait for a free connection. It equals the longest timeout of the core. */
+/** This timeout is also the longest wait for a free connection. It equals the longest timeout of the core. */
 export const CONNECT_TIMEOUT_MS = 5_000;
 
 /** Tests a new pool with its first connection, and closes it if that fails. */

@@ -38,7 +38,7 @@ function describeShape(shape: ResultShape | undefined): string | undefined {
 }
 
 interface ActionText {
-  /** For a button. */
+  /** The text of a button. */
   readonly label: string;
   /** When to choose it. */
   readonly condition: string;

@@ -94,7 +94,7 @@ function pathTo(place: Place): Path {
   return place ? [...pathTo(place.parent), String(place.name)] : [];
 }
 
-/** As `Object.entries()`, without a list of them all. */
+/** Works like `Object.entries()`, without a list of them all. */
 function* entriesOf(object: object): Iterable<[string | number, unknown]> {
   for (const name of Array.isArray(object) ? object.keys() : Object.keys(object))
     yield [name, Reflect.get(object, name)];

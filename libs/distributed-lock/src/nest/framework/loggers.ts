@@ -22,7 +22,7 @@ export class EscapingLogger extends Logger {
 export const LOG_CONTEXT = 'DistributedLock';
 
 export const logger = new Logger(LOG_CONTEXT);
-/** For messages that contain keys or reasons. */
+/** The logger for messages that contain keys or reasons. */
 export const escapingLogger = new EscapingLogger(LOG_CONTEXT);
 
 /** The logger that gets a line now. With `bufferLogs` it is `'buffer'`, and Nest passes the line on later. */

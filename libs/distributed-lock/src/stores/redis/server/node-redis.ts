@@ -25,7 +25,7 @@ interface Client extends ScriptCommands<Promise<unknown>>, Duplicable {
   readonly isOpen?: boolean;
   readonly options?: { readonly socket?: { readonly tls?: boolean }; readonly legacyMode?: boolean };
   readonly commandOptions?: object;
-  /** Since version 5. */
+  /** This method exists since version 5. */
   withTypeMapping?(mapping: object): Client;
   info(): Promise<string>;
   multi(): Pipeline;
