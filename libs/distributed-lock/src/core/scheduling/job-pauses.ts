@@ -189,10 +189,13 @@ class ListNote<Entry> {
     const id = sha256(JSON.stringify([this.title, namespace ?? '', String(tenant ?? '')]));
     return withinTime(locks.clock, TIMEOUT_MS, () => command(notes, id)).catch((cause: unknown) => {
       if (isLockError(cause)) throw cause;
-      throw new StoreUnavailableError(`It is unknown which jobs are paused: ${String(cause)}`, {
-        store,
-        cause,
-      });
+      throw new StoreUnavailableError(
+        `It is unknown which jobs are paused. Try again when the store is back: ${String(cause)}`,
+        {
+          store,
+          cause,
+        },
+      );
     });
   }
 }

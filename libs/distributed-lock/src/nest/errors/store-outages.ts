@@ -99,7 +99,7 @@ class StoreWatch {
       outage.loggedAtMs === undefined ? 'is unavailable' : `is still unavailable ${summaryOf(outage)}`;
     outage.loggedAtMs = nowMs;
     escapingLogger.error(
-      `[STORE_UNAVAILABLE] ${this.title} ${state}: ${rootCauseMessage(outage.cause)}. Calls that need it fail until it is back, and are not logged one by one.`,
+      `[STORE_UNAVAILABLE] ${this.title} ${state}: ${rootCauseMessage(outage.cause)}. Calls that need it wait or fail until it is back, and are not logged one by one.`,
     );
   }
 

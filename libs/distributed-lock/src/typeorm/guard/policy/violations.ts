@@ -116,12 +116,12 @@ export class Violations {
     );
   }
 
-  /** The error for a row that another writer has deleted since this owner read it. */
+  /** The error for the removal of a row that does not exist, if its lock key is not its primary key. */
   rowIsGone(entity: FencedEntity, tokens: readonly WriteToken[]): FencedOutError {
     for (const writeToken of tokens) this.emitStaleWrite(entity, writeToken);
     return new FencedOutError(
-      `The row of ${entity.name} under ${listed(tokens)} is not there (any more): another writer has deleted it. ` +
-        'Its transaction will not commit.',
+      `The row of ${entity.name} under ${listed(tokens)} does not exist, and could appear under another lock before it is ` +
+        'removed. Its transaction will not commit. If the row may be gone, call delete() instead of remove().',
       { key: tokens[0]?.key, store: tokens[0]?.lease?.store },
     );
   }
