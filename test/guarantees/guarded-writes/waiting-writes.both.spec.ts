@@ -4,7 +4,7 @@ import type { EntityManager, QueryRunner } from 'typeorm';
 import { type Lease, type LockOptions } from 'nestjs-distributed-lock';
 import { readAndFence } from 'nestjs-distributed-lock/typeorm';
 
-import { SlowStatements } from '../../../libs/distributed-lock/src/sql/fence/slow-statements.js';
+import { SlowStatements } from '../../../libs/distributed-lock/test/fence-internals.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';

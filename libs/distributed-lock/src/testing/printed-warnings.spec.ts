@@ -1,9 +1,9 @@
 import { Logger } from '@nestjs/common';
 import { Test, type TestingModule } from '@nestjs/testing';
 
-import { memoryIdempotencyStore } from '../../stores/memory/index.js';
-import { LockTesting } from '../../testing/index.js';
-import { DistributedLockModule, Idempotent, Locked, type IdempotencyModuleOptions } from '../index.js';
+import { memoryIdempotencyStore } from '../stores/memory/index.js';
+import { LockTesting } from './index.js';
+import { DistributedLockModule, Idempotent, Locked, type IdempotencyModuleOptions } from '../nest/index.js';
 
 class Receipt {
   id = '1';

@@ -1,0 +1,3 @@
+// Re-exports what the specs of the guard observe, because no entry point exports it.
+
+export { SlowStatements } from '../src/sql/fence/slow-statements.js';
