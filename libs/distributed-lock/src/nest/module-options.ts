@@ -258,7 +258,10 @@ export function checkOptions(given: DistributedLockOptions = {}): DistributedLoc
   if (options.stores && 'default' in options.stores) {
     throw invalidOption('stores.default has the name of the option store. Write it there, or rename it');
   }
-  if (options.namespace === '') throw invalidOption('namespace is empty. Omit it or give it a name');
+  if (options.namespace === '')
+    throw invalidOption(
+      'namespace is empty. Give it a name. Omit it only if this application has never had one',
+    );
   if (options.bootWaitMs != null) MODULE_RULES.bootWaitMs.check(options.bootWaitMs);
   if (options.shutdownGraceMs != null) MODULE_RULES.shutdownGraceMs.check(options.shutdownGraceMs);
   // readOptions() has dropped a blank URL from its copy. `redisStore()` replaces only a store that was never mentioned.

@@ -181,8 +181,8 @@ export const IDEMPOTENCY_WARNINGS = {
       `A request for ${method} has a user, and the module has caller: 'anybody'. A user who sends another's key gets that ` +
       "user's response.",
     fix:
-      'Write forRoot({ idempotency: { caller: (request) => request.user.id } }). On a route that is public or shares its ' +
-      "responses, write @Idempotent({ caller: 'anybody' }).",
+      'Write forRoot({ idempotency: { caller: (request) => request.user.id } }). Retries of earlier requests then run ' +
+      "again, so deploy it when few are in flight. On a route that is public or shares its responses, write @Idempotent({ caller: 'anybody' }).",
   },
   VERSIONS_SHARE_RECORDS: {
     message: ({ methods, route }: Values<'methods' | 'route'>) =>
