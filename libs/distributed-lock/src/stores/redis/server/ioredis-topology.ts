@@ -39,11 +39,11 @@ const SUBSCRIBER = {
 
 /**
  * Duplicates the client, with its credentials, on a separate connection. Undefined if the copy would be no subscriber, so
- * that waiters poll. Bun's client has `duplicate()`, but it emits no events.
+ * that waiters poll. Bun's client has `duplicate()`, but callbacks such as `onclose` instead of events.
  */
 export function subscriberOf(client: RedisClient): RedisSubscriber | undefined {
-  const { duplicate, on } = client as { readonly duplicate?: unknown; readonly on?: unknown };
-  if (typeof duplicate !== 'function' || typeof on !== 'function') return undefined;
+  if (!('duplicate' in client) || typeof client.duplicate !== 'function' || 'onclose' in client)
+    return undefined;
   return (client as SingleClient).duplicate(SUBSCRIBER);
 }
 
