@@ -6,7 +6,7 @@ import { holderFrom, longHoldMs } from '../activity/holders.js';
 import { shuttingDown } from '../context/lifecycle.js';
 import type { HoldOptions } from '../leases/hold-options.js';
 import { backoffMs, jittered, type BackoffPolicy } from '../runtime/backoff.js';
-import type { Clock } from '../runtime/clock.js';
+import { restOf, type Clock } from '../runtime/clock.js';
 import { isError } from '../errors/is-error.js';
 import { LockTimeoutError, StoreUnavailableError, RAISE_WAIT_ADVICE } from '../errors/errors.js';
 import {
@@ -96,8 +96,8 @@ export class AcquirePolicy {
     const { waitMs, outageWaitMs } = this.request.timing;
     const leftMs = waitMs - this.waitedMs;
     if (this.key.outage)
-      return Math.max(0, leftMs, this.outage?.isAdmitted ? outageWaitMs - this.#outageMs : 0);
-    return Math.max(0, Math.min(waitMs, leftMs + Math.min(this.#outageMs, outageWaitMs)));
+      return restOf(Math.max(leftMs, this.outage?.isAdmitted ? outageWaitMs - this.#outageMs : 0));
+    return restOf(Math.min(waitMs, leftMs + Math.min(this.#outageMs, outageWaitMs)));
   }
 
   /** Whether the call may wait any longer. In an outage, this lets it join the calls that wait for the store. */

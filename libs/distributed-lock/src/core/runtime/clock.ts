@@ -31,6 +31,14 @@ export interface Instant {
   readonly wallMs: number;
 }
 
+/**
+ * The rest of a wait, or 0 if it is over. Rounding can leave a rest after the wait's timer has fired. A timer for that
+ * rest would be due at the same instant, so a loop on a fake clock would never end.
+ */
+export function restOf(remainingMs: number): number {
+  return remainingMs < 0.001 ? 0 : remainingMs;
+}
+
 export function readInstant(clock: Clock): Instant {
   return { monotonicMs: clock.monotonicMs(), wallMs: clock.wallMs() };
 }

@@ -1,7 +1,7 @@
 // Repeats an idempotent call whose claim has failed because the store is unavailable. `IdempotencyService` and
 // `FailOpen` call it.
 
-import { Backoff, hasCode, isOutage, jittered, OutageWait } from '../../core/index.js';
+import { Backoff, hasCode, isOutage, jittered, OutageWait, restOf } from '../../core/index.js';
 import { CLAIM_BACKOFF, signalsOf } from './claiming.js';
 import type { RunOnceCall } from './owned-record.js';
 
@@ -21,8 +21,8 @@ export async function retryClaim<T>(
   const signals = signalsOf(call);
   const remainingMs = (): number => {
     const nowMs = clock.monotonicMs();
-    if (nowMs >= untilMs && nowMs < outageUntilMs) outage.requestAdmission();
-    return Math.max(0, (outage.isAdmitted ? outageUntilMs : untilMs) - nowMs);
+    if (restOf(untilMs - nowMs) === 0 && nowMs < outageUntilMs) outage.requestAdmission();
+    return restOf((outage.isAdmitted ? outageUntilMs : untilMs) - nowMs);
   };
   const takeSlot = async (): Promise<boolean> => {
     while (!(await outage.takeSlot(clock, { timeoutMs: remainingMs(), signals })))
