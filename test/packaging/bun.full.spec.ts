@@ -44,7 +44,10 @@ const OWN_CLIENT = `
   let charges = 0;
   const pay = () => calls.runOnce('payment:1', {}, async () => ++charges);
   const results = [await pay(), await pay()];
-  const connections = Number(/connected_clients:(\\d+)/.exec(await client.info())[1]);
+  const count = async () => Number(/connected_clients:(\\d+)/.exec(await client.info())[1]);
+  // The store closes the copy that it has tried as a subscriber.
+  for (let tries = 0; tries < 600 && (await count()) > 1; tries += 1) await Bun.sleep(50);
+  const connections = await count();
   await Promise.all([holder.close(), waiter.close(), calls.close()]);
   client.close();
   console.log(JSON.stringify({ isNewer, results, connections }));
@@ -86,7 +89,7 @@ describeWithServers(['postgres', 'redis'], `the guide's application on Bun ${VER
 
   async function startReplica(cwd: string, variables: NodeJS.ProcessEnv) {
     const port = await freePort();
-    const env = { ...variables, PORT: `${port}`, APP_ENV: 'test', DO_NOT_TRACK: '1' };
+    const env = { ...variables, PORT: `${port}`, LOCK_NAMESPACE: 'shop-test', DO_NOT_TRACK: '1' };
     const child = spawn(installBun(), ['--no-install', 'src/main.ts'], { cwd, env });
     const ended = once(child, 'close');
     const stop = (signal: NodeJS.Signals) => (child.kill(signal), ended);

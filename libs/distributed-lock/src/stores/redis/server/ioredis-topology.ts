@@ -37,14 +37,19 @@ const SUBSCRIBER = {
   connectTimeout: 2_000,
 };
 
-/**
- * Duplicates the client, with its credentials, on a separate connection. Undefined if the copy would be no subscriber, so
- * that waiters poll. Bun's client has `duplicate()`, but callbacks such as `onclose` instead of events.
- */
+/** The clients whose copy is no subscriber of ioredis. */
+const pollingClients = new WeakSet<RedisClient>();
+
+/** Duplicates the client, with its credentials, on a separate connection. Undefined if its waiters must poll. */
 export function subscriberOf(client: RedisClient): RedisSubscriber | undefined {
-  if (!('duplicate' in client) || typeof client.duplicate !== 'function' || 'onclose' in client)
+  if (!('duplicate' in client) || typeof client.duplicate !== 'function' || pollingClients.has(client))
     return undefined;
-  return (client as SingleClient).duplicate(SUBSCRIBER);
+  const copy: RedisSubscriber = (client as SingleClient).duplicate(SUBSCRIBER);
+  if (!('then' in copy)) return copy;
+  // Bun's client returns the promise of a copy, which emits no events.
+  pollingClients.add(client);
+  (copy as unknown as Promise<{ close(): unknown }>).then((unused) => unused.close()).catch(() => undefined); // it has not connected
+  return undefined;
 }
 
 /** Opens a pub/sub connection to any one node, since a cluster forwards messages to all of its nodes. */
