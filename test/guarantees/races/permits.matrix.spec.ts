@@ -157,7 +157,8 @@ describeOnEachDatabase('permits', (start, dialect) => {
       const locks = replicaOn(store, clock);
       for (let round = 0; round < 3; round += 1) {
         caller = new AbortController();
-        const call = locks.tryAcquire(fault, { permits: 10, ttlMs: TTL_MS, signal: caller.signal });
+        const options = { permits: 10, ttlMs: TTL_MS, outageWaitMs: 0, signal: caller.signal };
+        const call = locks.tryAcquire(fault, options);
         await expect(call).rejects.toThrow(/was not taken|aborted/);
         await eventually(async () => {
           await clock.advance(20);
@@ -166,6 +167,22 @@ describeOnEachDatabase('permits', (start, dialect) => {
       }
     },
   );
+
+  it('give the last permit to a call that waits for the store, although its first grant was lost', async () => {
+    const [store, other] = [connect(), replica()];
+    await burst([other], 9, 'retried', 10);
+    const { tryAcquire } = store;
+    let grants = 0;
+    store.tryAcquire = async (claim) => {
+      const response = await tryAcquire.call(store, claim, PATIENCE_MS);
+      if (response.kind === 'granted' && ++grants === 1) throw new Error('the connection was reset');
+      return response;
+    };
+    const lease = await opened.service(store).tryAcquire('retried', { permits: 10, ttlMs: TTL_MS });
+    expect(grants).toBeGreaterThan(1);
+    expect(await lease?.release()).toBe('released');
+    await eventually(async () => expect(await shownTokens(other, 'retried')).toHaveLength(9));
+  });
 
   it('give a released permit to a waiting replica', async () => {
     const held = await burst([replica()], 3, 'waiting', 3);
