@@ -24,6 +24,15 @@ class Ticket {
   @LockTokenColumn() lockToken!: number;
 }
 
+@Entity()
+@FencedBy('seat:<hall>:<place>')
+class Seat {
+  @PrimaryColumn('int') hall!: number;
+  @PrimaryColumn('int') place!: number;
+  @Column('int') amount!: number;
+  @LockTokenColumn() lockToken!: number;
+}
+
 type Row = Omit<Line, 'lockToken'>;
 type Write = (manager: EntityManager, rows: Row[]) => Promise<unknown>;
 
@@ -45,7 +54,7 @@ describeOnEachDatabase('a bulk write', (start, dialect) => {
   let lastId = 0;
 
   beforeAll(async () => {
-    owners = await Owners.on(await start(), [Line, Ticket]);
+    owners = await Owners.on(await start(), [Line, Ticket, Seat]);
     [owner, successor] = [await owners.add({}, { logger: sent }), await owners.add()];
     ({ manager } = owner.dataSource);
     await owner.locks.withLock('order:0', () => undefined);
@@ -62,7 +71,7 @@ describeOnEachDatabase('a bulk write', (start, dialect) => {
   async function countIn(pattern: RegExp, work: () => Promise<unknown>): Promise<number> {
     sent.take();
     await work();
-    const inserts = sent.take().filter((sql) => /^INSERT.{1,20}(?:line|ticket)/.test(sql));
+    const inserts = sent.take().filter((sql) => /^INSERT.{1,20}(?:line|ticket|seat)/.test(sql));
     return inserts.join().match(pattern)?.length ?? 0;
   }
   const fenceReadsOf = (work: () => Promise<unknown>) => countIn(/lock_fence/g, work);
@@ -153,6 +162,34 @@ describeOnEachDatabase('a bulk write', (start, dialect) => {
       });
     expect(await casesFor(50)).toBe(await casesFor(2));
     expect(await manager.countBy(Ticket, { amount: 3 })).toBe(52);
+  });
+
+  it('lists inserted rows with a composite key in one condition for each group', async () => {
+    const casesFor = (count: number) =>
+      manager.transaction(async (inner) => {
+        const rows = ids(count).map((place, i) => ({ hall: i % 2, place, amount: 1 }));
+        await inner.insert(Seat, rows);
+        const changed = rows.map((row) => ({ ...row, amount: 3 }));
+        return countIn(/WHEN/g, () => inner.upsert(Seat, changed, ['hall', 'place']));
+      });
+    expect(await casesFor(50)).toBe(await casesFor(4));
+    expect(await manager.countBy(Seat, { amount: 3 })).toBe(54);
+  });
+
+  it('does not take a row for its own because each part of its key occurs in an inserted row', async () => {
+    const [first, second] = ids(2) as [number, number];
+    await manager.insert(Seat, { hall: 1, place: second, amount: 4 });
+    const call = manager.transaction(async (inner) => {
+      await inner.insert(Seat, [
+        { hall: 1, place: first, amount: 4 },
+        { hall: 2, place: first, amount: 4 },
+        { hall: 2, place: second, amount: 4 },
+      ]);
+      await inner.update(Seat, { amount: 4, hall: 2 }, { amount: 5 });
+      await inner.update(Seat, { amount: 4 }, { amount: 5 });
+    });
+    await expect(call).rejects.toMatchObject({ code: 'UNFENCED_WRITE' });
+    expect(await manager.countBy(Seat, { hall: 1, place: second, amount: 4 })).toBe(1);
   });
 
   if (dialect !== 'sqlite')

@@ -361,10 +361,27 @@ function besideOf(tokens: readonly WriteToken[]): readonly WriteToken[] {
   return [...new Set(tokens.map((one) => one.beside ?? []))].flat();
 }
 
-/** For each condition, the texts of each column. Rows with a one-column key share one list, which the database can index. */
+/**
+ * For each condition, the texts of each column. Rows that differ only in the column with the most values share one
+ * list, which the database can index.
+ */
 function conditionsOf({ columns, values }: RowList): readonly (readonly string[])[][] {
-  const isOneList = values.length > 1 && columns.length === 1 && !columns.some(isBoolean);
-  return isOneList ? [[values.flat()]] : values.map((parts) => parts.map((part) => [part]));
+  const counts = columns.map((column, i) =>
+    isBoolean(column) ? 0 : new Set(values.map((parts) => parts[i])).size,
+  );
+  const listed = counts.indexOf(Math.max(1, ...counts)); // -1 if all columns are boolean
+  const conditions = new Map<string, string[][]>();
+  for (const parts of values) {
+    const others = JSON.stringify(parts.filter((_, i) => i !== listed));
+    const condition = conditions.get(others);
+    if (condition) condition[listed]?.push(parts[listed] as string);
+    else
+      conditions.set(
+        others,
+        parts.map((part) => [part]),
+      );
+  }
+  return [...conditions.values()];
 }
 
 /** An SQL number whose evaluation fails, with `message` in the error. */
