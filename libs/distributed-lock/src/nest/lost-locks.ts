@@ -24,7 +24,7 @@ const WHY: Partial<Record<Loss['reason'], string>> = {
   'clock-jump': 'The clocks of this machine disagree about its deadline. The machine may have slept.',
   'max-hold': 'It exceeded maxHoldMs.',
   'session-ended':
-    'This process is stopping, or the database has ended the session of a transaction that the work used.',
+    'The work has outlasted the shutdownGraceMs of this process, or the database has ended the session of a transaction that it used.',
 };
 
 const TOO_SHORT =
