@@ -6,7 +6,7 @@ export const METRIC_NAMES = SIGNALS.map(prometheusName);
 
 const HEAD = `# Metrics
 
-[Monitoring](../production/monitoring.md) shows how to turn the metrics on. These are the names in Prometheus. For the name in OpenTelemetry, drop \`_seconds\` and \`_total\`. Then replace the underscore with a dot before \`duration\`, and after the prefix: \`distributed_lock\`, \`leader_election\`, \`fence\` or \`idempotency\`. Examples are \`distributed_lock.leases_lost\` and \`distributed_lock.acquire.duration\`.
+[Monitoring](../production/monitoring.md) shows how to turn the metrics on. The help text of each has further details and advice. These are the names in Prometheus. For the name in OpenTelemetry, drop \`_seconds\` and \`_total\`. Then replace the underscore with a dot before \`duration\`, and after the prefix: \`distributed_lock\`, \`leader_election\`, \`fence\` or \`idempotency\`. Examples are \`distributed_lock.leases_lost\` and \`distributed_lock.acquire.duration\`.
 
 The label \`template\` is the key as you write it in the code, such as \`invoice:<id>\`. A key that you pass as a plain string is cut at its first colon: \`invoice:…\`. Each process reports about 200 different templates, and counts further ones as \`other\`. So put ids after the first colon.
 
@@ -18,9 +18,19 @@ Many series appear only with their first event, which \`increase()\` misses. To 
 export function metricsPage(): string {
   const entries = SIGNALS.map((signal) => {
     const labels = signal.labels.map((label) => `\`${label}\``).join(', ');
-    return `- **\`${prometheusName(signal)}\`** (${signal.kind}; ${labels}): ${signal.help}`;
+    return `- **\`${prometheusName(signal)}\`** (${signal.kind}; ${labels}): ${summaryOf(signal)}`;
   });
   return `${HEAD}\n${entries.join('\n')}\n`;
+}
+
+/** The first sentence of the help text, and those that name the values of a label, which stand in quotes. */
+function summaryOf({ help, kind }: Signal): string {
+  const sentences = help.split(/(?<=\.) (?=[A-Z])/);
+  const isShared = kind === 'gauge' && help.includes('aggregate with max');
+  return (
+    sentences.filter((sentence, i) => i === 0 || /"[\w-]+"/.test(sentence)).join(' ') +
+    (isShared ? ' Aggregate it with max.' : '')
+  );
 }
 
 /** One panel for each signal, in the order of the list. */

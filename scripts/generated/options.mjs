@@ -32,37 +32,52 @@ const SECTIONS = {
   '`FencedDatabase`': ['FencedDatabaseOptions'],
   '`FencedDatabase.transaction()`': ['DatabaseTransactionOptions'],
   '`FencedMongoDatabase`': ['FencedMongoDatabaseOptions'],
-  '`fencedBy()`': ['FencedSchemaOptions'],
-  '`FencedTransactionalAdapter`': ['FencedTransactionalAdapterOptions'],
-  '`@Transactional()` with that adapter': ['FencedTransactionalOptions'],
-  '`installWriteTrigger()`, `installWriteTriggerSql()`': ['WriteTriggerOptions'],
   '`readAndFence()`': ['ReadAndFenceOptions'],
-  '`transition()`': ['TransitionOptions'],
-  '`insertOnce()`': ['InsertOnceOptions'],
-  '`withRowLock()`': ['RowLockOptions'],
-  '`withAdvisoryLock()`': ['AdvisoryLockOptions'],
-  '`claimBatch()`': ['BatchChoice'],
-  '`leaseBatch()`': ['LeaseBatchOptions'],
   '`LockMetricsModule.forRoot()`': ['LockMetricsOptions'],
   '`LockHealthIndicator.check()`': ['LockHealthOptions'],
-  '`LockDashboardModule.forRoot()`': ['LockDashboardOptions'],
   '`storesAt()`': ['StoresAtOptions'],
   '`redisStore()`': ['RedisStoreOptions'],
-  '`redisIdempotencyStore()`': ['RedisIdempotencyStoreOptions'],
-  '`redlockStore()`': ['RedlockStoreOptions'],
-  '`sqlDatabase()`': ['SqlDatabaseOptions'],
   '`sqlStore()`': ['SqlStoreOptions'],
-  '`sqlIdempotencyStore()`': ['SqlIdempotencyStoreOptions'],
-  '`typeormStore()`': ['TypeOrmStoreOptions'],
-  '`postgresAdvisoryStore()`': ['PostgresAdvisoryStoreOptions'],
-  '`mysqlNamedLockStore()`': ['MysqlNamedLockStoreOptions'],
-  '`typeormIdempotencyStore()`': ['TypeOrmIdempotencyStoreOptions'],
-  '`mongodbStore()`, `mongodbIdempotencyStore()`': ['MongodbStoreOptions'],
-  '`etcdStore()`': ['EtcdStoreOptions'],
-  '`zookeeperStore()`': ['ZooKeeperStoreOptions'],
-  '`consulStore()`': ['ConsulStoreOptions'],
-  '`memoryStore()`': ['MemoryStoreOptions'],
-  '`memoryIdempotencyStore()`': ['MemoryIdempotencyStoreOptions'],
+};
+
+/** Functions that few applications call, or that a page of their own explains. This page only names their options. */
+const ONLY_NAMED = {
+  '## The dashboard\n\nSee [its page](../production/dashboard.md).': {
+    '`LockDashboardModule.forRoot()`': ['LockDashboardOptions'],
+  },
+  '## The write trigger and the Mongoose plugin\n\nSee [the trigger](../fencing/write-trigger.md#options) and [the plugin](../fencing/mongoose.md#the-plugin).':
+    {
+      '`installWriteTrigger()`, `installWriteTriggerSql()`': ['WriteTriggerOptions'],
+      '`fencedBy()`': ['FencedSchemaOptions'],
+    },
+  '## nestjs-cls\n\nSee [the recipe](../fencing/transactional.md).': {
+    '`FencedTransactionalAdapter`': ['FencedTransactionalAdapterOptions'],
+    '`@Transactional()` with that adapter': ['FencedTransactionalOptions'],
+  },
+  '## Other stores\n\nMost applications pass a [URL](../production/stores.md) instead of these factories.': {
+    '`redisIdempotencyStore()`': ['RedisIdempotencyStoreOptions'],
+    '`redlockStore()`': ['RedlockStoreOptions'],
+    '`sqlDatabase()`': ['SqlDatabaseOptions'],
+    '`sqlIdempotencyStore()`': ['SqlIdempotencyStoreOptions'],
+    '`typeormStore()`': ['TypeOrmStoreOptions'],
+    '`postgresAdvisoryStore()`': ['PostgresAdvisoryStoreOptions'],
+    '`mysqlNamedLockStore()`': ['MysqlNamedLockStoreOptions'],
+    '`typeormIdempotencyStore()`': ['TypeOrmIdempotencyStoreOptions'],
+    '`mongodbStore()`, `mongodbIdempotencyStore()`': ['MongodbStoreOptions'],
+    '`etcdStore()`': ['EtcdStoreOptions'],
+    '`zookeeperStore()`': ['ZooKeeperStoreOptions'],
+    '`consulStore()`': ['ConsulStoreOptions'],
+    '`memoryStore()`': ['MemoryStoreOptions'],
+    '`memoryIdempotencyStore()`': ['MemoryIdempotencyStoreOptions'],
+  },
+  '## Database primitives\n\nSee [their page](../fencing/primitives.md).': {
+    '`transition()`': ['TransitionOptions'],
+    '`insertOnce()`': ['InsertOnceOptions'],
+    '`withRowLock()`': ['RowLockOptions'],
+    '`withAdvisoryLock()`': ['AdvisoryLockOptions'],
+    '`claimBatch()`': ['BatchChoice'],
+    '`leaseBatch()`': ['LeaseBatchOptions'],
+  },
 };
 
 /** What a section must say besides the docstrings of its options. */
@@ -78,21 +93,27 @@ const INTRODUCTIONS = new Map([
 ]);
 
 /** Options whose details warn of a silent loss of data, or define the default. The page shows their whole docstring. */
-const SHOWN_WHOLE = ['caller', 'findLegacyRecords', 'name', 'required', 'transactional'];
+const SHOWN_WHOLE = ['caller', 'name', 'required'];
 
 /** Options whose details are on another page. This page shows their first paragraph and default value, and links there. */
 const DETAILS_AT = new Map([
   ['currentManager', 'docs/fencing/transactional.md'],
   ['fenceOnAcquire', 'docs/fencing/typeorm.md#several-databases-and-read-replicas'],
   ['finalErrors', 'docs/idempotency/routes.md#which-errors-are-replayed'],
+  ['findLegacyRecords', 'docs/upgrading/older.md#stop-looking-for-legacy-records'],
   ['idleLimitMs', 'docs/fencing/transactions.md#idle-transactions'],
   ['onCrash', 'docs/idempotency/methods.md#after-a-crash'],
   ['onlyDelegates', 'docs/reference/errors.md#a-busy-lock-inside-another-call'],
   ['onUnknown', 'docs/payments/steps.md#when-the-outcome-is-unknown'],
+  ['resume', 'docs/reference/strict.md#without-strict'],
+  ['transactional', 'docs/fencing/transactions.md#exactly-once-processing'],
 ]);
 
 /** Options that mean the same beside a store's URL and in its factory, although their docstrings differ. */
-const DESCRIBED_ONCE = ['allowEviction', 'minReplicas', 'tokenOffset'];
+const DESCRIBED_ONCE = ['allowEviction', 'minReplicas'];
+
+/** Options that a newer one has replaced. */
+const REPLACED = ['staleWrites'];
 
 const HIDDEN_TAGS = ['deprecated', 'internal'];
 const TYPE_FORMAT = ts.TypeFormatFlags.NoTruncation | ts.TypeFormatFlags.UseSingleQuotesForStringLiteralType;
@@ -134,11 +155,21 @@ export function optionsPage() {
   );
   /** @type {Map<string, string>} */
   const described = new Map();
-  const sections = Object.entries(SECTIONS).map(([heading, names]) => {
-    const options = names.flatMap((name) => optionsOf(checker, exported.get(name), name));
-    return section(heading, options, described);
+  /** @param {string[]} names */
+  const optionsIn = (names) => names.flatMap((name) => optionsOf(checker, exported.get(name), name));
+  const sections = Object.entries(SECTIONS).map(([heading, names]) =>
+    section(heading, optionsIn(names), described),
+  );
+  const lists = Object.entries(ONLY_NAMED).map(([head, functions]) => {
+    const entries = Object.entries(functions).map(
+      ([name, types]) =>
+        `- ${name}: ${optionsIn(types)
+          .map(({ option }) => inlineCode(option))
+          .join(', ')}\n`,
+    );
+    return `\n${head}\n\n${entries.join('')}`;
   });
-  return HEAD + sections.join('');
+  return HEAD + sections.join('') + lists.join('');
 }
 
 /**
@@ -182,6 +213,7 @@ function optionsOf(checker, symbol, name) {
   const forms = (type.isUnion() ? type.types : [type]).map((form) => form.getProperties());
   const properties = forms
     .flat()
+    .filter(({ name }) => !REPLACED.includes(name))
     .filter((property) => !property.getJsDocTags(checker).some((tag) => HIDDEN_TAGS.includes(tag.name)));
   return [...new Set(properties.map((property) => property.name))].map((option) => {
     const variants = properties.filter((property) => property.name === option);

@@ -12,7 +12,7 @@ In Nest, a warning is logged as \`[CODE] message\`, and \`LockEvents\` emits it 
 
 Without Nest, before the module exists, and for deprecations, it is a process warning of Node. A few others, such as \`OPTION_UNKNOWN\`, can be both. Their process warning may have a more general code, which \`node --disable-warning=CODE\` hides.
 
-Alert on the codes with the log level \`error\`. "Strict" marks the mistakes that [strict mode](strict.md) rejects.
+The log level is \`warn\`, unless another follows the code. Alert on those with \`error\`. "Strict" marks the mistakes that [strict mode](strict.md) rejects.
 `;
 
 /** Good news, which `inform()` logs below the level of a warning. */
@@ -22,15 +22,18 @@ export function warningsPage(): string {
   const chapters = Object.entries(WARNING_GROUPS).map(([heading, entries]) => {
     const sorted = Object.entries<WarningEntry>(entries).sort(([a], [b]) => (a < b ? -1 : 1));
     const rows = sorted.map(
-      ([code, { level = 'warn' }]) =>
-        `| ${nameOf(code)} | ${NOTICES.includes(code) ? 'log' : level} | ${WARNING_SUMMARIES[code as keyof typeof WARNING_SUMMARIES]} |\n`,
+      ([code, entry]) =>
+        `| ${nameOf(code, entry)} | ${WARNING_SUMMARIES[code as keyof typeof WARNING_SUMMARIES]} |\n`,
     );
-    return `\n## ${heading}\n\n| Code | Level | Meaning |\n| --- | --- | --- |\n${rows.join('')}`;
+    return `\n## ${heading}\n\n| Code | Meaning |\n| --- | --- |\n${rows.join('')}`;
   });
   return HEAD + chapters.join('');
 }
 
-function nameOf(code: string): string {
+function nameOf(code: string, { level = 'warn' }: WarningEntry): string {
   const isStrict = STRICT_SETS[NEWEST_STRICT].some((rule) => rule === code);
-  return `\`${code}\`${isStrict ? ' (strict)' : ''}`;
+  const notes = [NOTICES.includes(code) ? 'log' : level, ...(isStrict ? ['strict'] : [])].filter(
+    (note) => note !== 'warn',
+  );
+  return `\`${code}\`${notes.length > 0 ? ` (${notes.join(', ')})` : ''}`;
 }
