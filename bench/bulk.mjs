@@ -68,14 +68,14 @@ export async function measure({ bulkRows }) {
         const ratios = [fenced.cpuMs / plain.cpuMs, small.cpuMs / plainSmall.cpuMs].map((ratio) =>
           figureOf([ratio]),
         );
-        rows.push([database, name, sizes[1], ...['ms', 'cpuMs', 'nodeMb', 'serverMb'].map(both), ...ratios]);
+        rows.push([database, name, sizes[1], ...['ms', 'nodeMb', 'serverMb'].map(both), ...ratios]);
       }
     } finally {
       await server.stop();
     }
   }
   const ratios = ['CPU ratio', 'With a quarter of the rows'];
-  const head = ['Database', 'Write', 'Rows', 'Time, ms', 'CPU, ms', 'Node, MB', 'Server, MB', ...ratios];
+  const head = ['Database', 'Write', 'Rows', 'Time, ms', 'Node, MB', 'Server, MB', ...ratios];
   return [{ block: 'bulk', title: 'Bulk writes, fenced / plain', head, rows }];
 }
 

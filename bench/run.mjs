@@ -19,6 +19,10 @@ import { installPeers } from './setup/peers.mjs';
 const REQUESTS = TABLES.map(({ block }) => block);
 /** The measurements whose results the documentation shows. They run by default. */
 const PUBLISHED = [...REQUESTS, 'no-locks', 'ticks', 'bulk'];
+/**
+ * The others run only if they are named: the idempotent route alone, the delay that batches fencing tokens, a tenfold
+ * payload, and the memory of a million idempotent requests.
+ */
 const MEASUREMENTS = [...PUBLISHED, 'idempotent-route', 'gathering', 'payload', 'memory'];
 /** @type {import('./setup/rounds.mjs').Effort} */
 const EFFORT = {
