@@ -223,9 +223,11 @@ describeWithServers(['redis', 'chromium'], 'Scheduled jobs in the dashboard', ()
       await serve(Prices, {});
       const url = await serve(Prices, {});
       const app = apps.at(-1)!;
-      await eventually(async () =>
-        expect((await app.get(LockService).list({ prefix: 'price-feed' })).waiting).toHaveLength(1),
-      );
+      // The leader reports its lock only after a second.
+      await eventually(async () => {
+        const { held, waiting } = await app.get(LockService).list({ prefix: 'price-feed' });
+        expect([held.length, waiting.length]).toEqual([1, 1]);
+      });
       let endRead!: (jobs: never[]) => void;
       jest
         .spyOn(app.get(ScheduledJobs), 'overview')
