@@ -247,6 +247,35 @@ describeWithServers(['redis'], 'a Redis request that is in flight when Nest clos
     expect(warningsIn(warned, 'REPLY_NOT_SENT')).toEqual([expect.stringContaining(`Messages.${pattern}`)]);
     expect(failed).not.toHaveBeenCalled();
   });
+
+  it('publishes no reply after QUIT, while Nest still awaits its response', async () => {
+    const redis = await startRedis();
+    cleanUps.push(() => redis.stop());
+    const transport = { transport: Transport.REDIS, options: { host, port: redis.port } } as const;
+    const { send, drain, documents, untilBegun, untilDisconnected, end } = await boot({}, transport);
+    const { quit } = Redis.prototype;
+    const published = jest.spyOn(Redis.prototype, 'publish');
+    jest.spyOn(Redis.prototype, 'quit').mockImplementationOnce(async function (this: Redis) {
+      const response = quit.call(this);
+      published.mockClear();
+      documents.gates.slower.open();
+      await sleep(A_WHILE_MS);
+      return response;
+    });
+    void send('slow');
+    await untilBegun('slow');
+    await drain();
+    await send('a');
+    await sleep(A_WHILE_MS);
+    void send('slower');
+    await untilBegun('slower');
+    documents.gates.slow.open();
+    await untilDisconnected();
+    await until('the request has ended', () => documents.edited.includes('slower'));
+    await end();
+    expect(published.mock.calls).toEqual([]);
+    expect(warningsIn(warned, 'REPLY_NOT_SENT')).toEqual([expect.stringContaining('"edit.reply"')]);
+  });
 });
 
 describeWithServers(['rabbitmq'], 'a fetched RabbitMQ message', () => {

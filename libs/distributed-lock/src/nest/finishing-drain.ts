@@ -73,6 +73,7 @@ export class FinishingDrain implements DrainPolicy {
   stopAccepting(server: Server | undefined): void {
     this.#beganAtMs = systemClock.monotonicMs();
     if (server?.listening) stopListening(server);
+    if (this.#letsNestGoOn) this.queues.consumers.expectLateReplies();
   }
 
   /**

@@ -8,6 +8,7 @@ import type { ModulesContainer } from '@nestjs/core';
 
 import { promiseOf, systemClock, withinTime, type Lifecycle } from '../../core/index.js';
 import { providersOf } from '../framework/nest-internals.js';
+import { dropRepliesAfterQuit } from './redis-replies.js';
 
 const CONFIRM_TIMEOUT_MS = 1_000;
 
@@ -125,6 +126,11 @@ export class MessageConsumers {
       withinTime(systemClock, CONFIRM_TIMEOUT_MS, () => promiseOf(() => subscription.awaitReplies?.())),
     );
     await Promise.allSettled(confirmations); // a broker that is unavailable must not hold up the shutdown
+  }
+
+  /** Call it if the drain may go on while Nest closes the transports. */
+  expectLateReplies(): void {
+    dropRepliesAfterQuit(this.modules);
   }
 
   close(): void {
