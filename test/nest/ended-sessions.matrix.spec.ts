@@ -60,8 +60,11 @@ describeOnDatabases(['postgres'], 'the log of an application', (start) => {
     const { locks } = await boot();
     await locks.withLock('invoice:2', { waitMs: 60_000 }, () => undefined);
     await runner.release();
-    expect(warningsIn(warn, 'SESSION_TERMINATED')).toEqual([
-      expect.stringContaining(`"invoice:2" with token ${lease.token}`),
-    ]);
+    // The termination is confirmed on another connection, possibly after the call that it has unblocked.
+    await eventually(() =>
+      expect(warningsIn(warn, 'SESSION_TERMINATED')).toEqual([
+        expect.stringContaining(`"invoice:2" with token ${lease.token}`),
+      ]),
+    );
   });
 });
