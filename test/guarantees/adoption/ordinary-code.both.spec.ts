@@ -201,17 +201,19 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
 
   it('skips existing rows with orIgnore(), but never its guard', async () => {
     const ids = [id, `${id}-new`];
-    const insert = (owner = strict) =>
+    const insert = (owner = strict, given = ids) =>
       rows(owner)
         .createQueryBuilder()
         .insert()
-        .values(ids.map((one) => ({ id: one, paid: 9 })))
+        .values(given.map((one) => ({ id: one, paid: 9 })))
         .orIgnore()
         .execute();
     const keys = ids.map((one) => `invoice:${one}`);
     const stale = await strict.locks.acquire(keys, { ttlMs: 120_000 });
     await (await owners.takeOver(stale.each[1] ?? stale, lenient)).release();
-    await expect(stale.run(() => insert())).rejects.toMatchObject({ code: 'FENCED_OUT' });
+    // Several rows share one check, and a single row has its own.
+    for (const given of [ids.slice(1), ids])
+      await expect(stale.run(() => insert(strict, given))).rejects.toMatchObject({ code: 'FENCED_OUT' });
     await stale.release();
     await expect(insert()).rejects.toMatchObject(unfencedWrite);
     expect(await rows().countBy({ paid: 9 })).toBe(0);
