@@ -129,7 +129,8 @@ export async function deployEditor(
     const exited = once(child, 'close');
     cleanUps.push(() => exited);
     await until(`the ${name} replica serves`, () => noted('ready').includes(name));
-    const endJob = () => (child.send('end'), exited);
+    // Without this library, a reply after the QUIT of Nest's Redis transport can end the process. `ending` shows that.
+    const endJob = () => (child.send('end', () => undefined), exited);
     return { child, port: microservice ? ownPort : httpPort, endJob };
   }
 
