@@ -33,7 +33,9 @@ describe('the tarball of npm pack', () => {
   });
 
   it('holds the manual, because messages cite it, and no design decisions', () => {
-    const manual = pathsBelow('docs').filter((path) => /^docs\/(?!adr\/)(?:public\/|[^.]+\.md$)/.test(path));
+    const manual = pathsBelow('docs').filter((path) =>
+      /^docs\/(?!adr\/)(?:public\/[^/]+|[^.]+\.md)$/.test(path),
+    );
     expect(manual).toContain('docs/start/choose.md');
     expect(library.files.filter((file) => file.startsWith('docs/')).sort()).toEqual(manual.sort());
     expect(manual.filter((path) => !existsSync(join(library.source, path)))).toEqual([]);
