@@ -22,6 +22,7 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
   '0.8': [],
   '0.9': [],
   '0.10': [],
+  '1.0': [],
 };
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');

@@ -17,6 +17,7 @@ export const COMMITS = {
   '0.8': '6475e2a3',
   '0.9': '761bbbe9',
   '0.10': 'c31fd394',
+  '1.0': '9c590e83',
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];
