@@ -9,20 +9,20 @@ const ADVICE: Readonly<Record<Code, string>> = {
   IDEMPOTENCY_IN_PROGRESS:
     'A call with this key is running, or crashed less than `leaseMs` ago. Retry with the same key.',
   STORE_UNAVAILABLE:
-    'The store or a guarded database did not respond. Retry if the outcome is `not-started`.',
+    'The store or a guarded database did not respond. Retry if the outcome is `not-started`, or if the call is idempotent.',
   SHUTTING_DOWN: 'This replica is shutting down. Retry on another one.',
   LEASE_LOST:
     'The call [lost its lock](../production/runbook.md#lost-locks), so another owner may have run at the same time. Check its ' +
     'effects outside fenced tables. If the work finished, its result is `error.value`.',
   LEASE_UNCERTAIN:
     'The store has not confirmed the lock recently, so a write was not sent. Earlier writes of the call may have ' +
-    'committed, so check them before you retry.',
+    'committed.',
   FENCED_OUT:
     'A stale write or token was rejected: the lock has a newer owner, or the row has another lock or was loaded under an earlier one. ' +
     'Take the lock again, and load the row again before you write.',
   IDEMPOTENCY_LEASE_LOST:
     'This attempt lost its claim on the record, for example in a pause longer than `leaseMs`. Another attempt may ' +
-    'be running. Retry with the same key.',
+    'be running. Retry with the same key. If no result is stored, the work may run again.',
   IDEMPOTENCY_UNFINISHED:
     'The call failed after a [step](../payments/steps.md) had begun. Tell the customer that the operation is pending. A retry ' +
     'with the same key and arguments continues it.',

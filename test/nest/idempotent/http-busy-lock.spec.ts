@@ -189,7 +189,7 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
   async function expectFault(response: ReturnType<typeof post>) {
     const { status, headers, text } = await response;
     expect({ status, retryAfter: headers['retry-after'] }).toEqual({ status: 503, retryAfter: undefined });
-    expect(text).toContain('Check it before you retry');
+    expect(text).toContain('The outcome of this request is unknown');
     expect(logged.errors).toContainEqual(expect.stringMatching(/^\[LOCK_TIMEOUT\]/));
     expect(logged.warnings.join()).not.toContain('BUSY_LOCK_IN_ROUTE');
   }

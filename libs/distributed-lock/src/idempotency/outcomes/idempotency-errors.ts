@@ -337,7 +337,7 @@ export function leaseLost(
 ): IdempotencyLeaseLostError {
   return new IdempotencyLeaseLostError(
     `Attempt ${attempt} at "${call.identity.key}" lost its record while it ran (${details.reason}), so another one may be running. ` +
-      'Its outcome is unknown. Retry with the same key to get the result.',
+      'Its outcome is unknown. A retry with the same key gets the stored result. If there is none, the work may run again.',
     { ...details, ...subjectOf(call) },
   );
 }

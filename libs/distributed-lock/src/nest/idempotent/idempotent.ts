@@ -37,11 +37,12 @@ interface NoPromise {
 }
 
 /**
- * Runs the method once for each key. A retry gets the stored result. On a class, it covers all mutations and all POST, PUT, PATCH and
+ * Stores the result of the method for each key, and gives it to a retry. On a class, it covers all mutations and all POST, PUT, PATCH and
  * DELETE routes, except those with `@SkipIdempotency()`.
  *
- * After a crash the method runs again, unless `onCrash` says otherwise. So call other services in
- * steps: see `@CurrentAttempt()`.
+ * Without a stored result, a retry runs the method again: after an error, after the loss of its record, and after a crash,
+ * unless `onCrash` says otherwise. So look up an earlier write under a fenced lock, or set `transactional: true`. Call other
+ * services in steps: see `@CurrentAttempt()`.
  *
  * With `@Locked` on the same method, in either order, a retry is replayed even while the lock is busy.
  *

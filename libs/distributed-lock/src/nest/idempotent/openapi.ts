@@ -41,7 +41,11 @@ interface RouteContract {
 }
 
 const BUSY = 'Another request holds a lock that this one needs. Retry later.';
-const UNAVAILABLE = 'A store is unavailable, or the outcome is unknown. Retry only if Retry-After is set.';
+/** The rule is the same on all routes, because a route may pass its key to an idempotent service. */
+const UNAVAILABLE =
+  'A store is unavailable, or the outcome is unknown. If this operation takes an idempotency key, retry with the same key ' +
+  'and data, also after IDEMPOTENCY_UNFINISHED. Stop at the code IDEMPOTENCY_OUTCOME_UNKNOWN, or the outcome committed. ' +
+  'Without a key, retry only if Retry-After is set.';
 const RETRYABLE_STATUSES = ['409', '423', '503'];
 
 /** See `LockProblem`. */
@@ -100,8 +104,8 @@ function contractOf(method: DecoratedMethod): RouteContract {
   if (isIdempotent(method)) {
     const { header: name = DEFAULT_KEY_HEADER, required = true } = method.options;
     const errors = {
-      409: 'A request with the same idempotency key is in progress. Retry later.',
-      422: 'The idempotency key was used before, with other data.',
+      409: 'A request with the same idempotency key is in progress. Retry later, with the same key.',
+      422: 'The idempotency key was used before, with other data. Do not retry.',
       423: BUSY,
       503: UNAVAILABLE,
     };
@@ -195,7 +199,7 @@ function defaultResponses(route: DecoratedMethod): object {
 }
 
 function problemResponse(status: string, description: string): object {
-  const retryAfter = { description: 'Seconds until a retry is safe.', schema: { type: 'integer' } };
+  const retryAfter = { description: 'Seconds to wait before a retry.', schema: { type: 'integer' } };
   return {
     description,
     ...(RETRYABLE_STATUSES.includes(status) && { headers: { 'Retry-After': retryAfter } }),
