@@ -1,11 +1,11 @@
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
 import { pathToFileURL } from 'node:url';
 
 import { stepsOf } from '../architecture/document-code.js';
 import { REPOSITORY } from '../architecture/repository-files.js';
+import { BOOK, FOR_ROOT, IMPORTS, PAY, VARIABLES } from '../support/readme.js';
 import { inRotation } from '../support/rotation.js';
 import { describeWithServers, startRedis, type RedisServer } from '../support/servers/index.js';
+import { IDEMPOTENT, SCHEDULED } from './members.js';
 import { NewProject, NODES } from './new-project.js';
 
 /**
@@ -17,19 +17,6 @@ const PROJECTS = [
   { nest: 11, node: 22, typeorm: '1', ioredis: '6', from: 'git' }, // the same
   { nest: 12, node: 24, typeorm: '1', ioredis: '6', from: 'the tarball' }, // ES modules, tested by Vitest
 ] as const;
-
-const README = readFileSync(join(REPOSITORY, 'README.md'), 'utf8');
-const [BOOK, PAY, SCHEDULED, IDEMPOTENT] = [...README.matchAll(/^```typescript\n(.*?)^```$/gms)].map(
-  ([, code]) => code,
-);
-const IMPORTS = README.match(/(?<=^\+)import .*/gm) ?? [];
-const VARIABLES = Object.fromEntries(
-  /^export (LOCK_.*)$/m
-    .exec(README)![1]!
-    .split(' ')
-    .map((assignment) => assignment.split('=')),
-);
-const FOR_ROOT = README.match(/(?<=^\+) .*/gm) ?? [];
 
 /**
  * Generates a source file that boots the application, runs the code in `body`, and prints its result and all logged
@@ -115,16 +102,16 @@ const ORDERS = program(
 const FENCE = program(
   'fence',
   `const { manager } = app.get(DataSource);
-   const invoices = app.get(InvoicesService);
-   const status = async () => (await manager.findOneByOrFail(Invoice, { id: '42' })).status;
-   await manager.insert(Invoice, { id: '42', status: 'OPEN' });
-   const [older, newer] = [await invoices.approve('42'), await invoices.approve('42')];
-   const stale = [await invoices.markSent('42', older).catch(codeOf), await status()];
-   await invoices.markSent('42', newer);
-   return { stale, current: await status() };`,
+   const loans = app.get(LoansService);
+   const paid = async () => (await manager.findOneByOrFail(Loan, { id: '42' })).paid;
+   await manager.insert(Loan, { id: '42', paid: 0 });
+   const older = await loans.review('42');
+   for (const paymentId of ['a', 'b', 'a']) await loans.book('42', paymentId, 50);
+   const stale = [await loans.correct('42', 1, older.token).catch(codeOf), await paid()];
+   await loans.correct('42', 90, (await loans.review('42')).token);
+   return { stale, current: await paid() };`,
   `import { DataSource } from 'typeorm';
-   import { Invoice } from './invoice.entity.js';
-   import { InvoicesService } from './invoices.service.js';`,
+   import { Loan, LoansService } from './loans.js';`,
 );
 
 const orderedAs = (id: unknown) => ({
@@ -167,7 +154,7 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
           from === 'git' ? `git+${pathToFileURL(REPOSITORY).href}` : made().tarball,
           `@nestjs/schedule@${nest === 12 ? 12 : 6}`,
         ]);
-        addToModule(project, IMPORTS.join('\n'), 'imports', FOR_ROOT.join('\n'));
+        addToModule(project, IMPORTS, 'imports', FOR_ROOT);
         addMember(
           project,
           'src/app.service.ts',
@@ -177,7 +164,7 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
         addMember(
           project,
           'src/app.controller.ts',
-          `import { Body, Headers, Param, Post } from '@nestjs/common';`,
+          `import { Body, Headers, Param, ParseIntPipe, Post } from '@nestjs/common';`,
           PAY,
         );
         project.write([LOCK, INSTALMENTS]);
@@ -221,17 +208,14 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
             project,
             `import { TypeOrmModule } from '@nestjs/typeorm';
            import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
-           import { Invoice } from './invoice.entity.js';`,
+           import { ScheduleModule } from '@nestjs/schedule';
+           import { Instalment, Loan } from './loans.js';`,
             'imports',
-            `TypeOrmModule.forRoot({ type: 'better-sqlite3', database: 'app.db', entities: [Invoice], synchronize: true }),
+            `TypeOrmModule.forRoot({ type: 'better-sqlite3', database: 'app.db', entities: [Loan, Instalment], synchronize: true }),
+           ScheduleModule.forRoot(),
            DistributedLockTypeOrmModule.forRoot(),`,
           );
-          addToModule(
-            project,
-            `import { InvoicesService } from './invoices.service.js';`,
-            'providers',
-            'InvoicesService,',
-          );
+          addToModule(project, `import { LoansService } from './loans.js';`, 'providers', 'LoansService,');
           project.write([...readme, JOB, ORDERS, FENCE]);
           project.compile();
         });
@@ -249,13 +233,13 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
           expect(printed).toEqual(orderedAs(idOf(printed)));
         });
 
-        it('accepts only the newest expectedLockToken', () => {
+        it('books each payment once, and accepts only the newest expectedLockToken', () => {
           expect(project.run('dist/fence.js')).toMatchObject({
-            stale: ['FENCED_OUT', 'APPROVED'],
-            current: 'SENT',
+            stale: ['FENCED_OUT', 100],
+            current: 90,
           });
           expect(project.audit('dist/app.module.js', {})).toContainEqual(
-            expect.objectContaining({ method: 'InvoicesService.approve', warnings: [] }),
+            expect.objectContaining({ method: 'LoansService.book', warnings: [] }),
           );
         });
 

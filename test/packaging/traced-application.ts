@@ -10,6 +10,7 @@ import { join } from 'node:path';
 
 import { stepsOf } from '../architecture/document-code.js';
 import { REPOSITORY } from '../architecture/repository-files.js';
+import { IDEMPOTENT, SCHEDULED } from './members.js';
 import { npm, type PackedLibrary, run } from './packed-library.js';
 
 /** Before you change the version of an agent, read its source for new default endpoints and detectors. */
@@ -87,9 +88,17 @@ const START_AGENTS = `
 const BILLING = `
   import { Body, Controller, Injectable, Param, Post } from '@nestjs/common';
   import { type Attempt, CurrentAttempt, Idempotent, Locked } from 'nestjs-distributed-lock';
-  import { EntityManager } from 'typeorm';
-  import { Invoice } from './invoice.entity.js';
-  import { InvoicesService } from './invoices.service.js';
+  import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
+  import { Column, Entity, EntityManager, PrimaryColumn } from 'typeorm';
+  import { LoansService } from './loans.js';
+
+  @Entity()
+  @FencedBy('invoice:<id>')
+  export class Invoice {
+    @PrimaryColumn() id: string;
+    @Column() status: string;
+    @LockTokenColumn() lockToken?: number;
+  }
 
   const callProvider = (path: string) =>
     fetch(process.env.MOCK_URL + '/provider/' + path, { method: 'POST', signal: AbortSignal.timeout(120_000) }).then((response) => response.text());
@@ -121,7 +130,7 @@ const BILLING = `
 
   @Controller('invoices/:id')
   export class InvoicesController {
-    constructor(private readonly billing: BillingService, private readonly invoices: InvoicesService) {}
+    constructor(private readonly billing: BillingService) {}
 
     @Post('payment') pay(@Param('id') id: string) {
       return this.billing.pay(id);
@@ -130,13 +139,18 @@ const BILLING = `
     @Post('review') review(@Param('id') id: string, @Body('reviewer') reviewer: string) {
       return this.billing.review(id, reviewer).catch(({ code }) => ({ code }));
     }
+  }
 
-    @Post('approval') async approve(@Param('id') id: string) {
-      return { token: await this.invoices.approve(id) };
+  @Controller('loans/:id')
+  export class LoansController {
+    constructor(private readonly loans: LoansService) {}
+
+    @Post('review') review(@Param('id') id: string) {
+      return this.loans.review(id);
     }
 
-    @Post('sent') markSent(@Param('id') id: string, @Body('token') token: number) {
-      return this.invoices.markSent(id, token).catch(({ code }) => ({ code }));
+    @Post('correction') correct(@Param('id') id: string, @Body('token') token: number) {
+      return this.loans.correct(id, 50, token).catch(({ code }) => ({ code }));
     }
   }
 `;
@@ -144,7 +158,7 @@ const BILLING = `
 const MODULES = `
   ...(process.env.AGENTS!.includes('sentry') ? [(await import('@sentry/nestjs/setup')).SentryModule.forRoot()] : []),
   ScheduleModule.forRoot(),
-  TypeOrmModule.forRoot({ type: 'postgres', url: process.env.DATABASE_URL, entities: [Invoice], synchronize: true }),
+  TypeOrmModule.forRoot({ type: 'postgres', url: process.env.DATABASE_URL, entities: [Invoice, Loan, Instalment], synchronize: true }),
   DistributedLockModule.forRoot({
     store: process.env.REDIS_URL,
     namespace: 'shop',
@@ -158,9 +172,8 @@ const MODULE_IMPORTS = `
   import { TypeOrmModule } from '@nestjs/typeorm';
   import { DistributedLockModule } from 'nestjs-distributed-lock';
   import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
-  import { BillingService, InvoicesController } from './billing.js';
-  import { Invoice } from './invoice.entity.js';
-  import { InvoicesService } from './invoices.service.js';
+  import { BillingService, Invoice, InvoicesController, LoansController } from './billing.js';
+  import { Instalment, Loan, LoansService } from './loans.js';
 `;
 
 /** Generates, installs and compiles the application, without running any of it. Returns its folder. */
@@ -190,8 +203,6 @@ function install(folder: string, tarball: string): void {
 }
 
 function addReadme(folder: string): void {
-  const readme = readFileSync(join(REPOSITORY, 'README.md'), 'utf8');
-  const [, , job, route] = [...readme.matchAll(/^```typescript\n(.*?)^```$/gms)].map(([, code]) => code);
   for (const { name, code } of stepsOf('README.md').at(-1) ?? []) writeFileSync(join(folder, name), code);
 
   const addToClass = (file: string, imports: string, members: string) => {
@@ -201,16 +212,16 @@ function addReadme(folder: string): void {
   addToClass(
     'src/app.service.ts',
     `import { Cron } from '@nestjs/schedule'; import { Locked } from 'nestjs-distributed-lock';`,
-    `@Locked('invoice:<id>') async settle(id: string) {\n return 'settled ' + id; } ${job}`,
+    `@Locked('invoice:<id>') async settle(id: string) {\n return 'settled ' + id; } ${SCHEDULED}`,
   );
   addToClass(
     'src/app.controller.ts',
     `import { randomUUID } from 'node:crypto'; import { Body, Param, Post } from '@nestjs/common'; import { Idempotent } from 'nestjs-distributed-lock';`,
-    `${route} @Post('settlements/:id') async settle(@Param('id') id: string) {
+    `${IDEMPOTENT} @Post('settlements/:id') async settle(@Param('id') id: string) {
       return { result: await this.appService.settle(id) };
     }`,
   );
-  // Edit the README's code: the job runs every second and prints its tick, and the locked method calls the mock
+  // The job runs every second and prints its tick, and the locked method calls the mock
   // provider, which counts overlapping calls.
   change(folder, 'src/app.service.ts', /@Cron\('[^']+'/, `@Cron('* * * * * *'`);
   change(
@@ -238,8 +249,8 @@ function addModules(folder: string): void {
     `...(${isObserved} ? [$1 ${toMock} $2] : []), ${MODULES}`,
   );
   change(folder, module, /^/, MODULE_IMPORTS);
-  change(folder, module, 'controllers: [', '$&InvoicesController, ');
-  change(folder, module, 'providers: [', '$&BillingService, InvoicesService, ');
+  change(folder, module, 'controllers: [', '$&InvoicesController, LoansController, ');
+  change(folder, module, 'providers: [', '$&BillingService, LoansService, ');
   change(
     folder,
     'src/main.ts',

@@ -149,7 +149,8 @@ describeWithServers(['redis', 'postgres'], 'two replicas of the application of `
       // Start the replicas one after the other, because each synchronizes the schema.
       [first, second] = [await start(), await start()];
       await database.query(`CREATE TABLE review (id text PRIMARY KEY);
-        INSERT INTO invoice (id, status) SELECT generate_series(1, 3), 'OPEN'`);
+        INSERT INTO invoice (id, status) SELECT generate_series(1, 3), 'OPEN';
+        INSERT INTO loan (id, paid) VALUES (2, 0)`);
     });
     afterAll(async () => {
       for (const cleanup of cleanups.reverse()) await cleanup();
@@ -187,12 +188,13 @@ describeWithServers(['redis', 'postgres'], 'two replicas of the application of `
     });
 
     it('reject a write with an old fencing token', async () => {
-      const older = await first.post('/invoices/2/approval');
-      const newer = await second.post('/invoices/2/approval');
-      expect((await first.post('/invoices/2/sent', older.body)).body).toEqual({ code: 'FENCED_OUT' });
-      expect(await statusOf('2')).toBe('APPROVED');
-      await first.post('/invoices/2/sent', newer.body);
-      expect(await statusOf('2')).toBe('SENT');
+      const paid = async () => (await database.query('SELECT paid FROM loan')).rows[0].paid;
+      const older = await first.post('/loans/2/review');
+      const newer = await second.post('/loans/2/review');
+      expect((await first.post('/loans/2/correction', older.body)).body).toEqual({ code: 'FENCED_OUT' });
+      expect(await paid()).toBe(0);
+      await first.post('/loans/2/correction', newer.body);
+      expect(await paid()).toBe(50);
     });
 
     it('run each tick once, with its planned time', async () => {
