@@ -5,11 +5,13 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import * as Bull from '@nestjs/bull';
 import { BullModule, Processor, WorkerHost } from '@nestjs/bullmq';
-import { Module } from '@nestjs/common';
+import { Module, type ModuleMetadata } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
+import { TypeOrmModule } from '@nestjs/typeorm';
 import BullQueue from 'bull';
 import { Queue } from 'bullmq';
 import { Redis } from 'ioredis';
+import { MongoClient, type ClientSession } from 'mongodb';
 import {
   DistributedLockModule,
   IdempotencyService,
@@ -17,14 +19,20 @@ import {
   memoryStore,
   type DistributedLockOptions,
 } from 'nestjs-distributed-lock';
+import { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
+import { FencedDatabase, pgAdapter } from 'nestjs-distributed-lock/orm';
 import { redisStore } from 'nestjs-distributed-lock/redis';
 import { sqlDatabase, sqlStore } from 'nestjs-distributed-lock/sql';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
-import { Pool } from 'pg';
+import { DistributedLockTypeOrmModule, FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
+import { Pool, type PoolClient } from 'pg';
+import { DataSource, Entity, PrimaryColumn } from 'typeorm';
 
 import { until } from '../../support/eventually.js';
+import { Opened } from '../../support/opened.js';
 import {
   describeWithServers,
+  startMongoReplicaSet,
   startPostgres,
   startRedis,
   type TestServer,
@@ -34,7 +42,14 @@ import { gate, untilDraining } from './draining.js';
 const GRACE_MS = 600_000;
 const REJECTED = { code: 'SHUTTING_DOWN' };
 
-interface Setup extends DistributedLockOptions {
+@Entity()
+@FencedBy('loan:<id>')
+class Loan {
+  @PrimaryColumn('int') id!: number;
+  @LockTokenColumn() lockToken!: number;
+}
+
+interface Setup extends DistributedLockOptions, Pick<ModuleMetadata, 'imports' | 'providers'> {
   readonly library?: 'BullMQ' | 'Bull';
   /** The application's `onApplicationShutdown`. It runs before that of the queue library. */
   readonly hook?: () => unknown;
@@ -47,7 +62,7 @@ describeWithServers(['redis', 'postgres'], 'a queue job that outlasts the grace 
   afterAll(() => redis.stop());
 
   async function startJob(job: (locks: LockService) => Promise<unknown>, setup: Setup) {
-    const { library = 'BullMQ', hook, ...options } = setup;
+    const { library = 'BullMQ', hook, imports = [], providers = [], ...options } = setup;
     const name = `answers-${(queues += 1)}`;
     const [begun, graceOver, hooksRun] = [gate(), gate(), gate()];
     let outcome: unknown;
@@ -75,11 +90,16 @@ describeWithServers(['redis', 'postgres'], 'a queue job that outlasts the grace 
     @Module({
       imports: [
         DistributedLockModule.forRoot({ ...given, shutdownGraceMs: GRACE_MS, ...options }),
+        ...imports,
         library === 'Bull'
           ? Bull.BullModule.registerQueue({ name, ...connection })
           : BullModule.registerQueue({ name, connection }),
       ],
-      providers: [library === 'Bull' ? OfBull : OfBullMq, { provide: 'hooks', useValue: hooks }],
+      providers: [
+        library === 'Bull' ? OfBull : OfBullMq,
+        { provide: 'hooks', useValue: hooks },
+        ...providers,
+      ],
     })
     class App {}
     const app = await NestFactory.createApplicationContext(App, { logger: false, abortOnError: false });
@@ -121,6 +141,71 @@ describeWithServers(['redis', 'postgres'], 'a queue job that outlasts the grace 
       clock: new ManualClock(),
     });
     expect(await finish()).toBe(1);
+  });
+
+  describe('with a fence', () => {
+    const opened = new Opened();
+    const keys = ['loan:<id>'];
+
+    /** The pause lets the hooks of the fence run first. */
+    const booking = (write: () => Promise<unknown>) => async (locks: LockService) => {
+      await sleep(200);
+      await locks.withLock('loan:1', write);
+      return 'booked';
+    };
+
+    it('writes through the TypeORM guard', async () => {
+      const { url } = opened.server(await startPostgres());
+      const imports = [
+        TypeOrmModule.forRoot({ type: 'postgres', url, entities: [Loan], synchronize: true }),
+        DistributedLockTypeOrmModule.forRoot(),
+      ];
+      const write = (): Promise<unknown> => app.get(DataSource).manager.insert(Loan, { id: 1 });
+      const { app, finish } = await startJob(booking(write), {
+        store: redis.url,
+        clock: new ManualClock(),
+        imports,
+      });
+      expect(await finish()).toBe('booked');
+    });
+
+    it('writes through FencedDatabase, which closes after it', async () => {
+      const pool = new Pool({ connectionString: opened.server(await startPostgres()).url });
+      opened.atEnd(() => pool.end());
+      const database = sqlDatabase(pool, { createTables: true });
+      let db!: FencedDatabase<PoolClient>;
+      const useFactory = (locks: LockService) =>
+        (db = new FencedDatabase({ adapter: pgAdapter(pool), database, keys, locks }));
+      const providers = [{ provide: FencedDatabase, inject: [LockService], useFactory }];
+      const write = () => db.transaction((tx) => tx.query('CREATE TABLE booked ()'));
+      const { finish } = await startJob(booking(write), {
+        store: redis.url,
+        clock: new ManualClock(),
+        providers,
+      });
+      expect(await finish()).toBe('booked');
+      await expect(db.open()).rejects.toThrow('is closed');
+    });
+
+    describeWithServers(['mongodb'], 'on MongoDB', () => {
+      it('writes through FencedMongoDatabase, which closes after it', async () => {
+        const client = new MongoClient(opened.server(await startMongoReplicaSet()).url);
+        opened.atEnd(() => client.close());
+        let db!: FencedMongoDatabase<ClientSession>;
+        const useFactory = (locks: LockService) =>
+          (db = new FencedMongoDatabase({ database: client, keys, locks }));
+        const providers = [{ provide: FencedMongoDatabase, inject: [LockService], useFactory }];
+        const write = () =>
+          db.transaction((session) => client.db().collection('loans').insertOne({}, { session }));
+        const { finish } = await startJob(booking(write), {
+          store: redis.url,
+          clock: new ManualClock(),
+          providers,
+        });
+        expect(await finish()).toBe('booked');
+        await expect(db.open()).rejects.toThrow('is closed');
+      });
+    });
   });
 
   it('takes its lock although a hook has ended the pool from which the store has its settings', async () => {
