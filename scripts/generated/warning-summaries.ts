@@ -21,6 +21,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   OPTION_VALUE_INVALID: 'An option has an invalid value',
   PACKAGE_TOO_OLD: 'A feature that you use needs a newer version of a package',
   QUEUE_HOOK_MISSING: 'The shutdown cannot stop the workers of this version of your queue library',
+  QUEUE_JOB_LOST: 'An error of this library has failed the last attempt of a queue job',
   REDIS_NOT_CHECKED: 'Redis does not report its eviction policy, so it may evict locks and records',
   REPLY_NOT_SENT: 'A handler ended after a shutdown had closed its transport',
   SHUTDOWN_HOOKS_OFF: 'Shutdown hooks are off, so a deploy cuts off locked calls',

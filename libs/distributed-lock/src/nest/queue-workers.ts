@@ -21,9 +21,11 @@ import {
   bullMqWorkersOf,
   type BullQueue,
   bullQueuesOf,
+  type FailedJob,
   isMock,
   onBullMqWorkers,
 } from './framework/queue-libraries.js';
+import { reportIfLost } from './lost-jobs.js';
 
 const TESTED_VERSIONS = { bullmq: 5, '@nestjs/bullmq': 12, bull: 4, '@golevelup/nestjs-rabbitmq': 9 };
 
@@ -81,9 +83,7 @@ export class QueueWorkers {
     if (!worker.processFn) return this.#noteMissing(worker, 'bullmq', 'processFn');
     this.#stops.set(worker, () => worker.close());
     worker.processFn = this.#admitted(worker.processFn.bind(worker));
-    // Event handlers, such as `@OnWorkerEvent('completed')`, belong to the job, so they may acquire locks during the
-    // drain too.
-    worker.emit = this.#admitted(worker.emit.bind(worker));
+    this.#adoptEvents(worker);
   }
 
   /**
@@ -99,7 +99,20 @@ export class QueueWorkers {
     queue.handlers = new Proxy(registered, {
       get: (handlers, name: string) => handlers[name] && this.#admitted(handlers[name]),
     });
-    queue.emit = this.#admitted(queue.emit.bind(queue));
+    this.#adoptEvents(queue);
+  }
+
+  /**
+   * Event handlers, such as `@OnWorkerEvent('completed')`, belong to the job, so they may acquire locks during the drain
+   * too.
+   */
+  #adoptEvents(emitter: BullMqWorker | BullQueue): void {
+    const emit = emitter.emit.bind(emitter);
+    emitter.emit = this.#admitted((...args) => {
+      const [event, job, error] = args;
+      if (event === 'failed') reportIfLost(job as FailedJob | undefined, error);
+      return emit(...args);
+    });
   }
 
   #adoptAmqp(connection: AmqpConnection): void {

@@ -122,7 +122,7 @@ function diagnosisOf(error: unknown): (typeof DIAGNOSES)[number] | undefined {
   return DIAGNOSES.find(([pattern]) => pattern.test(evidence));
 }
 
-function causeChain(error: unknown, remaining: number = MAX_CAUSES): DriverError[] {
+export function causeChain(error: unknown, remaining: number = MAX_CAUSES): DriverError[] {
   if (typeof error !== 'object' || error === null) return [{ message: String(error) }];
   const { cause, errors, lastNodeError }: DriverError = error;
   const inner = cause ?? errors?.[0] ?? lastNodeError;

@@ -101,6 +101,12 @@ export const SETUP_WARNINGS = {
     fix: ({ library, version }: Values<'library' | 'version'>) => `Install ${library} ${version}.`,
     level: 'error',
   },
+  QUEUE_JOB_LOST: {
+    message: ({ id, queue, reason }: Values<'id' | 'queue' | 'reason'>) =>
+      `The job ${id} of the queue "${queue}" has failed, and the queue will not try it again: ${reason}`,
+    fix: ({ advice }: Values<'advice'>) => advice,
+    level: 'error',
+  },
   REDIS_NOT_CHECKED: {
     message: ({ address }: Values<'address'>) =>
       `Redis at ${address} could not be checked for eviction, because INFO is forbidden or omits the policy. If it evicts keys, ` +

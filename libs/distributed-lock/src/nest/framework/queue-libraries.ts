@@ -43,6 +43,14 @@ export interface AmqpConnection {
   wrapConsumer?: (consume: Handler) => Handler;
 }
 
+/** The job of a `failed` event, in BullMQ and in Bull. */
+export interface FailedJob {
+  readonly id: string;
+  readonly queue: { readonly name: string };
+  /** Set only if the queue will not try the job again. */
+  readonly finishedOn?: number | null;
+}
+
 interface QueueJob {
   readonly name: string;
   readonly data: unknown;
