@@ -8,9 +8,9 @@ const REPOSITORY = dirname(import.meta.dirname);
 const LIBRARY = join(REPOSITORY, 'libs/distributed-lock');
 
 /**
- * A name, with the places where it is declared.
+ * A name, with the places where it is declared, and those where its entry point exports it.
  *
- * @typedef {{ kind: 'type' | 'value', name: string, declarations: readonly ts.Declaration[] }} PublicName
+ * @typedef {{ kind: 'type' | 'value', name: string, declarations: readonly ts.Declaration[], exports: readonly ts.Declaration[] }} PublicName
  */
 
 /** @returns {string} one paragraph per entry point, one line per name: types, then values */
@@ -28,10 +28,15 @@ let compiled;
 
 /** @returns {{ entryPoint: string, names: PublicName[] }[]} */
 export function publicNames() {
+  const program = libraryProgram();
+  return entryPoints().map(([entryPoint, file]) => ({ entryPoint, names: namesOf(program, file) }));
+}
+
+/** @returns {ts.Program} */
+export function libraryProgram() {
   const config = ts.getParsedCommandLineOfConfigFile(join(LIBRARY, 'tsconfig.lib.json'), {}, onDisk());
   if (!config) throw new Error('tsconfig.lib.json cannot be read.');
-  const program = (compiled ??= ts.createProgram(config.fileNames, config.options));
-  return entryPoints().map(([entryPoint, file]) => ({ entryPoint, names: namesOf(program, file) }));
+  return (compiled ??= ts.createProgram(config.fileNames, config.options));
 }
 
 const onDisk = () => ({
@@ -63,7 +68,12 @@ function namesOf(program, file) {
   return checker.getExportsOfModule(module).map((symbol) => {
     const meant = symbol.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(symbol) : symbol;
     const isValue = meant.flags & ts.SymbolFlags.Value && !isTypeOnly(symbol);
-    return { kind: isValue ? 'value' : 'type', name: symbol.name, declarations: meant.declarations ?? [] };
+    return {
+      kind: isValue ? 'value' : 'type',
+      name: symbol.name,
+      declarations: meant.declarations ?? [],
+      exports: symbol.declarations ?? [],
+    };
   });
 }
 

@@ -110,7 +110,7 @@ export default defineConfig({
     nav: [
       page('Guide', '/start/guide'),
       page('Data layers', '/fencing/'),
-      page('Reference', '/reference/options'),
+      page('Reference', '/reference/api'),
       { ...page('Break it yourself', BREAK_IT), target: '_self' },
     ],
     sidebar: [
@@ -204,7 +204,9 @@ export default defineConfig({
         text: 'Reference',
         collapsed: true,
         items: [
+          page('API', '/reference/api'),
           page('Options', '/reference/options'),
+          page('Events', '/reference/events'),
           page('Errors', '/reference/errors'),
           page('Warnings', '/reference/warnings'),
           page('Metrics', '/reference/metrics'),

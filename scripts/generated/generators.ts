@@ -3,8 +3,10 @@ import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 
 import { publicApi } from '../public-api.mjs';
+import { apiPage } from './api.js';
 import { diagrams } from './diagrams.mjs';
 import { errorRows } from './errors.js';
+import { eventsPage } from './events.js';
 import { dashboard, metricsPage } from './metrics.js';
 import { optionsPage } from './options.mjs';
 import { warningsPage } from './warnings.js';
@@ -16,7 +18,8 @@ type Files = Readonly<Record<string, string>>;
 
 export const GENERATORS: Readonly<Record<string, () => Files>> = {
   options: () => ({ 'docs/reference/options.md': optionsPage() }),
-  api: () => ({ 'docs/public-api.txt': publicApi() }),
+  api: () => ({ 'docs/public-api.txt': publicApi(), 'docs/reference/api.md': apiPage() }),
+  events: () => ({ 'docs/reference/events.md': eventsPage() }),
   warnings: () => ({ 'docs/reference/warnings.md': warningsPage() }),
   errors: () => withTable('docs/reference/errors.md', 'errors', errorRows()),
   metrics: () => ({

@@ -127,7 +127,7 @@ const SHORTER_TYPES = /** @type {const} */ ([
 
 const HEAD = `# Options
 
-Your editor shows each option's details. An option that ends in \`Ms\` takes a number of milliseconds. Convert an environment variable with \`Number()\`.
+Your editor shows each option's details. An option that ends in \`Ms\` takes a number of milliseconds. At run time, a string such as \`'5000'\` or \`'30s'\` works too, so you can pass a value of \`ConfigService\`. Its unit is \`ms\`, \`s\`, \`m\`, \`h\` or \`d\`. The types accept only numbers.
 `;
 
 /** @returns {string} the page: a heading for each function, and a paragraph for each of its options */

@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { GENERATORS, REPOSITORY } from '../../scripts/generated/generators.js';
 
 /** These run the compiler on the whole library. */
-export const SLOW = ['options', 'api'];
+export const SLOW = ['options', 'api', 'events'];
 
 export function describeGeneratedFiles(names: readonly string[]): void {
   it.each(names)(

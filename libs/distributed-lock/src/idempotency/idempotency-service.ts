@@ -120,7 +120,7 @@ export interface RecordView extends Omit<StoredRecord, 'result' | 'fingerprint'>
 const STORE_CLOSE_MS = 5_000;
 
 /**
- * Runs work once per key, and returns the same result to every caller. `@Idempotent` does the same for a
+ * Stores the result of some work under a key, and replays it to later callers. `@Idempotent` does the same for a
  * method.
  *
  * There is one for each application: inject it. Operators use it, too: see `unfinished()`, `resolveStep()`,
@@ -273,7 +273,7 @@ export class IdempotencyService {
   }
 
   /**
-   * Runs `work` once for each key, and gives every caller its result.
+   * Runs `work` and stores its result, unless the key already has one. Every caller gets that result.
    *
    * A concurrent call waits for the result. A later call gets the stored one, with its types: a `Date` stays
    * a `Date`.

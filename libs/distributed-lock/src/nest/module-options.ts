@@ -64,7 +64,7 @@ export interface DistributedLockOptions {
    * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in
    * one transaction. That check reports a call inside a transaction whose COMMIT this library cannot see, so that a
    * lock would be released too early. Outside tests, set `outerTransaction` on a single `@Locked` or `@Idempotent`
-   * instead. Default: a warning. With `strict: '0.8'`, the call can fail instead, before its work starts.
+   * instead. Default: a warning. With `strict: '1.0'`, the call can fail instead, before its work starts.
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /**

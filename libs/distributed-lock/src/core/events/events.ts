@@ -5,9 +5,11 @@ import type { UncertaintyReason, LockErrorCode, LockHolder, LossReason } from '.
 
 /** Which lock an event is about. Label metrics with `template` and `store`, never with `key`. */
 export interface LockSubject {
+  /** The key of the lock or idempotent call, such as `invoice:42`. */
   readonly key: string;
   /** The template that the key was made from. For a key that is plain text: the part before its first colon, then `:…`. */
   readonly template: string;
+  /** The name of the lock's store. For an idempotent call, it is the kind of store, such as `redis`. */
   readonly store: string;
   /** The tenant that the key belongs to. Absent if the application has no tenants, or the key belongs to none. */
   readonly tenant?: string | null | undefined;
@@ -18,6 +20,7 @@ export type LockEvent = LockSubject & LockEventDetails;
 
 /** The fields of an event, without those that identify its lock. */
 export type LockEventDetails =
+  /** A call has acquired the lock. */
   | {
       readonly type: 'acquired';
       readonly token: number;
@@ -29,6 +32,7 @@ export type LockEventDetails =
   | { readonly type: 'waiting' }
   /** The last waiter for the key in this process has left. The key had waiters continuously for `awaitedMs`. */
   | { readonly type: 'awaited'; readonly awaitedMs: number }
+  /** A call did not get the lock, or lost it before its work began. `code` is that of its error. */
   | {
       readonly type: 'refused';
       readonly code: LockErrorCode;
@@ -38,17 +42,22 @@ export type LockEventDetails =
     }
   /** The caller's abort signal has cancelled its wait for the lock. */
   | { readonly type: 'gave-up'; readonly waitedMs: number }
+  /** The lock was busy, so a call with `onBusy: 'skip'` did not run. */
   | { readonly type: 'skipped'; readonly retryAfterMs: number | null }
+  /** A request for the lock has failed or timed out. The call may try again. */
   | { readonly type: 'acquire-unanswered'; readonly cause: unknown }
+  /** The store has confirmed a renewal, which was sent `lateMs` after it was due. */
   | { readonly type: 'renewed'; readonly token: number; readonly lateMs: number }
+  /** A renewal has failed or timed out. It is retried until the lease expires. */
   | { readonly type: 'renewal-unanswered'; readonly token: number; readonly cause: unknown }
+  /** The lock was lost before its release. Its work may still be running, beside that of a new owner. */
   | {
       readonly type: 'lease-lost';
       readonly token: number;
       readonly reason: LossReason;
       readonly heldMs: number;
     }
-  /** The lease may no longer be valid, but is not known to be lost. See {@link UncertaintyReason}. */
+  /** The lease may no longer be valid, but is not known to be lost. */
   | { readonly type: 'lease-uncertain'; readonly token: number; readonly doubt: UncertaintyReason }
   /** `forceRelease()` was called in this process. */
   | {
@@ -57,14 +66,19 @@ export type LockEventDetails =
       readonly holder: LockHolder;
       readonly reason: string;
     }
+  /** The lock has been held for 10 times its TTL. Emitted once for each lease. */
   | { readonly type: 'held-long'; readonly token: number; readonly heldMs: number }
+  /** The store has confirmed the release. */
   | { readonly type: 'released'; readonly token: number; readonly heldMs: number }
+  /** The release has failed or timed out, so the key may stay locked until its TTL ends. */
   | { readonly type: 'release-unanswered'; readonly token: number; readonly cause: unknown }
+  /** A nested call takes its key out of sorted order, so it can deadlock with a call that uses the opposite order. */
   | { readonly type: 'order-inversion'; readonly heldTemplate: string }
   /**
    * A nested call waits for a key that its own caller holds. `advice` names the fix. Emitted once for each template.
    */
   | { readonly type: 'own-chain-wait'; readonly advice: string }
+  /** A database has stored the new owner's token, and now rejects the writes of earlier owners. */
   | { readonly type: 'fence-raised'; readonly token: number }
   /** The database session `pid` was terminated, because it belonged to the stale owner with this token. */
   | {
@@ -151,6 +165,7 @@ export type LockEventDetails =
     }
   /** `insertOnce()` found that the row already exists. */
   | { readonly type: 'insert-prevented'; readonly entity: string }
+  /** A write to a fenced entity had no lock, or could not be guarded. `refused` says whether it was rejected. */
   | {
       readonly type: 'unfenced-write';
       readonly entity: string;

@@ -59,10 +59,12 @@ export class Lease {
     return true;
   }
 
+  /** The locked key, such as `invoice:42`. */
   get key(): string {
     return this.hold.key;
   }
 
+  /** The template that the key was made from, such as `invoice:<id>`. */
   get template(): string {
     return this.hold.template;
   }
@@ -77,6 +79,7 @@ export class Lease {
     return this.hold.qualifiedKey;
   }
 
+  /** The id under which the store knows this owner of the lock. */
   get ownerId(): string {
     return this.hold.ownerId;
   }
@@ -131,6 +134,7 @@ export class Lease {
     return this.hold.remainingMs;
   }
 
+  /** The time since the lock was acquired. */
   get heldMs(): number {
     return this.hold.heldMs;
   }

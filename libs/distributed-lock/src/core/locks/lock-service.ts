@@ -92,7 +92,9 @@ const STORE_CLOSE_MS = 5_000;
 export class LockService {
   /** The unproxied service. NestJS 12 wraps each provider in a proxy if the application has an `instrument`. */
   readonly self: LockService = this;
+  /** The events of these locks. In Nest, inject `LockEvents` instead. */
   readonly events: LockEventHub;
+  /** The clock that measures leases and waits. */
   readonly clock: Clock;
   /** The name under which this process appears as a lock holder. */
   readonly name: string;

@@ -46,7 +46,11 @@ export interface Attempt<Manager = any> {
   readonly takenOver: boolean;
   /** Aborts when the record is lost. That does not stop the work: pass the signal on to what can be cancelled. */
   readonly signal: AbortSignal;
-  /** @throws {IdempotencyLeaseLostError} another attempt may be running by now */
+  /**
+   * Throws if this attempt has lost its record.
+   *
+   * @throws {IdempotencyLeaseLostError} another attempt may be running by now
+   */
   assertOwned(): void;
   /**
    * True if an earlier attempt has left a done step or a committed transaction. Do not use this flag to skip a check of

@@ -80,6 +80,8 @@ export class IdempotencyKeyReusedError extends IdempotencyError<'IDEMPOTENCY_KEY
 }
 
 /**
+ * The call has no valid key or fingerprint.
+ *
  * With status 400, the client sent no valid key, or data that cannot be compared, such as a body that is nested too
  * deeply. With status 500, the type of an argument cannot be compared, and the method needs a `fingerprint`. In both
  * cases nothing was done.

@@ -8,6 +8,7 @@ export type IdempotencyEvent = { readonly key: string; readonly label: string } 
 
 /** The fields of an event, without its key and label. All times are durations in milliseconds. */
 export type IdempotencyHappening =
+  /** An attempt has claimed the record. With `takenOver`, an earlier attempt has crashed. */
   | {
       readonly type: 'claimed';
       readonly attempt: number;
@@ -18,16 +19,27 @@ export type IdempotencyHappening =
     }
   /** A retry got the stored result. */
   | { readonly type: 'replayed'; readonly waitedMs: number }
+  /** A duplicate was rejected, because the first call is still running. */
   | { readonly type: 'in-progress'; readonly waitedMs: number; readonly retryAfterMs: number | null }
+  /** A call was rejected, because its key was used with other data. */
   | { readonly type: 'key-reused' }
+  /** A call was rejected, because an earlier attempt has an unknown outcome and may not be repeated. */
   | { readonly type: 'outcome-unknown' }
+  /** The work has returned its result. */
   | { readonly type: 'completed'; readonly attempt: number; readonly ranForMs: number }
+  /** An attempt has ended with the error `cause`. */
   | {
       readonly type: 'failed';
       readonly attempt: number;
+      /**
+       * - `freed`: a retry runs the work again.
+       * - `lapsed`: a retry takes the record over, as after a crash.
+       * - `done`: the call has ended, as with an error that `finalErrors` stores.
+       */
       readonly ending: 'freed' | 'lapsed' | 'done';
       readonly cause: unknown;
     }
+  /** A running attempt has lost its record, so another attempt may begin. */
   | { readonly type: 'lease-lost'; readonly attempt: number; readonly reason: LossReason }
   /** The work was done, but its result cannot be stored. Retries get `IDEMPOTENCY_RESULT_OMITTED`. */
   | { readonly type: 'result-omitted'; readonly cause: unknown }
@@ -35,6 +47,7 @@ export type IdempotencyHappening =
    * An error that `finalErrors` stores contains an instance of this class, which will be replayed as a plain object.
    */
   | { readonly type: 'class-not-registered'; readonly className: string }
+  /** A request to the record store has failed or timed out. */
   | {
       readonly type: 'store-unanswered';
       readonly step: 'claim' | 'renew' | 'settle' | 'journal';
@@ -63,7 +76,7 @@ export type IdempotencyHappening =
     }
   /** A recovery has finished the call. With `cause`, the call has ended without an effect, as after a decline. */
   | { readonly type: 'recovered'; readonly cause?: unknown }
-  /** `key` and `label` are `idempotency-recovery` if the call could not be read, or its method is unknown here. */
+  /** A recovery has failed. `key` is `idempotency-recovery` if the call could not be read, or its method is unknown here. */
   | { readonly type: 'recovery-failed'; readonly cause: unknown }
   /** No recovery will finish the call. The event is repeated every hour, on one replica. */
   | {
@@ -76,6 +89,7 @@ export type IdempotencyHappening =
     }
   /** Expired records were deleted. `key` and `label` are `idempotency-purge`. */
   | { readonly type: 'purged'; readonly records: number }
+  /** Expired records could not be deleted. */
   | { readonly type: 'purge-failed'; readonly cause: unknown };
 
 /** Receives each event of the idempotent calls. Errors that it throws are ignored. */

@@ -66,7 +66,7 @@ const declarations = new WeakMap<Collection, string>();
 const wrappedModels = new WeakSet<Model>();
 
 /**
- * A Mongoose plugin. A document then changes only in a transaction of `FencedMongoDatabase` under its lock. Any other
+ * A Mongoose plugin that lets a document change only in a transaction of `FencedMongoDatabase` under its lock. Any other
  * update or delete fails with `UNFENCED_WRITE`, and is not sent.
  *
  * Add it to the schema of a model, before or after that model is compiled. It has no effect on the schema of a subdocument,
