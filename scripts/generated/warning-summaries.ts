@@ -6,6 +6,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   DASHBOARD_LOCAL_ONLY: 'The dashboard shows only the locks of this process',
   DASHBOARD_UNGUARDED: 'The dashboard has no Nest guard, so any client can open it',
   DEPRECATED: 'You use a deprecated name. It still works',
+  FAILOVER_NOT_FOLLOWED: 'The Redis store would notice a planned Sentinel failover too late',
   MESSAGE_ACKNOWLEDGED_TWICE: 'A RabbitMQ message was acknowledged twice',
   MESSAGE_NOT_ACKNOWLEDGED: 'RabbitMQ got no acknowledgement for a message, and will deliver it again',
   MESSAGE_REJECTED_AT_SHUTDOWN: 'A shutdown rejects messages that the newest `strict` set would serve',

@@ -1,5 +1,5 @@
 import { freePort } from './free-port.js';
-import { until } from '../eventually.js';
+import { eventually, until } from '../eventually.js';
 import { redisCommand } from './redis-command.js';
 import { startRedis, type RedisServer } from './redis-server.js';
 
@@ -15,6 +15,8 @@ export interface RedisCluster {
    * way: first before a key has moved, then when all have.
    */
   move(slot: number, target: RedisServer, whileMoving?: () => Promise<void>): Promise<void>;
+  /** Adds a replica of `master`. The result runs `CLUSTER FAILOVER` on it, and resolves once the two have swapped roles. */
+  prepareFailover(master: RedisServer): Promise<() => Promise<void>>;
   /** Resolves once all nodes, killed and started again, have found each other. */
   complete(): Promise<void>;
   stop(): Promise<void>;
@@ -76,6 +78,7 @@ function clusterOf(nodes: readonly RedisServer[], stop: () => Promise<void>): Re
     }
     throw new Error(`no node has the slot ${slot}`);
   };
+  const replicas: RedisServer[] = [];
   return {
     nodes,
     addresses: nodes.map(({ host, port }) => ({ host, port })),
@@ -95,8 +98,43 @@ function clusterOf(nodes: readonly RedisServer[], stop: () => Promise<void>): Re
       const id = await idOf(target);
       for (const node of [target, source, ...nodes]) await setSlot(node, slot, 'NODE', id);
     },
-    stop,
+    async prepareFailover(master) {
+      const replica = await startNode();
+      replicas.push(replica);
+      await replicate(replica, master, nodes);
+      return async () => {
+        await redisCommand(replica.port, 'CLUSTER', 'FAILOVER');
+        await until('the old master follows', async () =>
+          (await replicationOf(master)).includes('role:slave'),
+        );
+      };
+    },
+    stop: async () => void (await Promise.all([stop(), ...replicas.map((each) => each.stop())])),
   };
+}
+
+async function replicate(
+  replica: RedisServer,
+  master: RedisServer,
+  voters: readonly RedisServer[],
+): Promise<void> {
+  const [, bus] = (await redisCommand(replica.port, 'CONFIG', 'GET', 'cluster-port')) as [string, string];
+  const id = await idOf(master);
+  await redisCommand(master.port, 'CONFIG', 'SET', 'repl-diskless-sync-delay', '0');
+  for (const { port } of voters)
+    await redisCommand(port, 'CLUSTER', 'MEET', replica.host, String(replica.port), bus);
+  await eventually(() => redisCommand(replica.port, 'CLUSTER', 'REPLICATE', id));
+  await until('the replica follows', async () =>
+    (await replicationOf(replica)).includes('master_link_status:up'),
+  );
+  for (const { port } of voters)
+    await until('each voter knows the replica', async () =>
+      String(await redisCommand(port, 'CLUSTER', 'NODES')).includes(`slave ${id}`),
+    );
+}
+
+async function replicationOf({ port }: RedisServer): Promise<string> {
+  return String(await redisCommand(port, 'INFO', 'replication'));
 }
 
 /** By the line that a node writes about itself: slots, and ranges of them. */

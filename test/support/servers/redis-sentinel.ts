@@ -2,7 +2,7 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 import { startServer, type TestServer } from './private-server.js';
-import { until } from '../eventually.js';
+import { eventually, until } from '../eventually.js';
 import { redisCommand } from './redis-command.js';
 import { ping, startRedis, type RedisServer } from './redis-server.js';
 
@@ -11,11 +11,15 @@ export interface RedisSentinel {
   /** What the sentinels call the master. */
   readonly name: string;
   readonly sentinels: readonly { readonly host: string; readonly port: number }[];
+  /** The processes behind `sentinels`. */
+  readonly sentinelServers: readonly TestServer[];
   readonly servers: readonly RedisServer[];
   /** Whom the sentinels name. */
   master(): Promise<RedisServer>;
   /** Resolves once another server than `old` is named, and is a master. */
   failedOver(old: RedisServer): Promise<RedisServer>;
+  /** Runs `SENTINEL FAILOVER` on the last sentinel, and resolves with the new master once that sentinel names it. */
+  failOverAsPlanned(): Promise<RedisServer>;
   /** Resolves once `count` replicas follow the master. */
   waitForReplicas(count: number): Promise<void>;
   stop(): Promise<void>;
@@ -56,8 +60,17 @@ function sentinelOf(
   return {
     name: NAME,
     sentinels: sentinels.map(({ host, port }) => ({ host, port })),
+    sentinelServers: sentinels,
     servers,
     master,
+    async failOverAsPlanned() {
+      const leader = sentinels.at(-1) as TestServer;
+      const old = await masterAmong(servers, leader);
+      // It is rejected until the sentinel has fresh data about a replica.
+      await eventually(() => redisCommand(leader.port, 'SENTINEL', 'FAILOVER', NAME));
+      await until('another master', async () => (await masterAmong(servers, leader)) !== old);
+      return masterAmong(servers, leader);
+    },
     async failedOver(old) {
       await until('another master', async () => {
         const named = await Promise.all(sentinels.map((each) => masterAmong(servers, each)));

@@ -16,6 +16,12 @@ export const SETUP_WARNINGS = {
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
     process: { type: 'DeprecationWarning', code: 'LOCK_DEPRECATED' },
   },
+  FAILOVER_NOT_FOLLOWED: {
+    message: ({ reason }: Values<'reason'>) =>
+      `${reason}. After SENTINEL FAILOVER, the store would write to the old primary for about ten seconds, and Redis ` +
+      'discards those writes. A lock can then have two owners, and a completed call can run again.',
+    fix: ({ advice }: Values<'advice'>) => advice,
+  },
   MESSAGE_ACKNOWLEDGED_TWICE: {
     message: ({ reason }: Values<'reason'>) => `${reason}. A message was acknowledged twice.`,
     fix:

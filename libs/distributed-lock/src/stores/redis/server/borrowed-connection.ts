@@ -1,6 +1,6 @@
 // Wraps the application's Redis client, for connect.ts. The application's settings decide how it connects, queues and retries.
 
-import { LockConfigInvalidError } from '../../../core/index.js';
+import { LockConfigInvalidError, warnOnce } from '../../../core/index.js';
 import {
   rethrowSanitized,
   type ClientAdapter,
@@ -52,6 +52,8 @@ export function borrowedConnection(
 
 interface IoredisOptions {
   readonly tls?: unknown;
+  readonly sentinels?: unknown;
+  readonly failoverDetector?: boolean;
   readonly redisOptions?: IoredisOptions;
 }
 
@@ -62,7 +64,10 @@ function adaptIoredis(client: RedisClient): ClientAdapter {
     commands: client,
     hasTls: Boolean((options?.redisOptions ?? options)?.tls),
     resends: countBrokenConnections(client),
-    checkClient: () => requireCommands(client),
+    checkClient: (): void => {
+      requireCommands(client);
+      if (options?.sentinels && !options.failoverDetector) warnOfMissedFailovers();
+    },
   };
   if (!isCluster(client)) return { ...common, openSubscriber: () => subscriberOf(client) };
   return {
@@ -71,6 +76,14 @@ function adaptIoredis(client: RedisClient): ClientAdapter {
     masters: () => mastersOf(client),
     openSubscriber: () => subscriberOfCluster(client),
   };
+}
+
+function warnOfMissedFailovers(): void {
+  warnOnce('FAILOVER_NOT_FOLLOWED', {
+    reason: 'The given Redis client does not listen to its sentinels',
+    advice:
+      'Pass a redis+sentinel: URL instead of the client. Or create the client with failoverDetector: true, which shortens that time.',
+  });
 }
 
 function requireCommands(client: RedisClient): void {

@@ -3,36 +3,22 @@
 
 import type { ConnectionOptions } from 'node:tls';
 
-import type { Cluster, Redis, RedisOptions } from 'ioredis';
-
 import { mergeTls } from '../../../addresses/index.js';
-import {
-  backoffMs,
-  jittered,
-  LockConfigInvalidError,
-  sanitizedError,
-  onResponseTimeout,
-  type BackoffPolicy,
-} from '../../../core/index.js';
+import { LockConfigInvalidError } from '../../../core/index.js';
 import { borrowedConnection } from './borrowed-connection.js';
 import { serverOptions, sharesLoginWithSentinels, type RedisAccess } from './client-options.js';
+import type { RedisAddress, RedisClient, RedisConnection } from './connection.js';
+import { driver } from './driver.js';
 import {
-  rethrowSanitized,
-  type ClusterMaster,
-  type RedisClient,
-  type RedisConnection,
-  type RedisSubscriber,
-} from './connection.js';
-import { driver, rejectMock } from './driver.js';
-import { mastersOf, subscriberOf, subscriberOfCluster } from './ioredis-topology.js';
+  CONNECT_TIMEOUT_MS,
+  ManagedClusterConnection,
+  ManagedConnection,
+  OWN_CLIENT,
+  reconnectDelayMs,
+} from './managed-connections.js';
+import { ManagedSentinelConnection } from './sentinel-connection.js';
 
-export type { RedisAccess };
-
-/** Where a Sentinel, or a node of a cluster, listens. */
-export interface RedisAddress {
-  readonly host: string;
-  readonly port: number;
-}
+export type { RedisAccess, RedisAddress };
 
 export type RedisTarget = RedisTopology & {
   /**
@@ -177,7 +163,7 @@ function sentinelConnection(
     if (sharesLogin && error.message.includes('NOAUTH'))
       Object.assign(client.options, { sentinelUsername: access.username, sentinelPassword: access.password });
   });
-  return new ManagedConnection(client, `${name}, watched by the sentinels ${listed(sentinels)}`);
+  return new ManagedSentinelConnection(client, name, sentinels);
 }
 
 function addresses(option: string, given: readonly RedisAddress[], factory: string): RedisAddress[] {
@@ -186,219 +172,4 @@ function addresses(option: string, given: readonly RedisAddress[], factory: stri
   throw new LockConfigInvalidError(
     `${factory}() needs at least one address in ${option}: [{ host: "10.0.0.1", port: ${option === 'cluster' ? 6_379 : 26_379} }].`,
   );
-}
-
-function listed(places: readonly RedisAddress[]): string {
-  return places.map(({ host, port }) => `${host}:${port}`).join(', ');
-}
-
-const CONNECT_TIMEOUT_MS = 2_000;
-const RECONNECTS: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
-/** A connection is dropped only after this long without a reply, because reconnecting costs more than waiting. */
-const MIN_REPLY_TIMEOUT_MS = 1_000;
-/** The socket is destroyed this long after `disconnect()`, because an unresponsive server never closes its side. */
-const DISCONNECT_TIMEOUT_MS = 500;
-
-/**
- * Options for clients that we create. They queue nothing, and a command in flight fails when the connection breaks. It
- * is never resent.
- */
-const OWN_CLIENT: RedisOptions = {
-  lazyConnect: true,
-  enableOfflineQueue: false,
-  autoResendUnfulfilledCommands: false,
-  maxRetriesPerRequest: 0,
-  connectTimeout: CONNECT_TIMEOUT_MS,
-  disconnectTimeout: DISCONNECT_TIMEOUT_MS,
-  keepAlive: 10_000,
-  retryStrategy: reconnectDelayMs,
-  // READONLY means that the master was demoted to a replica, so reconnect to find the new master.
-  reconnectOnError: (error) => error.message.startsWith('READONLY'),
-};
-
-function reconnectDelayMs(attempt: number): number {
-  return jittered(backoffMs(RECONNECTS, attempt - 1));
-}
-
-/**
- * A connection of our own.
- *
- * While the server is unavailable, commands fail at once and the core decides whether to retry. It reconnects
- * indefinitely, and never resends a command.
- */
-class ManagedConnection implements RedisConnection {
-  readonly #connecting: Connecting;
-  #dropping = false;
-  #cancelHandshakeTimeout: (() => void) | undefined;
-
-  constructor(
-    private readonly client: Redis,
-    readonly address: string,
-  ) {
-    this.#connecting = new Connecting(client, address);
-    // Limit the time for the handshake, because a frozen server accepts connections but never completes the handshake.
-    client.on(
-      'connect',
-      () => (this.#cancelHandshakeTimeout = onResponseTimeout(CONNECT_TIMEOUT_MS, () => this.#drop())),
-    );
-    client.on('ready', () => this.#cancelHandshakeTimeout?.());
-    client.on('close', () => {
-      this.#cancelHandshakeTimeout?.();
-      this.#dropping = false;
-    });
-  }
-
-  async send<T>(timeoutMs: number, command: (client: RedisClient) => Promise<T>): Promise<T> {
-    if (this.client.status !== 'ready') await this.#connecting.ready(timeoutMs);
-    const reply = command(this.client); // Sent first, so that creating the timer does not delay it.
-    // Drop the connection if no reply arrives in time. It may be half-open, which TCP detects only minutes later.
-    const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_REPLY_TIMEOUT_MS), () => this.#drop());
-    try {
-      return await reply;
-    } catch (error) {
-      throw sanitizedError(error);
-    } finally {
-      cancelTimeout();
-    }
-  }
-
-  openSubscriber(): RedisSubscriber | undefined {
-    return subscriberOf(this.client);
-  }
-
-  close(): Promise<void> {
-    return this.#connecting.close();
-  }
-
-  /** Drops the connection and reconnects, only once even if many commands time out on it. */
-  #drop(): void {
-    if (this.#dropping) return;
-    this.#dropping = true;
-    this.client.disconnect(true);
-  }
-}
-
-/**
- * Our own connections to all nodes of a cluster, discovered from the seed nodes. Like {@link ManagedConnection}, it
- * fails fast and never resends a command that may have been applied.
- */
-class ManagedClusterConnection implements RedisConnection {
-  readonly address: string;
-  readonly isCluster = true;
-  readonly #cluster: Cluster;
-  readonly #connecting: Connecting;
-
-  constructor(
-    private readonly nodes: RedisAddress[],
-    private readonly access: RedisOptions,
-  ) {
-    this.address = `the cluster of ${listed(nodes)}`;
-    this.#cluster = new (driver().Cluster)(nodes, {
-      lazyConnect: true,
-      enableOfflineQueue: true, // each node is connected on first use, and commands wait for that
-      maxRedirections: 8, // a redirected command had no effect, so it may be resent
-      retryDelayOnFailover: 0, // a command that was in flight when its connection broke may have been applied
-      retryDelayOnTryAgain: 50, // while a slot moves, the keys of one lock may briefly be on two nodes
-      retryDelayOnClusterDown: 50,
-      slotsRefreshTimeout: CONNECT_TIMEOUT_MS,
-      clusterRetryStrategy: reconnectDelayMs,
-      // Certificates name hosts, so ioredis must not replace them with IP addresses.
-      ...(access.tls && { dnsLookup: (host, done) => done(null, host) }),
-      redisOptions: {
-        ...access,
-        autoResendUnfulfilledCommands: false,
-        maxRetriesPerRequest: 0,
-        connectTimeout: CONNECT_TIMEOUT_MS,
-        socketTimeout: CONNECT_TIMEOUT_MS, // reconnect when a node does not reply within the longest attempt
-        disconnectTimeout: DISCONNECT_TIMEOUT_MS,
-        keepAlive: 10_000,
-      },
-    });
-    this.#connecting = new Connecting(this.#cluster, this.address);
-  }
-
-  async send<T>(timeoutMs: number, command: (client: RedisClient) => Promise<T>): Promise<T> {
-    if (this.#cluster.status !== 'ready') await this.#connecting.ready(timeoutMs);
-    return command(this.#cluster).catch(rethrowSanitized);
-  }
-
-  seeds(): readonly RedisConnection[] {
-    return this.nodes.map(
-      (node) =>
-        new ManagedConnection(
-          new (driver().Redis)({ ...node, ...this.access, ...OWN_CLIENT }),
-          listed([node]),
-        ),
-    );
-  }
-
-  masters(): readonly ClusterMaster[] {
-    return mastersOf(this.#cluster);
-  }
-
-  openSubscriber(): RedisSubscriber | undefined {
-    return subscriberOfCluster(this.#cluster);
-  }
-
-  close(): Promise<void> {
-    return this.#connecting.close();
-  }
-}
-
-/** What an ioredis `Redis` and an ioredis `Cluster` have in common. */
-interface Connectable {
-  readonly status: string;
-  connect(): Promise<void>;
-  disconnect(reconnect?: boolean): void;
-  on(event: string, listener: (error: Error) => void): unknown;
-  off(event: string, listener: (error: Error) => void): unknown;
-}
-
-/** Tracks whether one of our clients is connected, and waits for it while it connects. */
-class Connecting {
-  #connecting: Promise<void> | undefined;
-  #lastError: Error | undefined;
-
-  constructor(
-    private readonly client: Connectable,
-    private readonly address: string,
-  ) {
-    client.on('error', (error: Error) => (this.#lastError = sanitizedError(error)));
-    client.on('ready', () => (this.#lastError = undefined));
-  }
-
-  /** Waits for a connection attempt in progress. After a failed attempt it throws at once. */
-  async ready(timeoutMs: number): Promise<void> {
-    // A failed connect is reported by the 'error' event.
-    if (this.client.status === 'wait') this.client.connect().catch(() => undefined);
-    if (this.client.status === 'connecting' || this.client.status === 'connect') {
-      this.#connecting ??= this.#next(['ready', 'error', 'close', 'end'], timeoutMs).finally(
-        () => (this.#connecting = undefined),
-      );
-      await this.#connecting;
-    }
-    if (this.client.status === 'ready') return;
-    rejectMock(this.client);
-    throw new Error(`not connected to ${this.address}`, { cause: this.#lastError });
-  }
-
-  async close(): Promise<void> {
-    const { status } = this.client;
-    const isOpen = status === 'ready' || status === 'connect' || status === 'connecting';
-    const ended = isOpen ? this.#next(['end'], DISCONNECT_TIMEOUT_MS * 2) : undefined;
-    this.client.disconnect();
-    await ended;
-  }
-
-  #next(events: readonly string[], timeoutMs: number): Promise<void> {
-    return new Promise((resolve) => {
-      const settle = (): void => {
-        clearTimeout(timer);
-        for (const event of events) this.client.off(event, settle);
-        resolve();
-      };
-      const timer = setTimeout(settle, timeoutMs);
-      for (const event of events) this.client.on(event, settle);
-    });
-  }
 }

@@ -2,6 +2,12 @@
 
 import { sanitizedError } from '../../../core/index.js';
 
+/** Where a Sentinel, or a node of a cluster, listens. */
+export interface RedisAddress {
+  readonly host: string;
+  readonly port: number;
+}
+
 /** What {@link RedisClient.pipeline} returns. It sends its commands one after the other on one connection. */
 export interface RedisPipeline {
   exec(): Promise<[error: Error | null, reply: unknown][] | null>;

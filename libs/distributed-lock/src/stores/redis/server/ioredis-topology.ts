@@ -34,6 +34,7 @@ const SUBSCRIBER = {
   enableOfflineQueue: true,
   maxRetriesPerRequest: 0,
   retryStrategy: null,
+  failoverDetector: false, // its connections to the sentinels would outlive a broken subscriber
   connectTimeout: 2_000,
 };
 
