@@ -78,6 +78,12 @@ describe('the tarball of npm pack', () => {
     expect(output).toBe('{"different":[],"seen":true}\n');
   });
 
+  it('imports node:http in no ES module, because Node would then load all of fetch()', () => {
+    const importsHttp = (file: string) =>
+      /from 'node:http'/.test(readFileSync(join(library.source, file), 'utf8'));
+    expect(library.files.filter((file) => /^dist\/.*\.js$/.test(file) && importsHttp(file))).toEqual([]);
+  });
+
   it('loads its root and its memory store where neither ioredis nor typeorm is installed', () => {
     const project = library.project(['ioredis', 'typeorm', '@nestjs/typeorm']);
     const { output } = project.run(`
