@@ -438,7 +438,7 @@ export const PLANTED_MISTAKES: readonly PlantedMistake[] = [
   {
     name: 'Redis lets any owner settle a record',
     file: 'stores/redis/record-scripts.ts',
-    instead: "if found[2] ~= ARGV[1] then return 'refused' end",
+    instead: "if found[2] ~= owner then return 'refused' end",
     write: '',
     spec: 'test/stores/redis/conformance-idempotency.spec.ts',
     test: 'only the owner renew',

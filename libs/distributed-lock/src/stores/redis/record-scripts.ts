@@ -124,47 +124,53 @@ export const RENEW = script(`${PRELUDE}
   return 'renewed'
 `);
 
+/** The function behind {@link SETTLE} and {@link SETTLE_ALL}. It reads the count of attempts only if the attempt has no result. */
+const SETTLE_RECORD = `
+  local function settle(key, owner, ending, uncounted, keepMs, answer, how)
+    local found = redis.call('HMGET', key, 'state', 'owner')
+    if found[2] ~= owner then return 'refused' end
+    if found[1] == 'done' and ending == 'done' then return 'settled' end
+    if ending == 'answered' then
+      if found[1] ~= 'done' then return 'refused' end
+      redis.call('HSET', key, 'answer', answer)
+      if how then redis.call('HSET', key, 'how', how) else redis.call('HDEL', key, 'how') end
+      return 'settled'
+    end
+    if found[1] ~= 'running' then return 'refused' end
+    if ending == 'done' then
+      redis.call('HSET', key, 'state', 'done', 'answer', answer)
+      if how then redis.call('HSET', key, 'how', how) end
+      redis.call('HDEL', key, 'leaseEndsMs')
+    elseif ending == 'abandoned' then
+      redis.call('HSET', key, 'state', 'abandoned')
+      redis.call('HDEL', key, 'owner', 'leaseEndsMs')
+    else
+      local counted, takenOver = unpack(redis.call('HMGET', key, 'attempt', 'takenOver'))
+      local attempt = counted - uncounted
+      -- After a takeover, the attempt before has crashed, and still nobody knows what it did.
+      if ending == 'lapsed' or takenOver ~= '0' then
+        redis.call('HSET', key, 'leaseEndsMs', '0', 'attempt', attempt)
+        redis.call('HDEL', key, 'owner')
+        if ending == 'lapsed' then return 'settled' end
+      elseif attempt > 0 then
+        redis.call('HSET', key, 'state', 'absent', 'attempt', attempt)
+        redis.call('HDEL', key, 'owner', 'leaseEndsMs', 'fingerprint')
+      else
+        redis.call('DEL', key)
+        return 'settled'
+      end
+    end
+    redis.call('PEXPIRE', key, keepMs)
+    return 'settled'
+  end
+`;
+
 /**
  * Records how an attempt has ended. ARGV: owner, the kind of `RecordEnding` (such as `done` or `abandoned`), how many
  * attempts to subtract from the count, retention in ms, result body, and the result's encoding (`how`) unless it is the
  * default. Returns `settled` or `refused`.
  */
-export const SETTLE = script(`
-  local found = redis.call('HMGET', KEYS[1], 'state', 'owner', 'attempt', 'takenOver')
-  if found[2] ~= ARGV[1] then return 'refused' end
-  if found[1] == 'done' and ARGV[2] == 'done' then return 'settled' end
-  if ARGV[2] == 'answered' then
-    if found[1] ~= 'done' then return 'refused' end
-    redis.call('HSET', KEYS[1], 'answer', ARGV[5])
-    if ARGV[6] then redis.call('HSET', KEYS[1], 'how', ARGV[6]) else redis.call('HDEL', KEYS[1], 'how') end
-    return 'settled'
-  end
-  if found[1] ~= 'running' then return 'refused' end
-  local attempt = found[3] - ARGV[3]
-  if ARGV[2] == 'done' then
-    redis.call('HSET', KEYS[1], 'state', 'done', 'answer', ARGV[5])
-    if ARGV[6] then redis.call('HSET', KEYS[1], 'how', ARGV[6]) end
-    redis.call('HDEL', KEYS[1], 'leaseEndsMs')
-  elseif ARGV[2] == 'abandoned' then
-    redis.call('HSET', KEYS[1], 'state', 'abandoned')
-    redis.call('HDEL', KEYS[1], 'owner', 'leaseEndsMs')
-  elseif ARGV[2] == 'lapsed' then
-    redis.call('HSET', KEYS[1], 'leaseEndsMs', '0', 'attempt', attempt)
-    redis.call('HDEL', KEYS[1], 'owner')
-    return 'settled'
-  elseif found[4] ~= '0' then -- the attempt before has crashed, and still nobody knows what it did
-    redis.call('HSET', KEYS[1], 'leaseEndsMs', '0', 'attempt', attempt)
-    redis.call('HDEL', KEYS[1], 'owner')
-  elseif attempt > 0 then
-    redis.call('HSET', KEYS[1], 'state', 'absent', 'attempt', attempt)
-    redis.call('HDEL', KEYS[1], 'owner', 'leaseEndsMs', 'fingerprint')
-  else
-    redis.call('DEL', KEYS[1])
-    return 'settled'
-  end
-  redis.call('PEXPIRE', KEYS[1], ARGV[4])
-  return 'settled'
-`);
+export const SETTLE = script(`${SETTLE_RECORD} return settle(KEYS[1], unpack(ARGV, 1, 6))`);
 
 /**
  * Runs {@link SETTLE} for each record in KEYS. ARGV has three entries for each record:
@@ -174,13 +180,17 @@ export const SETTLE = script(`
  *
  * Returns `settled`, `refused` or `failed` for each. An error of one record does not stop the others.
  */
-export const SETTLE_ALL = script(`
-  local function settle(KEYS, ARGV) ${SETTLE.text} end
-  local replies = {}
-  for i, key in ipairs(KEYS) do
-    local ending, uncounted, keepMs, owner = string.match(ARGV[3 * i - 2], '^(%S+) (%S+) (%S+) (.*)$')
-    local how = ARGV[3 * i] ~= '' and ARGV[3 * i] or nil
-    local ok, reply = pcall(settle, { key }, { owner, ending, uncounted, keepMs, ARGV[3 * i - 1], how })
+export const SETTLE_ALL = script(`${SETTLE_RECORD}
+  local sub, replies = string.sub, {}
+  local rules, ending, uncounted, keepMs
+  for i = 1, #KEYS do
+    local key, terms, how = KEYS[i], ARGV[3 * i - 2], ARGV[3 * i]
+    -- The terms before the owner are parsed only if they differ from those of the previous record.
+    if not rules or sub(terms, 1, #rules) ~= rules then
+      rules, ending, uncounted, keepMs = string.match(terms, '^((%S+) (%S+) (%S+) )')
+    end
+    local owner = sub(terms, #rules + 1)
+    local ok, reply = pcall(settle, key, owner, ending, uncounted, keepMs, ARGV[3 * i - 1], how ~= '' and how)
     -- A claim that is undone may never have succeeded. A key of another type has no owner.
     if not ok and ending == 'freed' and uncounted == '1' and redis.pcall('HMGET', key, 'owner').err then
       ok, reply = true, 'refused'
