@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { NestFactory } from '@nestjs/core';
 
 import { AppModule } from './app.module.js';
+import { locksConfig } from './config/locks.config.js';
 
 interface Audited {
   readonly method: string;
@@ -40,6 +41,17 @@ describe('AppModule', () => {
     } finally {
       await app.close();
     }
+  });
+
+  it.each([
+    [{}, { strict: '1.0', namespace: 'billing' }],
+    [{ LOCK_NAMESPACE: 'billing-staging' }, { namespace: 'billing-staging' }],
+    [{ RECORD_STORE: 'postgres://db.invalid/billing' }, { strict: '1.0' }],
+    [{ RECORD_STORE: 'rediss://cache.invalid' }, { strict: '0.5' }],
+    [{ RECORD_STORE: 'memory:' }, { strict: '0.5' }],
+  ])('reads the lock options from %j', (environment, options) => {
+    jest.replaceProperty(process, 'env', { DATABASE_URL, ...environment });
+    expect(locksConfig()).toMatchObject(options);
   });
 
   it.each([

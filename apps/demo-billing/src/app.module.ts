@@ -13,6 +13,7 @@ import { appConfig } from './config/app.config.js';
 import { databaseConfig } from './config/database.config.js';
 import { locksConfig } from './config/locks.config.js';
 import { OperationsModule } from './operations/operations.module.js';
+import { SampleDataModule } from './sample-data/sample-data.module.js';
 
 @Module({
   imports: [
@@ -28,6 +29,7 @@ import { OperationsModule } from './operations/operations.module.js';
     CheckoutModule,
     BankModule,
     OperationsModule,
+    SampleDataModule,
   ],
 })
 export class AppModule {}

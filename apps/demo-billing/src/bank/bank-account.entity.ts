@@ -17,5 +17,5 @@ export class BankAccount {
   version!: number;
 
   @LockTokenColumn()
-  lockToken!: number;
+  lockToken?: number;
 }

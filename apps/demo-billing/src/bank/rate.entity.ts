@@ -17,5 +17,5 @@ export class Rate {
 
   /** The number of the leader's term. */
   @LockTokenColumn()
-  lockToken!: number;
+  lockToken?: number;
 }

@@ -21,5 +21,5 @@ export class Report {
   version!: number;
 
   @LockTokenColumn()
-  lockToken!: number;
+  lockToken?: number;
 }

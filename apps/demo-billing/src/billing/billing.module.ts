@@ -3,6 +3,7 @@ import { Module } from '@nestjs/common';
 import { TypeOrmModule } from '@nestjs/typeorm';
 
 import { GatewayModule } from '../gateway/gateway.module.js';
+import { LegacyReservations } from '../legacy/legacy-reservations.js';
 import { BillingService } from './billing.service.js';
 import { Invoice } from './invoice.entity.js';
 import { InvoicesController } from './invoices.controller.js';
@@ -10,7 +11,7 @@ import { InvoicesService } from './invoices.service.js';
 import { PaymentsController } from './payments.controller.js';
 import { ReceiptMailer } from './receipt-mailer.js';
 import { RefundsService } from './refunds.service.js';
-import { SampleInvoices } from './sample-invoices.js';
+import { Reservations } from './reservations.js';
 import { StatementRenderer } from './statement-renderer.js';
 import { StatementsService } from './statements.service.js';
 
@@ -24,8 +25,8 @@ import { StatementsService } from './statements.service.js';
     ReceiptMailer,
     StatementsService,
     StatementRenderer,
-    SampleInvoices,
+    { provide: Reservations, useClass: LegacyReservations }, // in a new application: Reservations
   ],
-  exports: [InvoicesService, TypeOrmModule],
+  exports: [Reservations, TypeOrmModule],
 })
 export class BillingModule {}

@@ -1,5 +1,6 @@
 import { IdempotencyService } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
+import { unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { startBilling, type BillingFixture } from '../../test/billing-fixture.js';
 import {
@@ -81,6 +82,43 @@ describe('BillingService', () => {
       expect(await billing.invoice()).toMatchObject({ status: 'READY' });
       await expect(settle()).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
       expect(await billing.invoice()).toMatchObject({ status: 'CHARGING' });
+    });
+
+    it('does not charge an invoice that another call has left reserved', async () => {
+      await unfenced('the record of its payment is lost', () =>
+        billing.invoices.update({ id: '42' }, { status: 'CHARGING' }),
+      );
+      await expect(settle()).rejects.toThrow('Invoice 42 is CHARGING.');
+      expect(sentKeys()).toEqual([]);
+    });
+
+    it.each([
+      ['it loses its lock', () => LockTesting.lose('invoice:42')],
+      [
+        'its release fails',
+        async () => {
+          const beforeUpdate = jest.fn().mockRejectedValueOnce(new Error('The database is down'));
+          billing.invoices.manager.dataSource.subscribers.push({ beforeUpdate });
+        },
+      ],
+    ])('releases the invoice of a declined call although %s', async (_, fault) => {
+      billing.gateway.charge
+        .mockRejectedValue(new CardDeclinedError('declined'))
+        .mockImplementationOnce(async () => {
+          await fault();
+          throw new CardDeclinedError('declined');
+        });
+      await expect(settle('bad')).rejects.toMatchObject({ outcome: 'unknown' });
+      expect(await LockTesting.recover()).toEqual([]);
+      expect(await billing.invoice()).toMatchObject({ status: 'DECLINED' });
+    });
+
+    it('finishes a payment whose charge has had no effect, according to an operator', async () => {
+      billing.gateway.charge.mockRejectedValueOnce(new GatewayUnreachableError());
+      await expect(settle()).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
+      await billing.app.get(IdempotencyService).resolveStep('payout:42', 'charge', 'no-effect');
+      await settle();
+      expect(await billing.invoice()).toMatchObject({ status: 'SETTLED' });
     });
 
     it('ends a declined call after a crash after its release', async () => {

@@ -54,7 +54,7 @@ export class Invoice {
   @Column({ type: String, default: '0', transformer: MINOR_UNITS })
   refundPendingMinor!: bigint;
 
-  /** False until a card payment reserves it. See unreserved-charges.ts. */
+  /** False until a card payment reserves it. Only `LegacyReservations` needs it. */
   @Column({ type: Boolean, default: false })
   wasReserved!: boolean;
 
@@ -63,5 +63,5 @@ export class Invoice {
   statement!: string | null;
 
   @LockTokenColumn()
-  lockToken!: number;
+  lockToken?: number;
 }

@@ -1,11 +1,11 @@
-// Creates and voids invoices, and says whether one may be reserved.
+// Creates and voids invoices.
 import { ConflictException, Injectable } from '@nestjs/common';
 import { InjectRepository } from '@nestjs/typeorm';
-import { IdempotencyService, Locked } from 'nestjs-distributed-lock';
-import { Repository, type EntityManager } from 'typeorm';
+import { Locked } from 'nestjs-distributed-lock';
+import { Repository } from 'typeorm';
 
 import { Invoice } from './invoice.entity.js';
-import { requireNoUnreservedCharge } from './unreserved-charges.js';
+import { Reservations } from './reservations.js';
 
 type NewInvoice = Pick<Invoice, 'tenant' | 'customer' | 'amountMinor' | 'currency' | 'dueDate'>;
 
@@ -13,7 +13,7 @@ type NewInvoice = Pick<Invoice, 'tenant' | 'customer' | 'amountMinor' | 'currenc
 export class InvoicesService {
   constructor(
     @InjectRepository(Invoice) private readonly invoices: Repository<Invoice>,
-    private readonly idempotency: IdempotencyService,
+    private readonly reservations: Reservations,
   ) {}
 
   /**
@@ -34,21 +34,9 @@ export class InvoicesService {
   @Locked('invoice:<id>')
   async void(id: string): Promise<Invoice> {
     if (!(await this.invoices.existsBy({ id, status: 'VOID' }))) {
-      await this.requireDue(this.invoices.manager, id);
+      await this.reservations.requireDue(this.invoices.manager, id);
       await this.invoices.update({ id }, { status: 'VOID' });
     }
     return this.invoices.findOneByOrFail({ id });
-  }
-
-  /**
-   * Call it under the invoice's lock.
-   *
-   * @throws {ConflictException} the invoice is paid or void, or a payment has reserved it
-   */
-  async requireDue(manager: EntityManager, id: string): Promise<void> {
-    const { status } = await manager.findOneByOrFail(Invoice, { id });
-    if (status !== 'READY' && status !== 'DECLINED')
-      throw new ConflictException(`Invoice ${id} is ${status}.`);
-    await requireNoUnreservedCharge(this.idempotency, id);
   }
 }

@@ -4,7 +4,7 @@ import { lockKey, type KeyInput } from 'nestjs-distributed-lock';
 import type { EntityManager } from 'typeorm';
 
 import { Invoice, type InvoiceStatus } from '../billing/invoice.entity.js';
-import { InvoicesService } from '../billing/invoices.service.js';
+import { Reservations } from '../billing/reservations.js';
 import { PaymentFlow, type ProviderReport } from '../pending-payments/payment-flow.js';
 import { ProviderClient } from '../provider/provider-client.js';
 import { Checkout } from './checkout.entity.js';
@@ -17,7 +17,7 @@ export class Checkouts extends PaymentFlow<Checkout> {
   protected override readonly callerRetries = true;
 
   constructor(
-    private readonly invoices: InvoicesService,
+    private readonly reservations: Reservations,
     private readonly provider: ProviderClient,
   ) {
     super();
@@ -57,7 +57,7 @@ export class Checkouts extends PaymentFlow<Checkout> {
   }
 
   protected async reserve(manager: EntityManager, { subjectId: id }: Checkout): Promise<void> {
-    await this.invoices.requireDue(manager, id);
+    await this.reservations.requireDue(manager, id);
     await manager.update(Invoice, { id }, { status: 'IN_CHECKOUT' });
   }
 

@@ -4,7 +4,7 @@ import {
   amountLeft,
   PaymentCellError,
   type ExtraCell,
-} from '../../../demo-billing/src/billing/exported-payments.js';
+} from '../../../demo-billing/src/sample-data/exported-payments.js';
 import { InputError } from '../command-line/input-error.js';
 import { amountReader, type DecimalMark } from './amounts.js';
 import { FieldError } from './columns.js';

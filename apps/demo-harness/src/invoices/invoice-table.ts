@@ -4,12 +4,12 @@ import {
   paymentCells,
   type ExtraCell,
   type ExtraColumn,
-} from '../../../demo-billing/src/billing/exported-payments.js';
+} from '../../../demo-billing/src/sample-data/exported-payments.js';
 import {
   StatusError,
   statusReaderFor,
   type StatusReader,
-} from '../../../demo-billing/src/billing/exported-status.js';
+} from '../../../demo-billing/src/sample-data/exported-status.js';
 import { columnNamed, COLUMNS, type Column } from './columns.js';
 import { fieldOffsets, forEachRecord, type CsvRecord, type Place } from './csv-records.js';
 import { ContentError } from './source-text.js';

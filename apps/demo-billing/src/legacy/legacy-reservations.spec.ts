@@ -1,15 +1,10 @@
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
 import { startBilling, type BillingFixture } from '../../test/billing-fixture.js';
+import { BillingService } from '../billing/billing.service.js';
+import { InvoicesService } from '../billing/invoices.service.js';
+import { Reservations } from '../billing/reservations.js';
 import { CardDeclinedError, GatewayUnreachableError } from '../gateway/payment-gateway.js';
-import { BillingService } from './billing.service.js';
-import { InvoicesService } from './invoices.service.js';
-import { unreservedCharge } from './unreserved-charges.js';
-
-jest.mock('./unreserved-charges.js', () => {
-  const actual = jest.requireActual('./unreserved-charges.js');
-  return { ...actual, unreservedCharge: jest.fn(actual.unreservedCharge) };
-});
 
 LockTesting.setup();
 
@@ -20,7 +15,7 @@ afterEach(() => billing.close());
 /** Runs the steps and transactions of version 0.5, which are all but the reservation. */
 async function begin() {
   jest
-    .mocked(unreservedCharge)
+    .spyOn(billing.app.get(Reservations), 'reserveForCard')
     .mockResolvedValueOnce({ invoiceId: '42', amountMinor: 10_000n, currency: 'EUR', card: undefined });
   await expect(billing.app.get(BillingService).settle('42')).rejects.toMatchObject({
     code: expect.stringMatching(/^IDEMPOTENCY_/),

@@ -6,7 +6,7 @@ import { DataSource } from 'typeorm';
 
 import { appConfig } from '../config/app.config.js';
 import { sqliteConnection } from '../database/connection.js';
-import { Invoice } from './invoice.entity.js';
+import { Invoice } from '../billing/invoice.entity.js';
 import { SampleInvoices } from './sample-invoices.js';
 
 it.each([
