@@ -212,8 +212,8 @@ export class LockTesting {
   }
 
   /**
-   * For unit tests without a database: `attempt.transaction()` passes `manager` to its work, and runs it once per call.
-   * A later call replaces the manager.
+   * For unit tests without a database: `attempt.transaction()` and `transactional: true` pass `manager` to their work, and
+   * do not repeat work that has succeeded. A later call replaces the manager.
    */
   static mockTransactions(manager: unknown): void {
     LockTesting.#current().mockTransactions(manager);

@@ -18,7 +18,7 @@ import {
 } from '../idempotency/index.js';
 import { declaredEntities } from './declared-entities.js';
 import { Interruptions } from './interruptions.js';
-import { mockDatabase } from './mock-database.js';
+import { mockDatabase, mockRecordTransactions } from './mock-database.js';
 import { TestRecordStore, TestStore } from './test-stores.js';
 
 /** Options of {@link LockTesting}: those of a lock service, and the names of further stores. */
@@ -97,6 +97,7 @@ export class TestBench {
     for (const remove of this.#mocks.splice(0)) remove();
     for (const { fences } of this.#watched)
       this.#mocks.push(markerDatabasesOf(fences).add(mockDatabase(manager)));
+    this.records.transactions = mockRecordTransactions(this.records, { manager });
   }
 
   /** The keys of the idempotent calls that are running. */

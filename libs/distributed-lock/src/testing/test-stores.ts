@@ -24,6 +24,7 @@ import type {
   StoredResult,
 } from '../idempotency/index.js';
 import { memoryIdempotencyStore, memoryStore } from '../stores/memory/index.js';
+import { mockRecordTransactions } from './mock-database.js';
 
 const UNSUBSCRIBED: KeyWatch = { hears: false, stop: () => undefined };
 
@@ -109,6 +110,7 @@ export class TestRecordStore implements IdempotencyStore {
     count: async (...args) => this.#availableJournal.count(...args),
     now: async (...args) => (this.#availableJournal as Required<JournalStore>).now(...args),
   };
+  transactions: IdempotencyStore['transactions'] = mockRecordTransactions(this);
   #store: IdempotencyStore;
   #outages = 0;
 
