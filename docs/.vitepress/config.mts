@@ -139,6 +139,7 @@ export default defineConfig({
         collapsed: true,
         items: [
           page('Routes', '/idempotency/routes'),
+          page('Retries for clients', '/idempotency/clients'),
           page('Services and messages', '/idempotency/methods'),
           page('Webhooks', '/idempotency/webhooks'),
           page('BullMQ', '/idempotency/bullmq'),

@@ -71,6 +71,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   HANDLER_RETURNS_WORK: 'A handler returns its work, which then runs unprotected',
   HOST_WITHOUT_TENANT: "A route has `@HostParam()` and no tenant, so one host can replay another's response",
   OUTCOME_FROM_SOURCE: "The outcome `not-started` was guessed from the method's source text",
+  READ_BYPASSED_TRANSACTION: "A read did not use the call's transaction, so it misses the call's writes",
   RECORDS_LOST: 'The idempotency store has lost its records, so retries of earlier calls run again',
   RECORDS_NOT_RESET: '`LockTesting.resetDatabase()` cannot delete the records of an earlier test',
   RECORDS_NOT_WRITABLE: "The store's user may not write records, so idempotent calls will fail",
@@ -88,6 +89,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   WRITE_BYPASSED_TRANSACTION: "A write did not use the call's transaction, so a retry would repeat it",
   WRITE_IN_OLDER_TRANSACTION:
     'A transactional call may write in an outer transaction, whose rollback keeps the record',
+  WRITE_OUTLIVED_TRANSACTION: 'A write was sent after its call had rolled back, so a retry would repeat it',
   WRITE_IN_OWN_TRANSACTION:
     'A write inside the call has its own lock or transaction, so a retry would repeat it',
 

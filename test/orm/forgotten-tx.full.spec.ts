@@ -137,7 +137,11 @@ function places(bank: Bank, writes: Record<string, Write>): void {
       expect(await resultOf(() => rolledBack(() => write()))).toEqual(warned);
       expect(
         await resultOf(() => idempotency.runOnce(`${key}:fee`, { transactional: true }, () => write())),
-      ).toEqual([...warned, warning('WRITE_BYPASSED_TRANSACTION', 'account')]);
+      ).toEqual([
+        ...warned,
+        ...(how === writes['save'] ? [warning('READ_BYPASSED_TRANSACTION', 'account')] : []),
+        warning('WRITE_BYPASSED_TRANSACTION', 'account'),
+      ]);
     },
   );
 
@@ -153,6 +157,35 @@ function places(bank: Bank, writes: Record<string, Write>): void {
     );
     expect(warnings()).toEqual([warning('WRITE_BYPASSED_TRANSACTION')]);
   });
+
+  it('warns of a write after the rollback of a transactional call, but not after its COMMIT', async () => {
+    const { client, idempotency, id, key, warnings } = await setUp(bank);
+    const writeAfter = async (name: string, end: () => unknown) => {
+      const ended = gate();
+      let late: unknown;
+      const work = () => ((late = ended.opened.then(() => write(client, id))), end());
+      await Promise.allSettled([idempotency.runOnce(`${key}:${name}`, { transactional: true }, work)]);
+      await bank.admin.query(`UPDATE account SET balance = 0 WHERE id = ${id}`);
+      ended.open();
+      await late;
+      return warnings();
+    };
+    expect(await writeAfter('committed', () => 'done')).toEqual([]);
+    expect(await writeAfter('failed', () => Promise.reject(DECLINED))).toEqual([
+      warning('WRITE_OUTLIVED_TRANSACTION', 'account'),
+    ]);
+  });
+
+  if (writes !== FLUSHES)
+    it('warns once of a read beside a transactional call, but not of one through tx', async () => {
+      const { client, idempotency, id, key, warnings } = await setUp(bank);
+      await idempotency.runOnce(key, { transactional: true }, async ({ manager }) => {
+        await client.read(manager, id);
+        expect(warnings()).toEqual([]);
+        for (let i = 0; i < 2; i += 1) await client.read(client.main, id);
+      });
+      expect(warnings()).toEqual([warning('READ_BYPASSED_TRANSACTION', 'account')]);
+    });
 
   it('warns of a write that waits for the connection of its own transaction, and lands after the rollback', async () => {
     const { db, locks, client, id, key, balance, warnings } = await setUp(bank, 1);

@@ -7,5 +7,7 @@ describeWithTypeOrm03(
   '../guarantees/guarded-writes/guarded-writes.both',
   '../guarantees/guarded-writes/bulk-writes.both',
   '../guarantees/guarded-writes/inserted-rows.both',
+  '../guarantees/idempotency/transactional-beside.both',
+  '../guarantees/idempotency/transactional-setup.matrix',
   'module.both',
 );

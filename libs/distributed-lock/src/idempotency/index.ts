@@ -77,7 +77,7 @@ export {
   type ResultClass,
   type ResultClasses,
 } from './serialization/typed-json.js';
-export { deferWrites, flushedAfter } from './store/deferred-writes.js';
+export { afterWork, flushedAfter } from './store/deferred-writes.js';
 export { AttemptBody } from './claims/attempt-body.js';
 export type { Claim, Procedure, UnprotectedRun } from './claims/claimed-attempt.js';
 export { withRespelledIds } from './records/id-spellings.js';

@@ -62,10 +62,12 @@ export interface AdapterOptions {
   readonly afterCommit?: (hook: () => unknown) => void;
 }
 
-/** Is told of writes that the work of one transaction sends beside its `tx`. */
+/** Is told of statements that the work of one transaction sends beside its `tx`. */
 export interface BypassListener {
   readonly over: boolean;
-  report(operation: string): void;
+  /** True once the transaction of an idempotent call has failed. Writes that its work has started are then still reported. */
+  readonly hasCallFailed?: boolean;
+  report(operation: string, kind?: 'write' | 'read' | 'late write'): void;
 }
 
 /** The entities that a library tracks for one transaction. It finds that transaction in the async context. */

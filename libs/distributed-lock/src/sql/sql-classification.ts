@@ -3,6 +3,7 @@
 
 import type { Effect, SavepointCommand } from '../transaction/index.js';
 import type { Dialect } from './dialect.js';
+import { firstReadTableOf } from './sql-reads.js';
 import { callsRoutine } from './sql-routines.js';
 import { isSign, readingsOf, scan, type Token, wordOf } from './sql-scanner.js';
 import { type SqlWrite, writesOf } from './sql-writes.js';
@@ -151,6 +152,11 @@ export class ClassifiedSql {
   /** The writes that its text shows. */
   get writes(): readonly SqlWrite[] {
     return (this.#writes ??= writesOf(this.dialect, this.sql, () => this.#allReadings));
+  }
+
+  /** Undefined unless it is a query of a table. */
+  get firstReadTable(): string | undefined {
+    return this.isQuery ? firstReadTableOf(this.tokens) : undefined;
   }
 
   /** Whether it may write. It does not look into views. */

@@ -112,6 +112,14 @@ export const IDEMPOTENCY_WARNINGS = {
       'start. An effect outside that text would be repeated by a retry.',
     fix: 'Set onlyDelegates: true if it has no effect of its own, and false otherwise.',
   },
+  READ_BYPASSED_TRANSACTION: {
+    message: ({ operation }: Values<'operation'>) =>
+      `${operation} went past the transaction of its idempotent call, so it misses the writes of that call. It also needs a ` +
+      'second connection, so concurrent calls can exhaust the pool.',
+    fix:
+      'Read through the parameter `@CurrentManager() manager`, or the argument in attempt.transaction(). Emit events after the ' +
+      'call. If a queue started this for another caller, wrap the queue where it is made: keepContext(queue).',
+  },
   RECORDS_LOST: {
     message: ({ seconds }: Values<'seconds'>) =>
       `The idempotency store has lost its records within the last ${seconds} s. It has evicted keys, was flushed, or restarted without ` +
@@ -216,5 +224,14 @@ export const IDEMPOTENCY_WARNINGS = {
       'To prevent that, take the lock around the call, and write through the manager of the call. If a queue started this for ' +
       'another caller, wrap the queue where it is made: keepContext(queue).',
     process: { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
+  },
+  WRITE_OUTLIVED_TRANSACTION: {
+    message: ({ operation }: Values<'operation'>) =>
+      `${operation} was started by an idempotent call, and was sent after the transaction of that call had failed. The write ` +
+      'stays, and the next attempt does it again.',
+    fix:
+      'Await it inside the call, and send it through the parameter `@CurrentManager() manager`, or the argument in ' +
+      'attempt.transaction(). Emit events after the call. If a queue started this for another caller, wrap the queue where it ' +
+      'is made: keepContext(queue). Start a shared timer outside the call.',
   },
 } satisfies WarningEntries;

@@ -1,14 +1,21 @@
-// An ORM with a unit of work, such as MikroORM, writes only when it is flushed. That must happen before a result is
-// stored: otherwise the result would lack the ids that the database generates. `FencedDatabase` registers the flush.
+// Tells a transaction that its work has returned, before the result is stored. `FencedDatabase` then flushes a unit of
+// work, such as MikroORM's: otherwise the result would lack the ids that the database generates. The TypeORM guard then
+// lets unawaited inserts wait for COMMIT.
 
-const flushes = new WeakMap<object, () => Promise<void>>();
+const hooks = new WeakMap<object, () => unknown>();
 
-export function deferWrites(manager: unknown, flush: () => Promise<void>): void {
-  flushes.set(Object(manager) as object, flush);
+/** Returns the function that removes the hook. */
+export function afterWork(manager: unknown, hook: () => unknown): () => void {
+  hooks.set(Object(manager) as object, hook);
+  return () => void hooks.delete(manager as object);
 }
 
-/** Settles as `work` does, after the writes that it has left in `manager` were sent. */
+/** Settles as `work` does, after the hook of `manager` has run. */
 export function flushedAfter<T>(manager: unknown, work: PromiseLike<T> | T): PromiseLike<T> | T {
-  const flush = flushes.get(manager as object);
-  return flush ? Promise.resolve(work).then((value) => flush().then(() => value)) : work;
+  const hook = hooks.get(manager as object);
+  if (!hook) return work;
+  return Promise.resolve(work).then(async (value) => {
+    await hook();
+    return value;
+  });
 }

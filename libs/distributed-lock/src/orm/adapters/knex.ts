@@ -9,7 +9,7 @@ import {
   type TransactionAdapter,
   wrongClient,
 } from '../adapter.js';
-import { BypassWatch, writeIn } from './bypass-watch.js';
+import { BypassWatch, readIn, writeIn } from './bypass-watch.js';
 import { type DriverConnection, mysqlCallbackQueryOn, queryOn } from './driver-connections.js';
 
 /** Each transaction and each savepoint has a client of its own. */
@@ -76,7 +76,9 @@ function watchQueries(knex: KnexEvents, bypasses: BypassWatch): void {
     if (!report) return;
     // The root also emits the statements of its transactions, and does so before them.
     queueMicrotask(() => {
-      if (!fencedStatements.has(statement)) report(writeIn(dialect, sqlOf(statement)));
+      if (fencedStatements.has(statement)) return;
+      report(writeIn(dialect, sqlOf(statement)));
+      report(readIn(dialect, sqlOf(statement)), 'read');
     });
   });
 }

@@ -4,7 +4,7 @@ import type { IsolationLevel } from '../../idempotency/index.js';
 import { driverCode } from '../../sql/index.js';
 import { markTracked } from '../../transaction/index.js';
 import { type AdapterOptions, hasMethod, sqlOf, type TransactionAdapter, wrongClient } from '../adapter.js';
-import { BypassWatch, type ReportBypass, writeIn, writeTo } from './bypass-watch.js';
+import { BypassWatch, readIn, type ReportBypass, writeIn, writeTo } from './bypass-watch.js';
 import {
   type DriverConnection,
   mariadbQueryOn,
@@ -99,7 +99,9 @@ function watchQueries(sequelize: Internals, bypasses: BypassWatch): void {
   sequelize.addHook('afterQuery', ({ type, model }, query) => {
     // On PostgreSQL, findOrCreate() hides its INSERT in a function.
     const inserted = type === 'INSERT' ? model?.tableName : undefined;
-    reporters.get(query)?.(writeIn(dialect, sqlOf(query)) ?? writeTo(inserted));
+    const report = reporters.get(query);
+    report?.(writeIn(dialect, sqlOf(query)) ?? writeTo(inserted));
+    report?.(readIn(dialect, sqlOf(query)), 'read');
   });
 }
 

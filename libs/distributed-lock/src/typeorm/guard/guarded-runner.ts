@@ -49,6 +49,7 @@ import { PostgresResponses } from './transactions/postgres-responses.js';
 import { Rollbacks } from './transactions/rollbacks.js';
 import { TransactionOwners } from './transactions/transaction-owners.js';
 import type { Isolation } from './transactions/transactions.js';
+import { delayUnawaitedInsert } from './transactions/unawaited-inserts.js';
 import { WaitingWrites } from './transactions/waiting-writes.js';
 import type { GuardDependencies } from './writes/guard-dependencies.js';
 import type { StatementCheck } from './writes/statement-check.js';
@@ -146,6 +147,8 @@ export class RunnerGuard {
   async #query(statement: Statement, send: Query): Promise<unknown> {
     const { transactions, violations } = this.shared;
     const { runner, classified, control, connection } = statement;
+    const delay = delayUnawaitedInsert(statement, transactions);
+    if (delay) await delay;
     const open = connection.transaction;
     this.#admit(statement);
     const rollback = this.#rollbacks.begin(statement);

@@ -90,6 +90,10 @@ export class GuardedTransaction extends Transaction {
   isLeaked = false;
   /** Set if the transaction belongs to a transactional idempotent call. All writes of that call must go into it. */
   recordStage: RecordStage | undefined;
+  /** True once the work of that call has returned, so that it awaits no further statement. */
+  hasWorkReturned = false;
+  /** True for the transaction of a `save()` whose INSERT has waited for the COMMIT of such a call. */
+  hasDelayedInsert = false;
 
   // Locks
 

@@ -5,12 +5,22 @@ import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, WarnOnce, warn } from '..
 import { noteWrite } from '../../../idempotency/index.js';
 import { FENCE_TABLE } from '../../../sql/fence/index.js';
 import { tieRecords } from '../../../transaction/index.js';
+import { currentPersistCall } from '../calls/call-context.js';
 import type { Statement } from '../connection/statement.js';
 import type { Transactions } from './transactions.js';
 
-const INSTEAD =
-  "Write through the parameter `@CurrentManager() manager`, or the argument in attempt.transaction(). If this write may happen more than once, use unfenced('why', () => …). " +
-  KEEP_CONTEXT_ADVICE;
+/** Limits the log and the memory of an application that makes up table names. */
+const MOST_WARNINGS = 300;
+
+export function bypassedTransaction(table: string): OutsideTransactionError {
+  return new OutsideTransactionError(
+    `A write to ${table} was not sent, because it went past the transaction of its idempotent call. If the call fails, the ` +
+      'write would stay, and the next attempt would do it again. Write through the parameter `@CurrentManager() manager`, or ' +
+      'the argument in attempt.transaction(). If a listener writes, emit its event after the call. If this write may happen ' +
+      `more than once, use unfenced('why', () => …). ${KEEP_CONTEXT_ADVICE}`,
+    {},
+  );
+}
 
 /**
  * Rejects writes that bypass the transaction of an idempotent call. They would survive its rollback, and a retry would
@@ -18,6 +28,8 @@ const INSTEAD =
  */
 export class IdempotentWrites {
   readonly #warned = new WarnOnce();
+  /** Each table is reported, so that a harmless statement does not hide the next one. */
+  readonly #warnedTables = new WarnOnce(MOST_WARNINGS);
 
   constructor(private readonly transactions: Transactions) {}
 
@@ -32,17 +44,9 @@ export class IdempotentWrites {
     this.#trackOuter(statement);
     noteWrite(() => tableToReport(statement));
     const place = this.transactions.placeOf(runner);
-    if (place === 'apart') this.#warnOnce(statement);
-    if (place === 'beside')
-      this.#rejectWrite(
-        statement,
-        (table) =>
-          new OutsideTransactionError(
-            `A write to ${table} was not sent, because it went past the transaction of its idempotent call. If the call fails, the ` +
-              `write would stay, and the next attempt would do it again. ${INSTEAD}`,
-            {},
-          ),
-      );
+    if (place !== 'inside') this.#warnOfRead(statement);
+    if (place === 'apart') this.#warnOfSeparateWrite(statement);
+    if (place === 'beside') this.#rejectWrite(statement, bypassedTransaction);
     if (!statement.isAuxiliary && this.transactions.comesLate(runner))
       this.#rejectWrite(
         statement,
@@ -54,6 +58,7 @@ export class IdempotentWrites {
             {},
           ),
       );
+    this.#warnOfLateWrite(statement);
     if (this.transactions.mustStayOpen(runner) && statement.classified.endsTransaction)
       throw new OutsideTransactionError(
         `"${sql.trim().slice(0, 60)}" was not sent, because it would end the transaction of an idempotent call too early. ` +
@@ -75,13 +80,29 @@ export class IdempotentWrites {
   }
 
   /**
-   * Warns once if a transactional idempotent call writes under a separate lock or in a separate transaction. Such a
+   * Warns if a transactional idempotent call writes under a separate lock or in a separate transaction. Such a
    * write does not roll back with the call. That may be intended, but a mistake here can cost money.
    */
-  #warnOnce(statement: Statement): void {
-    const [write] = this.#warned.isDue('apart') ? statement.writes : [];
-    if (!write || statement.isUnfenced || !this.#warned.isFirst('apart')) return;
-    warn('WRITE_IN_OWN_TRANSACTION', { table: write.table.join('.') });
+  #warnOfSeparateWrite(statement: Statement): void {
+    const table = tableToReport(statement);
+    if (table && this.#warnedTables.isFirst(`separate ${table}`)) warn('WRITE_IN_OWN_TRANSACTION', { table });
+  }
+
+  #warnOfRead({ isAuxiliary, isUnfenced, classified }: Statement): void {
+    // A save() reads before it writes, and its write is judged instead.
+    if (isAuxiliary || isUnfenced || currentPersistCall()) return;
+    const table = classified.firstReadTable;
+    if (table && !table.endsWith(FENCE_TABLE) && this.#warnedTables.isFirst(`read ${table}`))
+      warn('READ_BYPASSED_TRANSACTION', { operation: `A read of ${table}` });
+  }
+
+  /** Warns of a write that a transactional call has started, if the transaction of that call has failed since. */
+  #warnOfLateWrite(statement: Statement): void {
+    const { origin } = this.transactions;
+    if (!origin?.over || origin.recordStage === 'committed' || statement.transaction?.recordStage) return;
+    const table = tableToReport(statement);
+    if (table && this.#warnedTables.isFirst(`late ${table}`))
+      warn('WRITE_OUTLIVED_TRANSACTION', { operation: `A write to ${table}` });
   }
 
   #rejectWrite(statement: Statement, rejection: (table: string) => Error): void {

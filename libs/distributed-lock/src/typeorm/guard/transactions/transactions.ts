@@ -45,6 +45,8 @@ export class Transactions {
   readonly #stateKey = Symbol('ConnectionState');
   /** The transactions and idempotent calls that this code runs in. */
   readonly #around = new AsyncContext<Transaction | IdempotentCall>();
+  /** See {@link origin}. `#around` cannot serve, because it drops the transactions that have ended. */
+  readonly #origin = new AsyncContext<Transaction>();
   /** The pipelines in use while {@link pipelined} runs. */
   #pipelines: Pipelines | undefined;
 
@@ -60,6 +62,7 @@ export class Transactions {
 
   close(): void {
     this.#around.close();
+    this.#origin.close();
   }
 
   connectionOf(runner: QueryRunner): ConnectionState {
@@ -401,6 +404,19 @@ export class Transactions {
     transaction.recordStage = 'open';
     transaction.recordSince = nextSequenceNumber();
     this.connectionOf(runner).lastIdempotent = transaction;
+  }
+
+  /** Runs the work of an idempotent call, with its transaction as the {@link origin}. */
+  runWork<T>(transaction: Transaction | undefined, work: () => T): T {
+    return transaction ? this.#origin.run(transaction, work) : work();
+  }
+
+  /**
+   * The transaction of the idempotent call whose work has started this code, even if it has ended. A timer or queue may
+   * keep it for ever, so it proves nothing.
+   */
+  get origin(): Transaction | undefined {
+    return this.#origin.current?.part;
   }
 
   /** The idempotent call is done, so its transaction may be ended. */
