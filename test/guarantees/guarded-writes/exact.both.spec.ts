@@ -111,8 +111,7 @@ describeOnEachDatabase('A guarded write, exactly', (start) => {
         }),
       );
       await expect(transaction).rejects.toMatchObject({ code: 'FENCED_OUT' });
-      // A save() without changes sends no guard, so only its COMMIT is rejected.
-      expect(codes).toEqual(name === 'save without changes' ? [] : ['FENCED_OUT', 'FENCED_OUT']);
+      expect(codes).toEqual(['FENCED_OUT', 'FENCED_OUT']);
       expect(await contents(successor)).toEqual(before);
       await current.release();
       await expect(owner.dataSource.query('SELECT 1')).resolves.toBeDefined();

@@ -206,6 +206,30 @@ describeOnEachDialect('The fence of a row that a transaction has not changed', (
     expect(await notes(id)).toBe(0);
   });
 
+  it.each<[string, Write]>([
+    ['an unchanged save()', (m, invoice) => m.save(invoice)],
+    ['a delete() that matches nothing', (m, { id }) => m.delete(Invoice, { id, status: 'VOID' })],
+  ])('stops a stale owner at %s, and commits nothing although the error is caught', async (_, write) => {
+    for (const strict of [false, '0.8', '1.0'] as const) {
+      const seen: string[] = [];
+      const run = await stale(
+        (manager, invoice) =>
+          manager.transaction(async (m) => {
+            await m.save(note(m, invoice.id));
+            seen.push(
+              await write(m, invoice).then(
+                () => 'mail',
+                ({ code }: { code: string }) => code,
+              ),
+            );
+          }),
+        await takeovers.addOwner({ strict }),
+      );
+      expect(seen).toEqual(['FENCED_OUT']);
+      expect(run).toMatchObject(FENCED_OUT);
+    }
+  });
+
   it('costs no statement if a guard has passed a row', async () => {
     const writes: Write[] = [
       (m, { id }) => m.update(Invoice, id, { status: 'PAID' }),
@@ -216,6 +240,12 @@ describeOnEachDialect('The fence of a row that a transaction has not changed', (
       (m, invoice) =>
         m.save(Object.assign(invoice, { status: 'PAID', items: [{ id: invoice.id, status: 'OPEN' }] })),
       (m, invoice) => m.softRemove(invoice),
+      (m, invoice) =>
+        m.save([
+          Object.assign(invoice, { status: 'PAID' }),
+          m.create(Line, { id: invoice.id, invoiceId: invoice.id }),
+        ]),
+      (m, invoice) => m.save(Object.assign(invoice, { status: 'PAID' })).then((saved) => m.save(saved)),
     ];
     fenceReads();
     for (const write of writes) {
@@ -230,7 +260,7 @@ describeOnEachDialect('The fence of a row that a transaction has not changed', (
     }
   });
 
-  it('costs one statement for all unchanged rows and empty writes under one lock', async () => {
+  it('costs one read for each unchanged save() or empty delete(), and one pin for all of them', async () => {
     const id = await takeovers.seed('PAID');
     const ids = Array.from({ length: 200 }, (_, i) => -1_000 * id - i);
     await takeovers.plain
@@ -244,6 +274,14 @@ describeOnEachDialect('The fence of a row that a transaction has not changed', (
         await m.delete(Line, { id, status: 'VOID' });
       }),
     );
+    expect([fenceReads().length, await notes(id)]).toEqual([3, 1]);
+  });
+
+  it('costs only the pin if save() has begun the transaction', async () => {
+    const id = await takeovers.seed('PAID');
+    const { manager } = owner.dataSource;
+    fenceReads();
+    await lock(id, async () => manager.save([await load(id), note(manager, id)]));
     expect([fenceReads().length, await notes(id)]).toEqual([1, 1]);
   });
 
@@ -290,6 +328,66 @@ describeOnEachDialect('The fence of a row that a transaction has not changed', (
   });
 
   if (dialect !== 'postgres') return;
+
+  describe('of a rightful owner who cannot pin it', () => {
+    /** Sends `before`, saves an unchanged invoice and a note, and sends `after`. Returns how many notes have committed. */
+    async function saveBetween(before: string[], after: string[]): Promise<number> {
+      const id = await takeovers.seed('PAID');
+      await lock(id, () =>
+        owner.dataSource.transaction(async (m) => {
+          for (const sql of before) await m.query(sql);
+          await m.save([await m.findOneByOrFail(Invoice, { id }), note(m, id)]);
+          for (const sql of after) await m.query(sql);
+        }),
+      );
+      return notes(id);
+    }
+    const failure = (code: string, advice: string) => ({ code, message: expect.stringContaining(advice) });
+
+    it.each(['before', 'after'])('names the grant for a role that is set %s the save()', async (when) => {
+      const admin = takeovers.plain.dataSource;
+      const role = `clerk_${process.pid}`;
+      await admin.query(
+        `CREATE ROLE ${role}; GRANT SELECT ON invoice, lock_fence TO ${role}; GRANT ALL ON payment, payment_id_seq TO ${role}`,
+      );
+      const setRole = [`SET LOCAL ROLE ${role}`];
+      const save = () => (when === 'before' ? saveBetween(setRole, []) : saveBetween([], setRole));
+      try {
+        await expect(save()).rejects.toMatchObject(failure('42501', 'Grant SELECT and UPDATE'));
+        await admin.query(`GRANT SELECT, UPDATE ON lock_fence TO ${role}`);
+        expect(await save()).toBe(1);
+      } finally {
+        await admin.query(`DROP OWNED BY ${role}; DROP ROLE ${role}`);
+      }
+    });
+
+    it.each([
+      [
+        'SET LOCAL search_path = tenant',
+        '42P01',
+        'in the search_path',
+        ['SET LOCAL search_path = tenant, public'],
+      ],
+      ['SET TRANSACTION READ ONLY', '25006', 'a transaction of its own', []],
+    ])('names the fix for a later %s', async (sql, code, advice, advised) => {
+      await expect(saveBetween([], [sql])).rejects.toMatchObject(failure(code, advice));
+      expect(await saveBetween([], advised)).toBe(1);
+    });
+
+    it('names the fix if it has replaced its expected token by taking that lock', async () => {
+      const id = await takeovers.seed('PAID');
+      const expectedLockToken = await owner.locks.withLock(`invoice:${id}`, ({ token }) => token);
+      const save = async (m: EntityManager, token: number) =>
+        m.save([await load(id), note(m, id)], { data: { expectedLockToken: token } });
+      const takeLock = () => owner.locks.withLock(`invoice:${id}`, ({ token }) => token);
+      await expect(
+        owner.dataSource.transaction((m) => save(m, expectedLockToken).then(takeLock)),
+      ).rejects.toMatchObject(failure('FENCED_OUT', 'commit before you take the lock'));
+      const token = await takeLock();
+      await owner.dataSource.transaction((m) => save(m, token)).then(takeLock);
+      expect(await notes(id)).toBe(1);
+    });
+  });
 
   it('is pinned again after a rollback to a savepoint has released it', async () => {
     const way = 'update() in a savepoint that is rolled back';

@@ -78,6 +78,10 @@ export class RequestedFences {
     if (isPinned) this.notePinned(request.writeToken);
   }
 
+  isPinned(owner: Owner): boolean {
+    return this.#pinnedAt.has(idOf(owner));
+  }
+
   notePinned(owner: Owner): void {
     const id = idOf(owner);
     if (!this.#pinnedAt.has(id)) this.#pinnedAt.set(id, nextSequenceNumber());

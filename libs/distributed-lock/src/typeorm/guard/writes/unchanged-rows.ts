@@ -48,7 +48,7 @@ export class UnchangedRows {
    * Call it when TypeORM has written all rows. Only the first call counts. Undefined if there is nothing to wait for.
    *
    * @throws {LeaseLostError | LockNotHeldError} the lock of a given row has ended
-   * @throws {FencedOutError} there is no transaction, and the lock of a given row has a newer owner
+   * @throws {FencedOutError} the lock of a given row has a newer owner
    */
   request(): Promise<void> | undefined {
     const { dataSource, writeTokens, fence } = this.shared;
