@@ -1,9 +1,11 @@
+import { setTimeout as sleep } from 'node:timers/promises';
+
 import { MessageHandlerErrorBehavior, RabbitMQModule, RabbitSubscribe } from '@golevelup/nestjs-rabbitmq';
 import * as Bull from '@nestjs/bull';
 import { BullModule, OnWorkerEvent, Processor, WorkerHost } from '@nestjs/bullmq';
 import { Controller, Module, Scope, UseInterceptors, type ModuleMetadata } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
-import { EventPattern, MessagePattern, Transport } from '@nestjs/microservices';
+import { EventPattern, MessagePattern, ServerRMQ, Transport } from '@nestjs/microservices';
 import { AmqpConnectionManagerClass, type ChannelWrapper } from 'amqp-connection-manager';
 import { connect } from 'amqplib';
 import BullQueue from 'bull';
@@ -253,6 +255,98 @@ describeWithServers(['rabbitmq'], 'a RabbitMQ message during a shutdown', () => 
       expect({ replies: await countOf(replyTo), queued: await countOf(queue) }).toEqual(expected),
     );
     await connection.close();
+  });
+
+  it('ends as in plain Nest if it has made no call, while a locked one beside it goes back to the queue', async () => {
+    const step = gate();
+    let begun = 0;
+    const work = () => ((begun += 1), step.opened);
+    @Controller()
+    @UseInterceptors(RmqAckInterceptor)
+    class Mails {
+      @EventPattern('succeeds')
+      succeed() {
+        return work();
+      }
+
+      @EventPattern('fails')
+      async fail() {
+        await work();
+        throw new Error('The address is unknown.');
+      }
+
+      @MessagePattern('replies')
+      reply() {
+        return work().then(() => 'sent');
+      }
+
+      @EventPattern('locks afterwards')
+      async lockAfterwards() {
+        await work();
+        await locks.withLock('late', () => undefined);
+      }
+
+      @EventPattern('loses its lock')
+      async loseLock() {
+        await locks.withLock('mail', work).catch(() => Promise.reject(new Error('No mail.')));
+      }
+
+      @EventPattern("awaits another caller's lock")
+      async share() {
+        await work();
+        await shared;
+      }
+    }
+    const connection = await connect(rabbit.url);
+    const channel = await connection.createChannel();
+    const [queue, replyTo, dead] = ['mails', 'mail-replies', 'dead-mails'];
+    const queueOptions = { deadLetterExchange: '', deadLetterRoutingKey: dead };
+    await Promise.all([
+      channel.assertQueue(queue, queueOptions),
+      channel.assertQueue(replyTo),
+      channel.assertQueue(dead),
+    ]);
+    const requeued = ['loses its lock', "awaits another caller's lock"];
+    const patterns = ['succeeds', 'fails', 'replies', 'locks afterwards', ...requeued];
+    for (const pattern of patterns) {
+      const packet = { pattern, data: {}, ...(pattern === 'replies' && { id: '1' }) };
+      channel.sendToQueue(queue, Buffer.from(JSON.stringify(packet)), { replyTo, correlationId: '1' });
+    }
+    /** Waits for its handlers before it closes, as `gracefulShutdown` does in newer versions of Nest. */
+    class WaitingServer extends ServerRMQ {
+      override async close() {
+        step.open();
+        await sleep(1_000);
+        await super.close();
+      }
+    }
+    const app = await boot(50, { controllers: [Mails] });
+    app.connectMicroservice({
+      strategy: new WaitingServer({ urls: [rabbit.url], queue, queueOptions, noAck: false }),
+    });
+    await app.init();
+    const locks = app.get(LockService);
+    const shared = locks.withLock('shared', () => step.opened);
+    await app.startAllMicroservices();
+    await until('all handlers have begun', () => begun === patterns.length);
+    await app.close();
+
+    async function packetsIn(name: string): Promise<unknown[]> {
+      const message = await channel.get(name, { noAck: true });
+      return message ? [JSON.parse(String(message.content)), ...(await packetsIn(name))] : [];
+    }
+    await until('messages are back', async () => (await channel.checkQueue(queue)).messageCount > 0);
+    const found = {
+      queued: await packetsIn(queue),
+      dead: await packetsIn(dead),
+      replies: await packetsIn(replyTo),
+    };
+    await connection.close();
+    expect(found).toMatchObject({
+      queued: requeued.map((pattern) => ({ pattern })),
+      dead: [{ pattern: 'fails' }],
+      replies: [{ response: 'sent' }],
+    });
   });
 
   it('takes its lock in a subscriber of @golevelup/nestjs-rabbitmq, and the backlog stays in the queue', async () => {

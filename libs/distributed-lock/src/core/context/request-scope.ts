@@ -14,6 +14,8 @@ export interface RequestScope {
   readonly isFetched?: boolean;
   /** True if no sender waits for the result, so that nobody would retry after a rejection. */
   readonly isEvent?: boolean;
+  /** @internal True once the handler has requested a lock or made an idempotent call, even one that has not started. */
+  hasCalls?: boolean;
   /** Set once the handler has run a locked or idempotent body. `idempotent`: a retry would repeat none of them. */
   effects?: 'idempotent' | 'unprotected';
   /** How many of the handler's own calls have not settled. They continue if it fails, as in `Promise.all()`. */

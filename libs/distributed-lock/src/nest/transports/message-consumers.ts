@@ -6,8 +6,17 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 import type { ExecutionContext } from '@nestjs/common';
 import type { ModulesContainer } from '@nestjs/core';
 
-import { promiseOf, systemClock, withinTime, type Lifecycle } from '../../core/index.js';
+import {
+  causeChain,
+  hasCode,
+  promiseOf,
+  systemClock,
+  withinTime,
+  type Lifecycle,
+  type RequestScope,
+} from '../../core/index.js';
 import { providersOf } from '../framework/nest-internals.js';
+import { AbandonedMessages, type SettlingChannel } from './abandoned-messages.js';
 import { dropRepliesAfterQuit } from './redis-replies.js';
 
 const CONFIRM_TIMEOUT_MS = 1_000;
@@ -18,10 +27,9 @@ interface RmqContext {
   getMessage(): { readonly fields?: { readonly consumerTag?: string } };
 }
 
-interface RmqChannel {
+interface RmqChannel extends SettlingChannel {
   cancel(consumerTag: string): Promise<unknown>;
   waitForConfirms?(): Promise<unknown>;
-  once?(event: 'close', listener: () => void): void;
 }
 
 interface KafkaContext {
@@ -33,18 +41,24 @@ type QueueContext = Partial<RmqContext & KafkaContext>;
 
 /** One RabbitMQ consumer or one Kafka topic. */
 interface Subscription {
-  /** How many of its handlers have not ended. */
-  running: number;
+  /** The messages whose handlers have not ended. */
+  readonly running: Set<FetchedMessage>;
   stopFetching(): unknown;
-  /** Leaves all unacknowledged messages to the broker, which redelivers them when Nest closes the transport. */
-  abandon?(): void;
-  isAbandoned?: boolean;
+  /** Only RabbitMQ has one. */
+  readonly channel?: RmqChannel;
+  /** Set for RabbitMQ if a handler has outlasted the grace period. */
+  abandoned?: AbandonedMessages;
   /** Resolves when the broker has confirmed the replies that were sent. */
   awaitReplies?(): unknown;
 }
 
 /** A message whose handler has begun. */
 export interface FetchedMessage {
+  /** The transport's own object. */
+  readonly message: object;
+  request?: RequestScope;
+  /** Call it if the handler has failed. */
+  noteFailure(error: unknown): void;
   /** Call it when the handler has ended. */
   end(): void;
   /** True if another replica will handle it again, and send the reply. */
@@ -96,7 +110,7 @@ export class MessageConsumers {
 
   /** True while a fetched message is being handled. */
   get isBusy(): boolean {
-    return this.#all.some(({ running }) => running > 0);
+    return this.#all.some(({ running }) => running.size > 0);
   }
 
   /** Stops fetching. Call it before the drain, which then waits for the messages that are fetched. */
@@ -107,13 +121,15 @@ export class MessageConsumers {
 
   /**
    * Call it when the grace period ends, before the running handlers lose their locks. They would report that as a
-   * failure of their messages.
+   * failure of their messages. A handler that has made no call loses nothing, and Nest may go on waiting for it.
    */
   abandon(): void {
     for (const subscription of this.#all) {
-      if (subscription.running === 0 || !subscription.abandon) continue;
-      subscription.isAbandoned = true;
-      subscription.abandon();
+      const { running, channel } = subscription;
+      if (running.size === 0 || !channel) continue;
+      subscription.abandoned = new AbandonedMessages(channel);
+      for (const { message, request } of running)
+        if (request?.hasCalls || request?.effects) subscription.abandoned.add(message);
     }
   }
 
@@ -153,16 +169,30 @@ export class MessageConsumers {
       ? this.#ofRabbitMq(context as RmqContext)
       : this.#ofKafka(context as KafkaContext);
     if (!subscription) return undefined;
-    subscription.running += 1;
     const untrack = this.lifecycle.track();
     const end = (): void => {
-      subscription.running -= 1;
+      subscription.running.delete(fetched);
       // An interceptor acknowledges after the handler has ended, and `RmqAckInterceptor` waits one turn for that.
       void nextTurn()
         .then(() => nextTurn())
         .then(untrack);
     };
-    return { end, isAbandoned: () => subscription.isAbandoned === true };
+    const message = context.getMessage?.() ?? context;
+    const fetched: FetchedMessage = {
+      message,
+      end,
+      // The handler may have awaited a call that was made in another async context, as behind an in-process queue.
+      noteFailure: (error) => {
+        if (
+          subscription.abandoned &&
+          causeChain(error).some((cause) => hasCode(cause, 'LEASE_LOST', 'SHUTTING_DOWN'))
+        )
+          subscription.abandoned.add(message);
+      },
+      isAbandoned: () => subscription.abandoned?.has(message) === true,
+    };
+    subscription.running.add(fetched);
+    return fetched;
   }
 
   #ofRabbitMq(context: RmqContext): Subscription | undefined {
@@ -171,10 +201,9 @@ export class MessageConsumers {
     if (consumerTag === undefined) return undefined; // A custom transport.
     if (!this.#subscriptions.has(channel)) channel.once?.('close', () => this.#subscriptions.delete(channel));
     return this.#subscription(channel, consumerTag, () => ({
-      running: 0,
+      running: new Set(),
+      channel,
       stopFetching: () => channel.cancel(consumerTag),
-      // Closing the channel here would fail the replies that Nest still sends.
-      abandon: () => void Object.assign(channel, { ack: ignore, nack: ignore, reject: ignore }),
       awaitReplies: () => channel.waitForConfirms?.(),
     }));
   }
@@ -183,7 +212,7 @@ export class MessageConsumers {
   #ofKafka(context: KafkaContext): Subscription {
     const [consumer, topic] = [context.getConsumer(), context.getTopic()];
     return this.#subscription(consumer, topic, () => ({
-      running: 0,
+      running: new Set(),
       stopFetching: () => consumer.pause([{ topic }]),
     }));
   }
@@ -204,5 +233,3 @@ export class MessageConsumers {
     promiseOf(() => subscription.stopFetching()).then(untrack, untrack);
   }
 }
-
-function ignore(): void {}

@@ -52,13 +52,16 @@ export function runHandler(
     over: false,
     enclosing: currentExecution(),
     pending,
+    hasCalls: false,
     arrivedAtMs: arrivalMsOf(context),
     isFetched: fetched !== undefined,
     isEvent: context.getType() === 'rpc' && isEventHandler(context.getHandler()),
     fetched,
     dispatcher,
   };
+  if (fetched) fetched.request = request;
   const fail = (error: unknown): Promise<never> => {
+    fetched?.noteFailure(error);
     finish(request);
     if (isReplyDropped(request)) return noReply();
     throw toClientError(hasStarted(request) ? errorOfStartedWork(error) : error);
