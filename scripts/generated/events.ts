@@ -3,13 +3,16 @@ import ts from 'typescript';
 
 import { declarationOf, isCurrent, paragraphsIn, paragraphsOf, typeChecker } from './docstrings.js';
 
+/** The runner of this script rewrites each import of the package to a path, even inside a string. */
+const PACKAGE = 'nestjs-distributed-lock';
+
 const HEAD = `# Events
 
 Inject \`LockEvents\`, an RxJS Observable of what happens to the locks and idempotent calls of this process. Add this class to a module's \`providers\` to log each lost lock:
 
 \`\`\`ts
 import { Injectable, Logger } from '@nestjs/common';
-import { LockEvents } from 'nestjs-distributed-lock';
+import { LockEvents } from '${PACKAGE}';
 
 @Injectable()
 export class LostLockLogger {
