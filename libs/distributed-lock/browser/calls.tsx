@@ -69,7 +69,7 @@ export function Calls({ calls }: { calls: NonNullable<DashboardView['calls']> })
 
 function FoundCalls(): JSX.Element {
   const { foundCalls: found } = state;
-  const none = found instanceof Error ? found.message : found ? 'No call matches.' : 'Loading…';
+  const none = found instanceof Error ? found.message : found ? NO_MATCH : 'Loading…';
   const rows = found instanceof Error ? [] : (found ?? []);
   return (
     <section id="calls" aria-label="Calls">
@@ -88,6 +88,8 @@ function FoundCalls(): JSX.Element {
 export function callCount(calls: NonNullable<DashboardView['calls']>): number {
   return calls.count + calls.reported.length;
 }
+
+const NO_MATCH = 'No call matches. To find a completed call, or one without steps, enter its whole key.';
 
 function Row({ call }: { call: CallView }): JSX.Element {
   const { id, method, status, unfinished, failedRetries = 0 } = call;

@@ -147,7 +147,7 @@ export class CallInspector {
     return { calls: this.#viewsOf(page?.calls), next: page?.next ?? '' };
   }
 
-  /** The calls that {@link find} returns, and then the unfinished ones whose key or method contains the text. */
+  /** The calls that {@link find} returns, and then the unfinished or running calls with steps whose key or method contains the text. */
   async search(text: string, limit: number): Promise<CallView[]> {
     const part = text.toLowerCase();
     const matches = ({ key, method }: SavedCall): boolean =>
@@ -159,7 +159,10 @@ export class CallInspector {
       ),
       this.#list(() => this.dependencies.calls.search(matches, limit)),
     ]);
-    return [...exact, ...this.#viewsOf(similar).filter(({ id }) => !exact.some((call) => call.id === id))];
+    const healthy = await Promise.all((similar?.healthy ?? []).map((name) => this.showRecord(name)));
+    const running = healthy.filter((call): call is CallView => call?.record?.state === 'running');
+    const others = [...this.#viewsOf(similar?.unfinished), ...running];
+    return [...exact, ...others.filter(({ id }) => !exact.some((call) => call.id === id))];
   }
 
   /**
@@ -210,7 +213,8 @@ export class CallInspector {
     const isTyped = (key = ''): boolean => spellings.includes(key) || readableKey(key) === typed;
     const matches = ({ key }: SavedCall, steps: SavedJournal['steps']): boolean =>
       isTyped(key) || steps.some(([, step]) => isTyped(step.key));
-    return this.#viewsOf(await this.#list(() => this.dependencies.calls.search(matches)));
+    const similar = await this.#list(() => this.dependencies.calls.search(matches));
+    return this.#viewsOf(similar?.unfinished);
   }
 
   async #findExactly({

@@ -118,12 +118,15 @@ export class UnfinishedCalls {
     return calls.map(({ label: _, hasRecover: __, hasTransaction: ___, resultShape: ____, ...call }) => call);
   }
 
-  /** Returns the unfinished calls for which `matches` is true. Only the oldest 1,000 are searched. */
+  /**
+   * Returns the calls with an open journal for which `matches` is true. Only the oldest 1,000 are searched. `healthy`
+   * names those that are not unfinished, because they are running normally or have just completed.
+   */
   async search(
     matches: (call: SavedCall, steps: SavedJournal['steps']) => boolean,
     limit = Infinity,
-  ): Promise<UnfinishedCall[]> {
-    const found: JournalPage['entries'][number][] = [];
+  ): Promise<{ unfinished: UnfinishedCall[]; healthy: { id: string; key: string }[] }> {
+    const found: { entry: JournalPage['entries'][number]; key: string }[] = [];
     for (
       let page = 0, cursor = '';
       page === 0 || (cursor !== '' && page < SEARCHED_PAGES && found.length < limit);
@@ -133,13 +136,18 @@ export class UnfinishedCalls {
       const matching = entries.map(async (entry) => {
         // Skip an entry that cannot be decoded: it has no key to match.
         const saved = await this.journals.decode(entry).catch(() => undefined);
-        return saved?.call && matches(saved.call, saved.steps) ? [entry] : [];
+        return saved?.call && matches(saved.call, saved.steps) ? [{ entry, key: saved.call.key }] : [];
       });
       found.push(...(await Promise.all(matching)).flat());
       cursor = next;
     }
-    const calls = await Promise.all(found.slice(0, limit).map((entry) => this.#viewOf(entry, entry.ageMs)));
-    return calls.filter((call) => call !== null);
+    const calls = await Promise.all(
+      found.slice(0, limit).map(({ entry }) => this.#viewOf(entry, entry.ageMs)),
+    );
+    return {
+      unfinished: calls.filter((call) => call !== null),
+      healthy: found.filter((_, i) => calls[i] === null).map(({ entry, key }) => ({ id: entry.id, key })),
+    };
   }
 
   /** Returns the unfinished call with this record id, or null if there is none. */
