@@ -33,10 +33,10 @@ describeOnDatabases(['postgres'], 'a reservation for a worker', () => {
     [api, worker] = [await bank.replica(options), await bank.replica(options)];
   });
 
-  const mayWrite = () => api.locks.withLock('doc:1', () => run(api, 'Enter'));
+  const mayWrite = () => api.locks.withLock('doc:1', () => run(api, 'Require a free row'));
   const send = (enqueue?: (ticket: string) => unknown) =>
     api.locks.withLock('doc:1', async () => {
-      if (!(await run(api, 'Enter'))) throw new Error('reserved');
+      if (!(await run(api, 'Require a free row'))) throw new Error('reserved');
       const ticket = randomUUID();
       await enqueue?.(ticket);
       await run(api, 'Reserve', ticket);

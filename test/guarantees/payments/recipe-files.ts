@@ -1,5 +1,5 @@
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 
 import { stepsOf } from '../../architecture/document-code.js';
 import { REPOSITORY } from '../../architecture/repository-files.js';
@@ -11,8 +11,10 @@ export async function exportsOf(page: string, edit: (code: string) => string = S
   mkdirSync(join(REPOSITORY, '.cache'), { recursive: true });
   const folder = mkdtempSync(join(REPOSITORY, '.cache/recipe-'));
   try {
-    mkdirSync(join(folder, 'src/pending-payments'), { recursive: true });
-    for (const { name, code } of files) writeFileSync(join(folder, name), edit(code));
+    for (const { name, code } of files) {
+      mkdirSync(dirname(join(folder, name)), { recursive: true });
+      writeFileSync(join(folder, name), edit(code));
+    }
     const all = {};
     for (const { name } of files) Object.assign(all, await import(join(folder, name)));
     return all;

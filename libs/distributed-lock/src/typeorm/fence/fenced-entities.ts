@@ -120,7 +120,7 @@ function fencedEntityOf(
   }
   const tokenColumn = metadata.columns.find((column) => column.propertyPath === tokenProperty);
   if (!tokenColumn) {
-    reject(metadata, 'is @FencedBy and has no token column. Write @LockTokenColumn() lockToken!: number;');
+    reject(metadata, 'is @FencedBy and has no token column. Write @LockTokenColumn() lockToken?: number;');
   }
   if (metadata.treeType)
     reject(

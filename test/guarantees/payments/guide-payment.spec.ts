@@ -1,46 +1,37 @@
-import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
-import { Column, Entity, PrimaryColumn } from 'typeorm';
 
 import { exportsOf } from './recipe-files.js';
 import { boot, recover, told, UNFINISHED } from './shop.js';
 
-@Entity()
-@FencedBy('invoice:<id>')
-class Invoice {
-  @PrimaryColumn('text') id!: string;
-  @Column('text', { default: 'OPEN' }) status!: string;
-  @Column('int', { default: 500 }) amount!: number;
-  @Column('text', { default: '' }) chargeId!: string;
-  @LockTokenColumn() lockToken!: number;
-}
-
-/** Boots the code of docs/payments/steps.md, with a provider that honours keys and declines the card `bad`. */
+/** Boots the code of docs/payments/guide.md, with a provider that honours keys and declines the card `bad`. */
 async function shopOfPage() {
-  const { Billing, Provider, CardDeclined, uuidOf } = await exportsOf('docs/payments/steps.md');
+  const { BillingService, Invoice, PaymentGateway, CardDeclined } = await exportsOf(
+    'docs/payments/guide.md',
+    (code) => (/@Entity|@Injectable/.test(code) ? code : ''),
+  );
   const charges = new Set<string>();
   const timeouts = { left: 0 };
   async function charge({ card }: { card: string }, key: string) {
     if (card !== 'bad') charges.add(key);
     if (timeouts.left-- > 0) throw new Error('timeout');
-    if (card === 'bad') throw new CardDeclined('declined');
+    if (card === 'bad') throw new CardDeclined();
     return { id: key };
   }
-  const { app, db, report } = await boot({
+  const { app, db, report, calls } = await boot({
     entities: [Invoice],
-    seed: (seeded) => seeded.manager.insert(Invoice, { id: '1' }),
-    lockOptions: { strict: '0.8', namespace: 'shop' },
-    providers: [Billing, { provide: Provider, useValue: { charge } }],
+    seed: (seeded) => seeded.manager.insert(Invoice, { amount: 500, status: 'OPEN' }),
+    lockOptions: { namespace: 'shop' },
+    providers: [BillingService, { provide: PaymentGateway, useValue: { charge } }],
   });
-  const pay = (requestId: string, card: string) => told(app.get(Billing).pay('1', requestId, card));
-  const invoice = () => db.manager.findOneByOrFail(Invoice, { id: '1' });
-  return { pay, invoice, charges, timeouts, report, uuidOf };
+  const pay = (requestId: string, card: string) => told(app.get(BillingService).pay(1, requestId, card));
+  const invoice = () => db.manager.findOneByOrFail<{ id: number; status: string }>(Invoice, { id: 1 });
+  return { pay, invoice, charges, timeouts, report, calls };
 }
 
-describe('the payment of the page on steps', () => {
+describe('the payment of the payment guide', () => {
   it('releases after a decline, and takes another card', async () => {
     const { pay, invoice, charges, report } = await shopOfPage();
-    expect([await pay('r1', 'bad'), await pay('r2', 'visa')]).toEqual(['declined', 'ok']);
+    expect([await pay('r1', 'bad'), await pay('r2', 'visa')]).toEqual(['The card was declined', 'ok']);
     expect(await invoice()).toMatchObject({ status: 'PAID', chargeId: 'shop:payment:1:r2:charge' });
     expect([charges.size, await report()]).toEqual([1, { listed: [], logged: [] }]);
   });
@@ -68,8 +59,14 @@ describe('the payment of the page on steps', () => {
     expect([await LockTesting.recover(), charges.size, (await invoice()).status]).toEqual([[], 1, 'PAID']);
   });
 
+  it('does not charge again after its record is lost', async () => {
+    const { pay, calls } = await shopOfPage();
+    await pay('r1', 'visa');
+    expect([await calls.forget('payment:1:r1'), await pay('r1', 'visa')]).toEqual(['forgotten', 'Conflict']);
+  });
+
   it('makes a UUID of each key', async () => {
-    const { uuidOf } = await shopOfPage();
+    const { uuidOf } = await exportsOf('docs/payments/steps.md');
     const uuids = ['charge', 'charge', 'charge#2'].map(uuidOf);
     expect(uuids[2]).toMatch(/^[\da-f]{8}-[\da-f]{4}-4[\da-f]{3}-8[\da-f]{3}-[\da-f]{12}$/);
     expect(new Set(uuids).size).toBe(2);
