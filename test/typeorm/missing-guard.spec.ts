@@ -1,5 +1,5 @@
 // An application whose fenced entities have no guard says so, in its log and in its audit.
-import { Global, Inject, Module, type ModuleMetadata, type Type } from '@nestjs/common';
+import { Global, Inject, Module, Scope, type ModuleMetadata, type Type } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { DataSource, EntitySchema, type DataSourceOptions } from 'typeorm';
 
@@ -9,6 +9,7 @@ import {
   Idempotent,
   Locked,
   LockService,
+  memoryStore,
 } from 'nestjs-distributed-lock';
 import {
   DistributedLockTypeOrmModule,
@@ -157,6 +158,82 @@ describe('a fenced entity with a guard', () => {
     guardDataSource(dataSource, app.get(LockService));
     await app.get(Billing).pay('4');
     await app.close();
+    expect(logged).toEqual([]);
+  });
+});
+
+describe('a DataSource that the boot cannot see', () => {
+  const Schema = new EntitySchema<{ id: string; status: string; lockToken: number }>({
+    name: 'invoice',
+    columns: {
+      id: { type: String, primary: true },
+      status: { type: String },
+      lockToken: lockTokenColumn('invoice:<id>'),
+    },
+  });
+
+  async function bootScoped({
+    isGuarded = false,
+    entities = [Invoice, InvoiceLine, Label] as DataSourceOptions['entities'],
+  } = {}) {
+    dataSource = await database.connect({ entities });
+    const useFactory = (locks: LockService) => {
+      if (isGuarded) guardDataSource(dataSource, locks);
+      return dataSource;
+    };
+    @Module({
+      imports: [DistributedLockModule.forRoot({ store: 'memory:', strict: '1.0' })],
+      providers: [Billing, { provide: DataSource, scope: Scope.REQUEST, inject: [LockService], useFactory }],
+    })
+    class Root {}
+    const app = await boot(Root);
+    // The boot guesses that Billing.pay is unfenced, because it cannot see whether the factory adds a guard.
+    logged = logged.filter((message) => !message.startsWith('[METHOD_UNFENCED]'));
+    return { app, locks: app.get(LockService) };
+  }
+
+  it('is logged once, when it writes a fenced entity under its lock', async () => {
+    const { app } = await bootScoped();
+    for (const id of ['5', '6']) await (await app.resolve(Billing)).pay(id);
+    await app.close();
+    expect(logged).toEqual([expect.stringMatching(/GUARD_MISSING.* Invoice.*guardDataSource.*factory/)]);
+  });
+
+  it('is logged for an entity schema, and without any provider', async () => {
+    const { app, locks } = await bootScoped({ entities: [Schema] });
+    await locks.withLock('invoice:7', () => dataSource.manager.update(Schema, '7', { status: 'PAID' }));
+    await app.close();
+    expect(logged).toEqual([expect.stringContaining('Fencing is off for invoice:')]);
+  });
+
+  it('is not logged if its factory guards it, even if its lock was used before', async () => {
+    const { app, locks } = await bootScoped({ isGuarded: true });
+    await locks.withLock('invoice:8', () => undefined);
+    await (await app.resolve(Billing)).pay('8');
+    await app.close();
+    expect(logged).toEqual([]);
+  });
+
+  it("is not logged for a read, a seed, an unfenced entity or another application's lock", async () => {
+    const { app, locks } = await bootScoped();
+    const { manager } = dataSource;
+    const other = new LockService({ stores: { default: memoryStore() } });
+    await locks.withLock('seed', () => manager.save(Invoice, { id: '9', status: 'OPEN' }));
+    await locks.withLock('invoice:9', () =>
+      manager.find(Invoice).then(() => manager.delete(Label, { name: 'none' })),
+    );
+    await other.withLock('invoice:9', () => manager.delete(Invoice, '9'));
+    await Promise.all([app.close(), other.close()]);
+    expect(logged).toEqual([]);
+  });
+
+  it('is not logged if a guard covers the key, as when a test plays another writer', async () => {
+    const app = await boot(await application({ imports: [DistributedLockTypeOrmModule.forRoot()] }));
+    const other = await database.connect({ entities: [Schema] });
+    await app
+      .get(LockService)
+      .withLock('invoice:7', () => other.manager.update(Schema, '7', { status: 'VOID' }));
+    await Promise.all([app.close(), other.destroy()]);
     expect(logged).toEqual([]);
   });
 });

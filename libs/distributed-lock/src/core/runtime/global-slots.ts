@@ -24,6 +24,8 @@ const SYMBOLS = {
   tokenHeaderWaived: Symbol.for('nestjs-distributed-lock/token-header-waived'),
   /** The controllers whose routes `idempotentRoutes` describes to Swagger. */
   controllerScans: Symbol.for('nestjs-distributed-lock/controller-scans'),
+  /** The function with which each application looks for writes of an unguarded DataSource. */
+  writeListeners: Symbol.for('nestjs-distributed-lock/write-listeners'),
 } as const;
 
 export type GlobalSlotName = keyof typeof SYMBOLS;

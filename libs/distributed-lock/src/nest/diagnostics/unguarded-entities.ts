@@ -5,7 +5,17 @@
 import { Inject, Injectable, type OnApplicationShutdown, type OnModuleInit } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 
-import { type KeyTemplate, LockService, matchKey, raise, warningOf, type Warning } from '../../core/index.js';
+import {
+  contextLeases,
+  globalSlot,
+  WarnOnce,
+  type KeyTemplate,
+  LockService,
+  matchKey,
+  raise,
+  warningOf,
+  type Warning,
+} from '../../core/index.js';
 import { providersOf } from '../framework/nest-internals.js';
 import { isDataSource } from './data-sources.js';
 
@@ -15,6 +25,12 @@ const HAS_GUARD = Symbol.for('nestjs-distributed-lock/has-guard');
 
 /** How long after the boot an application may still call `guardDataSource()` itself. */
 const GRACE_MS = 60_000;
+
+/** typeorm/fence/write-listeners.ts calls them. */
+const writeListeners = globalSlot<Set<WriteListener>>('writeListeners');
+
+type WriteListener = (dataSource: DataSourceLike, entity: EntityLike) => void;
+type EntityLike = DataSourceLike['entityMetadatas'][number];
 
 export interface UnguardedEntity {
   readonly name: string;
@@ -35,10 +51,13 @@ interface DataSourceLike {
 /**
  * Logs an error for each DataSource whose fencing is off. At boot that is not certain, because `guardDataSource()` may still be called.
  * So the error is logged when a lock of a fenced entity is acquired, or when the grace period ends. Under `strict`, that lock is rejected.
+ *
+ * The boot sees only singleton providers. Any other DataSource is logged when it writes a fenced entity under its lock.
  */
 @Injectable()
 export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {
   #stopWatching: (() => void) | undefined;
+  #writeListener: WriteListener | undefined;
 
   constructor(
     @Inject(ModulesContainer) private readonly modules: ModulesContainer,
@@ -46,7 +65,9 @@ export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {
   ) {}
 
   onModuleInit(): void {
-    const watched = new Set(dataSourcesOf(this.modules).filter(mayBeUnguarded));
+    const known = dataSourcesOf(this.modules);
+    this.#writeListener ??= this.#watchWrites(known);
+    const watched = new Set(known.filter(mayBeUnguarded));
     if (watched.size === 0) return;
     const check = (isDue: (entity: UnguardedEntity) => boolean): void => {
       for (const dataSource of watched) {
@@ -91,7 +112,32 @@ export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {
     this.#stopWatching = () => void fences.keyChecks.delete(check);
   }
 
+  #watchWrites(known: readonly DataSourceLike[]): WriteListener {
+    const warned = new WarnOnce();
+    const listener: WriteListener = (dataSource, metadata) => {
+      if (dataSource[HAS_GUARD] || known.includes(dataSource) || !warned.isDue(metadata.name)) return;
+      const entity = fencedEntityOf(metadata);
+      if (entity && this.#holdsUnguardedLock(entity) && warned.isFirst(entity.name))
+        raise(missingGuard([entity]));
+    };
+    (writeListeners.value ??= new Set()).add(listener);
+    return listener;
+  }
+
+  /** If a guard covers the key, a second DataSource may be unguarded on purpose, as in a test that plays another writer. */
+  #holdsUnguardedLock({ template }: UnguardedEntity): boolean {
+    const { locks } = this;
+    return contextLeases().some(
+      (lease) =>
+        matchKey(template, lease.key) !== null &&
+        locks.fences.guardedBy(lease).length + locks.fences.observedBy(lease).length === 0 &&
+        // The lease may belong to another application in this process.
+        locks.overview().held.some(({ qualifiedKey }) => qualifiedKey === lease.qualifiedKey),
+    );
+  }
+
   onApplicationShutdown(): void {
+    if (this.#writeListener) writeListeners.value?.delete(this.#writeListener);
     this.#stopWatching?.();
   }
 }
@@ -134,12 +180,14 @@ function mayBeUnguarded(dataSource: DataSourceLike): boolean {
 
 function unguardedEntitiesOf(dataSource: DataSourceLike): readonly UnguardedEntity[] {
   if (dataSource[HAS_GUARD]) return [];
-  return dataSource.entityMetadatas.flatMap(({ name, target, columns }) => {
-    // An EntitySchema has its mark on the transformer of the token column.
-    const [template] = [target, ...columns.map(({ transformer }) => transformer)].flatMap(
-      (marked) =>
-        (marked as { [FENCED_BY]?: { template: KeyTemplate } } | undefined)?.[FENCED_BY]?.template ?? [],
-    );
-    return template ? { name, template } : [];
-  });
+  return dataSource.entityMetadatas.flatMap((metadata) => fencedEntityOf(metadata) ?? []);
+}
+
+function fencedEntityOf({ name, target, columns }: EntityLike): UnguardedEntity | undefined {
+  // An EntitySchema has its mark on the transformer of the token column.
+  const [template] = [target, ...columns.map(({ transformer }) => transformer)].flatMap(
+    (marked) =>
+      (marked as { [FENCED_BY]?: { template: KeyTemplate } } | undefined)?.[FENCED_BY]?.template ?? [],
+  );
+  return template && { name, template };
 }

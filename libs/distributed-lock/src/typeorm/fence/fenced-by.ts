@@ -1,4 +1,4 @@
-// The decorators with which an application marks an entity as fenced. They only store metadata, which
+// The decorators with which an application marks an entity as fenced. They store metadata, which
 // fenced-entities.ts reads.
 
 import { Column, type DataSource, type EntityMetadata, type EntitySchemaColumnOptions } from 'typeorm';
@@ -11,6 +11,7 @@ import {
   lockKey,
 } from '../../core/index.js';
 import { markTracked } from '../../transaction/index.js';
+import { announceWrites } from './write-listeners.js';
 
 /**
  * What happens to a write to a fenced entity that carries no token. In each case there is an event.
@@ -81,6 +82,7 @@ export function FencedBy(key: string | LockKey, given: FencedByOptions = {}): Cl
         `${target.name} has two @FencedBy: one lock protects a row, so keep one of them.`,
       );
     }
+    announceWrites();
     note(target, FENCED_BY, { ...options, template });
   };
 }
@@ -123,6 +125,7 @@ export function lockTokenColumn(
 ): EntitySchemaColumnOptions {
   const { template } = typeof key === 'string' ? lockKey(key) : key;
   const transformer = { ...TOKENS };
+  announceWrites();
   note(transformer, FENCED_BY, { ...options, template });
   return { ...TOKEN_COLUMN, transformer };
 }

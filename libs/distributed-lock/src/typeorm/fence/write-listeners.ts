@@ -1,0 +1,34 @@
+// Tells nest/diagnostics/unguarded-entities.ts of each write through TypeORM, so that it can report a DataSource that
+// has no guard. Nothing else leads to a DataSource that is created for a request or a tenant, so this is the one hook
+// on a class of TypeORM. It changes no statement.
+
+import * as typeorm from 'typeorm';
+
+import { globalSlot } from '../../core/index.js';
+
+interface WriteBuilder {
+  readonly connection: object;
+  readonly expressionMap: typeorm.QueryBuilder<object>['expressionMap'];
+  /** A protected method, which each write calls once. The builder of SELECT has its own. */
+  obtainQueryRunner?: (this: WriteBuilder) => unknown;
+}
+
+const listeners = globalSlot<Set<(dataSource: object, entity: object) => void>>('writeListeners');
+let isInstalled = false;
+
+/** Call it when a fenced entity is declared. Later calls do nothing. */
+export function announceWrites(): void {
+  if (isInstalled) return;
+  isInstalled = true;
+  // A unit test may have mocked TypeORM.
+  const builders = ('QueryBuilder' in typeorm ? typeorm.QueryBuilder?.prototype : undefined) as
+    WriteBuilder | undefined;
+  const original = builders?.obtainQueryRunner;
+  if (!original) return;
+  builders.obtainQueryRunner = function (): unknown {
+    const { mainAlias } = this.expressionMap;
+    if (mainAlias?.hasMetadata)
+      for (const listener of listeners.value ?? []) listener(this.connection, mainAlias.metadata);
+    return original.call(this);
+  };
+}
