@@ -28,6 +28,9 @@ export interface LockDefaults {
    * shortens a wait. Default 0, or 20 000 with `strict: '1.0'`.
    *
    * In the module's `defaults`, it also applies to idempotent calls. A held lock still expires after `ttlMs`.
+   *
+   * A waiting request still runs after its client has hung up, so it can overwrite a newer value. A call that waits
+   * inside a transaction keeps its database connection. Set 0 where either matters.
    */
   readonly outageWaitMs?: number;
   /**
