@@ -48,10 +48,12 @@ function basePrototypeOf(factory: DriverFactory): DriverFactory {
 
 function closable(transaction: DriverTransaction): DriverTransaction {
   const { executeRaw } = transaction;
-  transaction.executeRaw = (query, ...rest) => {
+  // V8 would put a function that is assigned directly into its old generation, where it keeps the transaction.
+  const executeOrClose: typeof executeRaw = (query, ...rest) => {
     // A plugin may have appended a comment.
     if (query.sql.startsWith(CLOSING_STATEMENT)) closeSocket(transaction.client?.connection);
     return executeRaw.call(transaction, query, ...rest);
   };
+  transaction.executeRaw = executeOrClose;
   return transaction;
 }
