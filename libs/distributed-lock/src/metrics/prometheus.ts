@@ -2,7 +2,7 @@
 // default.
 
 import { warnOfOldPeer } from '../addresses/index.js';
-import { joined, type Add, type MetricsBackend } from './recorder.js';
+import { aggregateByLabels, type Add, type MetricsBackend } from './recorder.js';
 import type { Labels, Readings, Signal, StateSignal } from './signal-shape.js';
 import { prometheusName } from './signals.js';
 
@@ -109,7 +109,7 @@ class SignalMetric {
   async #samples(): Promise<readonly Sample[]> {
     const all = [...this.#series.values()];
     if (this.type === 'gauge')
-      return joined(
+      return aggregateByLabels(
         this.signal as StateSignal,
         (await Promise.all([...this.readers].map((read) => read()))).flat(),
       );

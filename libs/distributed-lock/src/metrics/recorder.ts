@@ -143,7 +143,7 @@ export class SignalRecorder {
     const known = signal.labels.includes('template') ? this.known : [];
     const zeros = known.map((lock) => ({ value: 0, labels: { ...lock } }));
     const readings = [...zeros, ...(await signal.now(state))];
-    return joined(
+    return aggregateByLabels(
       signal,
       readings.map(({ value, labels }) => ({ value, labels: this.#labelsOf(signal, labels) })),
     );
@@ -181,7 +181,7 @@ function byTenant(signal: Signal): Signal {
 }
 
 /** Aggregates the readings that have the same labels into one value. */
-export function joined({ joined: how, labels: names }: StateSignal, readings: Readings): Readings {
+export function aggregateByLabels({ joined: how, labels: names }: StateSignal, readings: Readings): Readings {
   const values = new Map<string, Required<Reading>>();
   for (const { value, labels } of readings) {
     const id = names.map((name) => labels[name]).join('\0');

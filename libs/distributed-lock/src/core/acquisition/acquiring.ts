@@ -373,7 +373,7 @@ export class StoreLocks {
     throw await this.#timeoutError(outcome, key, policy);
   }
 
-  /** Asks the store for a permit, beside the caller that has the turn. */
+  /** Asks the store for a permit, without waiting for the caller that has the turn. */
   #lastAttempt(policy: AcquirePolicy, key: LocalKey): Promise<Hold | Busy | FailedAttempt> {
     const { clock } = this.shared;
     return (key.lastAttempts ??= new LastAttempts(clock, key.mode.permits as number)).run(
@@ -393,7 +393,7 @@ export class StoreLocks {
     );
   }
 
-  /** In an outage, few calls retry at a time. Throws if this one must give up before it may retry. */
+  /** Limits how many calls retry at a time during an outage. Throws if this call must give up before its turn. */
   async #waitToRetry(policy: AcquirePolicy, key: LocalKey): Promise<void> {
     policy.mayGoOn();
     while (policy.outage && !(await policy.outage.takeSlot(this.shared.clock, policy.limit))) {

@@ -359,7 +359,7 @@ function largestOf(sums: ReadonlyMap<string, number>, limit: number): Sums {
 export function mergeActivity(reported: readonly RecentActivity[]): RecentActivity {
   const newest = <T extends { readonly agoMs: number }>(items: readonly T[]): T[] =>
     [...items].sort((one, next) => one.agoMs - next.agoMs).slice(0, MAX_SHOWN);
-  const joined = (parts: readonly RecentSums[]): RecentSums => ({
+  const mergeSums = (parts: readonly RecentSums[]): RecentSums => ({
     sums: largestOf(summed(parts.flatMap(({ sums }) => sums)), MAX_SHOWN),
     total: parts.reduce((sum, { total }) => sum + total, 0),
     sinceMs: Math.max(0, ...parts.map(({ sinceMs }) => sinceMs)),
@@ -367,19 +367,19 @@ export function mergeActivity(reported: readonly RecentActivity[]): RecentActivi
   return {
     lateWrites: newest(reported.flatMap(({ lateWrites }) => lateWrites)),
     taken: newest(reported.flatMap(({ taken }) => taken)),
-    refused: joined(reported.map(({ refused }) => refused)),
-    repeats: joined(reported.map(({ repeats }) => repeats)),
+    refused: mergeSums(reported.map(({ refused }) => refused)),
+    repeats: mergeSums(reported.map(({ repeats }) => repeats)),
     // Drop the waits for the locks of scheduled ticks. They are not contention, but replicas of earlier versions still
     // report them.
-    waits: joined(
+    waits: mergeSums(
       reported.map(({ waits }) => ({ ...waits, sums: waits.sums.filter(([key]) => !isTick(key)) })),
     ),
-    timeouts: joined(reported.map(({ timeouts }) => timeouts)),
-    unguarded: joined(reported.map(({ unguarded }) => unguarded)),
-    violations: joined(reported.flatMap(({ violations }) => violations ?? [])),
+    timeouts: mergeSums(reported.map(({ timeouts }) => timeouts)),
+    unguarded: mergeSums(reported.map(({ unguarded }) => unguarded)),
+    violations: mergeSums(reported.flatMap(({ violations }) => violations ?? [])),
     ...withoutEmpty({
-      failedRetries: joined(reported.flatMap(({ failedRetries }) => failedRetries ?? [])),
-      takeovers: joined(reported.flatMap(({ takeovers }) => takeovers ?? [])),
+      failedRetries: mergeSums(reported.flatMap(({ failedRetries }) => failedRetries ?? [])),
+      takeovers: mergeSums(reported.flatMap(({ takeovers }) => takeovers ?? [])),
       unknownOutcomes: newest(reported.flatMap(({ unknownOutcomes }) => unknownOutcomes ?? [])),
       settled: newest(reported.flatMap(({ settled }) => settled ?? [])),
     }),

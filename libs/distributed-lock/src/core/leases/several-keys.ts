@@ -176,15 +176,15 @@ class LeaseOfSeveral extends Lease {
   }
 
   override get key(): string {
-    return this.#joined(({ key }) => key);
+    return this.#commaSeparated(({ key }) => key);
   }
 
   override get template(): string {
-    return this.#joined(({ template }) => template);
+    return this.#commaSeparated(({ template }) => template);
   }
 
   override get qualifiedKey(): string {
-    return this.#joined(({ qualifiedKey }) => qualifiedKey);
+    return this.#commaSeparated(({ qualifiedKey }) => qualifiedKey);
   }
 
   /** @throws {LockConfigInvalidError} each key has a token of its own */
@@ -276,7 +276,7 @@ class LeaseOfSeveral extends Lease {
     return contextChain.run(this, () => Promise.resolve(work()));
   }
 
-  #joined(textOf: (lease: Lease) => string): string {
+  #commaSeparated(textOf: (lease: Lease) => string): string {
     return this.leases.map(textOf).join(', ');
   }
 }

@@ -144,7 +144,7 @@ class ClaimedWork<T> implements Claim<T> {
     } catch (error) {
       return this.#fail(error);
     }
-    const verdict = this.record.takenOver && !isContinued ? await this.#verdict() : 'rerun';
+    const verdict = this.record.takenOver && !isContinued ? await this.#askOnCrash() : 'rerun';
     if (verdict === 'rerun') return this.#proceedAndSettle(procedure);
     if (verdict !== 'reject') return this.#complete(verdict.completed);
     await this.record.end(abandoned(this.call));
@@ -152,7 +152,7 @@ class ClaimedWork<T> implements Claim<T> {
   }
 
   /** Asks `onCrash` what to do. If the hook fails, the outcome stays unknown, and the next retry calls it again. */
-  async #verdict(): Promise<CrashVerdict<T>> {
+  async #askOnCrash(): Promise<CrashVerdict<T>> {
     const { onCrash, maxAttempts, steps } = this.call.options;
     // `maxAttempts` does not apply to a method with `recover`. Such a call reaches this point only if none of its
     // earlier steps had an effect, so running it again repeats nothing.

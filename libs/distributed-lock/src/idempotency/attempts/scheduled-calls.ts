@@ -80,7 +80,9 @@ export async function requireRetainedRecord(
   }
   const error =
     retention === 'doubtful'
-      ? question(`"${key}" did not start. Either no run has reached it, or its record may have expired.`)
+      ? confirmationRequiredError(
+          `"${key}" did not start. Either no run has reached it, or its record may have expired.`,
+        )
       : new IdempotencyKeyInvalidError(
           `"${key}" did not start, because its tick is older than its records are kept. It may have run already. Do the remaining work by hand, and mark the tick as handled.`,
         );
@@ -100,7 +102,9 @@ export function requireRetainedRecords(
   records: ScheduledRun['records'],
 ): void {
   if (retentionAt(ageMs, retentionMs, records) === 'doubtful')
-    throw question(`"${job}" did not start, because records of its perTick calls may have expired.`);
+    throw confirmationRequiredError(
+      `"${job}" did not start, because records of its perTick calls may have expired.`,
+    );
 }
 
 /** What has become of the records of a tick that is `ageMs` old. A confirmation turns `doubtful` into `kept`. */
@@ -117,7 +121,7 @@ function retentionAt(
   return isConfirmed ? 'kept' : 'doubtful';
 }
 
-function question(rejection: string): Error {
+function confirmationRequiredError(rejection: string): Error {
   return needsConfirmation(
     new IdempotencyKeyInvalidError(
       `${rejection} Only records that a release before 0.8 wrote expire while their tick can be repeated, and the store cannot tell ` +

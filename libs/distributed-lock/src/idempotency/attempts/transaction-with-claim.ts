@@ -45,7 +45,7 @@ import {
   requireClaimResponse,
   CLAIM_BACKOFF,
   claimBy,
-  pausedBefore,
+  pauseIfTimeRemains,
   readRecord,
   emitClaimed,
 } from '../claims/claiming.js';
@@ -120,7 +120,7 @@ export class TransactionWithClaim<T> implements Claim<T> {
     const backoff = new Backoff(CLAIM_BACKOFF);
     const decision = await claimUntilDecided(call, await this.#transact(work), {
       claim: () => this.#transact(work),
-      waitForOwner: () => pausedBefore(this.#startedAtMs + waitMs, backoff.nextMs(), call),
+      waitForOwner: () => pauseIfTimeRemains(this.#startedAtMs + waitMs, backoff.nextMs(), call),
       waitedMs: () => Math.min(waitMs, this.#elapsedMs),
     });
     const value = decision.kind === 'done' ? await this.#replay(decision.result) : this.#committedValue();

@@ -86,10 +86,10 @@ export class Claiming {
    */
   decide(response: ClaimAnswer | undefined): Decision | Promise<Decision> {
     const { call } = this;
-    const first = this.#checked(response);
+    const first = this.#requireValidResponse(response);
     if (first.kind === 'claimed' || first.kind === 'done') return first;
     return claimUntilDecided(call, first, {
-      claim: async () => this.#checked(await this.sendOnce()),
+      claim: async () => this.#requireValidResponse(await this.sendOnce()),
       waitForOwner: async () =>
         (await this.#undoOwnClaims()) || endsWithin(call, call.options.waitMs - this.waitedMs),
       waitedMs: () => this.waitedMs,
@@ -117,7 +117,7 @@ export class Claiming {
     return true;
   }
 
-  #checked(response: ClaimAnswer | undefined): ClaimAnswer {
+  #requireValidResponse(response: ClaimAnswer | undefined): ClaimAnswer {
     this.call.local.outage?.end();
     try {
       return requireClaimResponse(response);
@@ -203,7 +203,8 @@ async function endsWithin(call: RunOnceCall, waitMs: number): Promise<boolean> {
   duplicates.waiting += 1;
   try {
     const backoff = new Backoff(CLAIM_BACKOFF);
-    while (await pausedBefore(untilMs, backoff.nextMs(), call)) if (!(await isRunning(call))) return true;
+    while (await pauseIfTimeRemains(untilMs, backoff.nextMs(), call))
+      if (!(await isRunning(call))) return true;
     return false;
   } finally {
     duplicates.waiting -= 1;
@@ -226,7 +227,11 @@ export const CLAIM_BACKOFF: BackoffPolicy = { firstMs: 25, maxMs: 500, factor: 1
 /**
  * Waits for about `pauseMs`. False if the call may not wait any longer: `untilMs` has passed, or a signal has aborted.
  */
-export async function pausedBefore(untilMs: number, pauseMs: number, call: RunOnceCall): Promise<boolean> {
+export async function pauseIfTimeRemains(
+  untilMs: number,
+  pauseMs: number,
+  call: RunOnceCall,
+): Promise<boolean> {
   const remainingMs = untilMs - call.clock.monotonicMs();
   if (remainingMs <= 0) return false;
   const timeoutMs = Math.min(jittered(pauseMs), remainingMs);

@@ -168,7 +168,10 @@ export class CallIdentity {
     const owner = this.#resultOwner();
     const current = (data: CallData): string | undefined =>
       owner
-        ? boundTo(owner, this.#fingerprint({ ...data, args: this.#withUserId(data.args) }, hashes))
+        ? fingerprintWithSender(
+            owner,
+            this.#fingerprint({ ...data, args: this.#withUserId(data.args) }, hashes),
+          )
         : this.#fingerprint(data, hashes);
     return {
       call: {
@@ -210,7 +213,7 @@ export class CallIdentity {
     if (!request || options.caller !== undefined || options.fingerprint !== undefined) return null;
     const declared = this.args.slice(0, requestIndex - 1);
     const readsRequest = declared.some(
-      (one, index) => one !== this.exchange?.response && this.#isOfTransport(one, index),
+      (one, index) => one !== this.exchange?.response && this.#isTransportArgument(one, index),
     );
     const credentials = readsRequest || nestParameters.hasCustomDecorator ? credentialsOf(request) : null;
     if (!credentials) return null;
@@ -234,7 +237,7 @@ export class CallIdentity {
     // needs a fingerprint too, because a missing one matches every record.
     const ofUnidentified = (): string | undefined => {
       const credentials = credentialsOf(request);
-      return fingerprint && !credentials ? fingerprint : boundTo(credentials, fingerprint);
+      return fingerprint && !credentials ? fingerprint : fingerprintWithSender(credentials, fingerprint);
     };
     const call = {
       tenant: method.options.tenant,
@@ -330,7 +333,7 @@ export class CallIdentity {
     if (!isOfDataAlone) yield ifComparable(() => this.#fingerprint(this.#data));
     // Also accept the fingerprint with neither a sender nor data. An anonymous call stores it if its request data is
     // not compared.
-    if (this.#clientKey !== undefined) yield boundTo(null, undefined);
+    if (this.#clientKey !== undefined) yield fingerprintWithSender(null, undefined);
     yield fingerprintIn01(this.method, this.#data);
     yield* equivalentFingerprints(this.method, this.#data, current);
   }
@@ -403,7 +406,7 @@ export class CallIdentity {
     const { label, options } = this.method;
     if (options.fingerprint !== undefined) return this.#fingerprint({ args, request: undefined }) ?? label;
     const own = this.#ownArguments(args);
-    if (own.length > 0 || !args.some((one, index) => this.#isOfTransport(one, index)))
+    if (own.length > 0 || !args.some((one, index) => this.#isTransportArgument(one, index)))
       return fingerprintFor(own, this.#rules(options.classes));
     throw new LockConfigInvalidError(
       `${label} gets nothing but a context of Nest, so all calls would be the same one. It did not run. Specify ` +
@@ -418,14 +421,14 @@ export class CallIdentity {
   #ownArguments(args: readonly unknown[]): unknown[] {
     const { filledParameters } = this.method;
     const own = args.map((one, index) =>
-      filledParameters.includes(index) || one instanceof TokenHeader || this.#isOfTransport(one, index)
+      filledParameters.includes(index) || one instanceof TokenHeader || this.#isTransportArgument(one, index)
         ? undefined
         : one,
     );
     return own.slice(0, own.findLastIndex((one) => one !== undefined) + 1);
   }
 
-  #isOfTransport(argument: unknown, index: number): boolean {
+  #isTransportArgument(argument: unknown, index: number): boolean {
     if (this.method.nestParameters.besideData.includes(index) || isContextOfNest(argument)) return true;
     return argument !== undefined && this.#incoming?.transportObjects.includes(argument) === true;
   }
@@ -457,7 +460,7 @@ function isHandlerOf(context: ExecutionContext, { name }: IdempotentMethod, self
  * Returns a fingerprint that also covers the sender. It keeps the two-character algorithm prefix of the original:
  * stores treat fingerprints with different prefixes as equal, so a new prefix would turn the comparison off.
  */
-function boundTo(sender: unknown, fingerprint: string | undefined): string {
+function fingerprintWithSender(sender: unknown, fingerprint: string | undefined): string {
   const bound = fingerprintOf({ sender, fingerprint });
   return (fingerprint ?? bound).slice(0, 2) + bound.slice(2);
 }

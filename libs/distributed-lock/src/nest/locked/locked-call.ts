@@ -246,7 +246,7 @@ export function runMethod(call: LockedCall, lease: Lease): unknown {
 function rejectStream(value: unknown, label: string): unknown {
   if (typeof value !== 'object' || value === null) return value;
   if (isObservable(value)) {
-    throw runsTooLate(
+    throw lazyResultError(
       label,
       'an Observable',
       'Give the method the return type Observable<…>, imported without "type" so that Nest\'s metadata has it. Or write ' +
@@ -254,14 +254,14 @@ function rejectStream(value: unknown, label: string): unknown {
     );
   }
   if (Symbol.asyncIterator in value) {
-    throw runsTooLate(
+    throw lazyResultError(
       label,
       'an async iterable',
       "Make the method an async generator: async *. Or write @Locked(key, { returns: 'async-iterable' }).",
     );
   }
   if ('getStream' in value && typeof value.getStream === 'function') {
-    throw runsTooLate(
+    throw lazyResultError(
       label,
       'a StreamableFile',
       'Return the content, and make the StreamableFile of it outside.',
@@ -270,7 +270,7 @@ function rejectStream(value: unknown, label: string): unknown {
   return value;
 }
 
-function runsTooLate(label: string, what: string, advice: string): LockConfigInvalidError {
+function lazyResultError(label: string, what: string, advice: string): LockConfigInvalidError {
   return new LockConfigInvalidError(
     `@Locked on ${label}: it returned ${what}, which would run after the lock has been released. ${advice}`,
     { outcome: 'unknown' },

@@ -69,7 +69,7 @@ export function Locked<K extends KeysSource, Busy extends OnBusy>(
 ): LockedDecorator<K, Busy> {
   return (...target) => {
     const describe = (decorated: DecoratedMethod): LockedMethod =>
-      besideOtherLocks(
+      reconcileWithInnerLocks(
         lockedMethod(decorated, key, readOptions(`@Locked on ${decorated.label}`, options, RULES)),
       );
     wrapMethod('@Locked', target, describe, (call) => RUN[call.method.kind](call));
@@ -96,17 +96,17 @@ const RUN = {
  *
  * @throws {LockConfigInvalidError} two locks have the same key, so the inner one would wait for the outer one
  */
-function besideOtherLocks(method: LockedMethod): LockedMethod {
+function reconcileWithInnerLocks(method: LockedMethod): LockedMethod {
   const inner = decoratedMethodsOf(method.owner, method.name).filter(isLocked);
   if (inner.length === 0) return method;
   const { templates, options } = method;
-  const beside = inner.filter(
+  const inSameStore = inner.filter(
     (one) => options.store === one.options.store && options.tenant === one.options.tenant,
   );
-  const taken = beside.flatMap((one) => one.templates.map(({ text }) => text));
-  const twice = templates.find(({ text }) => taken.includes(text));
-  if (!twice) return { ...method, leaseParameters: [] };
+  const innerKeys = inSameStore.flatMap((one) => one.templates.map(({ text }) => text));
+  const duplicate = templates.find(({ text }) => innerKeys.includes(text));
+  if (!duplicate) return { ...method, leaseParameters: [] };
   throw new LockConfigInvalidError(
-    `${method.label} has two @Locked with the key '${twice.text}', and the inner one would wait for the outer one. Remove one.`,
+    `${method.label} has two @Locked with the key '${duplicate.text}', and the inner one would wait for the outer one. Remove one.`,
   );
 }

@@ -14,7 +14,7 @@ const UNQUOTED = /^[ !#-+\--[\]-~]+$/;
 /** Matches only the space that HTTP allows around a value. trim() removes more, and would let invalid keys pass. */
 const SURROUNDING_SPACE = /^[ \t]+|[ \t]+$/g;
 const MAX_KEY_LENGTH = 255;
-/** Bounds the work of the patterns on transports that do not limit a header's size. */
+/** Limits the input length before the regular expressions run. Some transports do not limit a header's size. */
 const MAX_FIELD_LENGTH = 1_024;
 
 /** The default of the option `header` on HTTP. */

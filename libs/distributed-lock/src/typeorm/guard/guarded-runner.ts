@@ -72,7 +72,7 @@ export class RunnerGuard {
   readonly #interceptors = new MethodLayer<QueryRunner>({
     query: (runner, original: Send, query: DriverQuery, ...rest) => {
       const statement = this.#statement(runner, query);
-      if (!this.#needsNoStep(statement))
+      if (!this.#canSendUnchecked(statement))
         return this.#query(statement, (sql) => original(withText(statement.dialect, query, sql), ...rest));
       statement.connection.isUsed = true;
       this.shared.readings.beforeStatement(statement);
@@ -132,7 +132,7 @@ export class RunnerGuard {
    * True if the statement can be sent unchecked: it runs in no lock, transaction or idempotent call, and writes no
    * fenced table.
    */
-  #needsNoStep(statement: Statement): boolean {
+  #canSendUnchecked(statement: Statement): boolean {
     const { leases, connection, classified } = statement;
     const { sqlite, check } = this.options;
     if (sqlite || leases.length > 0 || this.shared.transactions.hasContext || !connection.isIdle)
@@ -184,7 +184,7 @@ export class RunnerGuard {
       if (hasRolledBack && open && driverCode(error) === '') await this.#close(runner);
       if ((control === 'begin' && !open) || hasRolledBack) transactions.ended(runner);
       transactions.failed(statement, error);
-      const explained = this.#explained(statement, error);
+      const explained = this.#translateError(statement, error);
       if (explained instanceof FencedOutError) transactions.markRollbackOnly(runner, explained);
       statement.passTurn();
       if (explained instanceof FencedOutError) await violations.staleWritesEmitted;
@@ -438,7 +438,7 @@ export class RunnerGuard {
    * Converts the database's error into FENCED_OUT if the statement failed the check of its fencing token. Errors that
    * are unrelated to the guard keep their class and code.
    */
-  #explained(statement: Statement, error: unknown): unknown {
+  #translateError(statement: Statement, error: unknown): unknown {
     const { expressions, violations, writeTokens } = this.shared;
     const { check } = this.options;
     if (isMissingTable(error)) return withResetAdvice(error);

@@ -11,7 +11,7 @@ import type { WriteToken } from '../expression/guard-expression.js';
 export interface FenceRequest {
   readonly entity: FencedEntity;
   readonly writeToken: WriteToken;
-  /** The first call that requested it. A message names it. */
+  /** The first call that requested the fence, for error messages. */
   readonly call: WriteCall | undefined;
   /** True if a stale owner is rejected under every `strict` set, and also if its transaction has written nothing. */
   isRequired: boolean;
@@ -71,7 +71,7 @@ export class RequestedFences {
     return request;
   }
 
-  /** The guard of a write that has made this request has passed a row. */
+  /** Records that the guard of a requesting write has accepted a row. */
   notePassed(request: FenceRequest, isPinned: boolean): void {
     request.unchecked -= 1;
     request.passedAt = nextSequenceNumber();
@@ -92,12 +92,12 @@ export class RequestedFences {
     else if (classified.usesData && this.#unscanned.push(classified) > MOST_UNSCANNED) this.#scan();
   }
 
-  /** One of the statements that were counted as writes has matched no row. */
+  /** Records that a write has matched no row, so that it no longer counts as a write. */
   noteEmptyWrite(): void {
     this.#writes -= 1;
   }
 
-  /** A rollback to a savepoint releases the pins that were taken since, but the requests stay. */
+  /** Forgets the pins that a rollback to a savepoint has released. The requests stay. */
   rolledBackTo(since: number): void {
     this.rollbacks += 1;
     for (const [id, at] of this.#pinnedAt) if (at > since) this.#pinnedAt.delete(id);

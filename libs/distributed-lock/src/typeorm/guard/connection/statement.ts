@@ -28,9 +28,9 @@ export class Statement {
   readonly control: Control;
   /** True for a stamp or probe of the guard, and for what a query subscriber sends meanwhile. */
   readonly isAuxiliary: boolean;
-  /** The transaction that it runs in. On SQLite, that is not the one of another call on the same connection. */
+  /** The statement's transaction. SQLite calls share a connection; another call's transaction does not count. */
   transaction: Transaction | undefined;
-  /** The locks of the code that issued it. */
+  /** The locks of the code that issued the statement. */
   leases: readonly Lease[] = [];
   #isUnfenced: boolean | undefined;
   #hasTurn = false;
@@ -50,7 +50,7 @@ export class Statement {
     this.refresh();
   }
 
-  /** The writes that its text shows. */
+  /** The writes that were found in the SQL text. */
   get writes(): readonly SqlWrite[] {
     return this.classified.writes;
   }
@@ -64,7 +64,7 @@ export class Statement {
     return this.transaction !== this.connection.transaction;
   }
 
-  /** Call it after an `await`: the transaction or a lock may have ended. */
+  /** Looks up the transaction and the locks again. Call it after an `await`, because they may have ended. */
   refresh(): void {
     this.transaction = this.control ? this.connection.transaction : this.transactions.usedBy(this.runner);
     this.leases = contextLeases();
@@ -77,7 +77,7 @@ export class Statement {
     return this.connection.queue.take();
   }
 
-  /** Counts it among the unanswered statements of its connection, until {@link noteAnswered}. */
+  /** Counts the statement among the unanswered statements of its connection, until {@link noteAnswered}. */
   noteSent(): void {
     this.connection.unanswered.push(this);
   }

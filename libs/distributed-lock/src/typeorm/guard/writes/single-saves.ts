@@ -63,12 +63,12 @@ export class SingleSaves {
       if (hasPlainUpdates(dialect, entity.metadata)) this.#entities.set(entity.metadata, entity);
   }
 
-  /** These belong to the guard, and need no transaction. */
+  /** Registers the guard's own subscribers, which need no transaction. */
   ignoreSubscribers(subscribers: readonly EntitySubscriberInterface[]): void {
     for (const subscriber of subscribers) this.#ownSubscribers.add(subscriber);
   }
 
-  /** Undefined if the call keeps its transaction, whatever its SELECT finds. */
+  /** Starts tracking a `save()`. Returns undefined if the call keeps its transaction, whatever its SELECT finds. */
   begin(manager: EntityManager, args: SaveArguments): SingleSave | undefined {
     if (this.#entities.size === 0 || manager.queryRunner || contextLeases().length !== 1) return undefined;
     const row = onlyRowOf(args.given);
