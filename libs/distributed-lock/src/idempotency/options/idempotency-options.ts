@@ -15,7 +15,7 @@ import { asFingerprint, NO_FINGERPRINT } from '../records/record-identity.js';
 import type { MethodWithSteps } from '../journal/recovery.js';
 import { ISOLATION_LEVELS, type AttemptTransactionOptions, type StepOptions } from './step-options.js';
 
-/** What `runOnce()` runs once for each key. */
+/** The work whose result `runOnce()` stores for its key. */
 export type IdempotentWork<T> = (attempt: Attempt) => Promise<T> | T;
 
 /**
@@ -145,8 +145,8 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    */
   readonly onlyDelegates?: boolean;
   /**
-   * `true` adds the planned time of the current scheduled run to the key. The work then runs once for each planned time
-   * (tick), even if another replica repeats that tick.
+   * `true` adds the planned time of the current scheduled run to the key. Each planned time (tick) then has its own
+   * record, so a replica that repeats a tick skips the calls that have completed.
    *
    * The record is kept while the tick can be repeated, even if `retentionMs` is shorter. A call outside a scheduled run
    * fails with `IDEMPOTENCY_KEY_INVALID`. Default false.
@@ -179,7 +179,7 @@ export interface RunOnceOptions<T> extends IdempotencyDefaults {
    */
   readonly around?: (work: () => Promise<T>) => Promise<T>;
   /**
-   * Commits the work and its result in one transaction, so its writes happen exactly once.
+   * Commits the work and its result in one transaction, so no retry repeats its writes while the record is kept.
    *
    * Write through a parameter `@CurrentManager() manager?: EntityManager`. In `runOnce()`, write through
    * `managerOf(attempt)`, from `nestjs-distributed-lock/typeorm`. The idempotency store must be the database that the

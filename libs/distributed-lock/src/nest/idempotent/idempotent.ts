@@ -56,7 +56,7 @@ interface NoPromise {
  *   }
  *
  *   @ Post('reports/:id')
- *   @ Idempotent() // the client sends the key in the header Idempotency-Key
+ *   @ Idempotent({ caller: (request) => request.user.id }) // the key comes in the header Idempotency-Key
  *   async create(@Param('id') id: string): Promise<string> {
  *     return this.build(id);
  *   }

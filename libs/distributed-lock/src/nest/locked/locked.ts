@@ -44,7 +44,7 @@ export type LockedDecorator<K, Busy extends OnBusy> = <M extends Method>(
  * class Billing {
  *   @ Locked('invoice:<id>')
  *   async settle(id: string): Promise<void> {
- *     // no other call with this id is in here, in any process
+ *     // other calls with this id wait, in all processes, for as long as this one holds the lock
  *   }
  * }
  *

@@ -74,7 +74,8 @@ export function IdempotencyKey(): ParameterDecorator {
 /**
  * Gives a method with `@Idempotent({ transactional: true })` the entity manager of its transaction.
  *
- * What you write through it is committed together with the result, exactly once.
+ * What you write through it is committed together with the result, so no retry repeats it while the record is kept.
+ * Read through it too, and pass it to the services that you call.
  *
  * @example
  * class Payments {

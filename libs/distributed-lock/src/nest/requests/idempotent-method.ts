@@ -80,8 +80,8 @@ export interface IdempotentOptions extends Omit<
    * runs the method, without protection from duplicates.
    *
    * - The default is true for HTTP routes, GraphQL resolvers, and wherever you set `header`.
-   * - If you leave it unset on another handler, such as that of a message, the payload serves as the key. Two equal
-   *   messages then run only once.
+   * - If you leave it unset on another handler, such as that of a message, the payload serves as the key. The second
+   *   of two equal messages then counts as a retry.
    */
   readonly required?: boolean;
   /**

@@ -65,7 +65,7 @@ const TOKEN_COLUMN = { type: 'bigint', default: 0, select: false } as const;
  *   class Invoice {
  *     @ PrimaryColumn() id: string;
  *     @ Column() status: string;
- *     @ LockTokenColumn() lockToken: number;
+ *     @ LockTokenColumn() lockToken?: number;
  *   }
  *
  * @throws {LockConfigInvalidError} the template is not usable, or the class has one already
@@ -96,7 +96,7 @@ export function FencedBy(key: string | LockKey, given: FencedByOptions = {}): Cl
  * @example
  * class Invoice {
  *   @ PrimaryColumn() id: string;
- *   @ LockTokenColumn() lockToken: number;
+ *   @ LockTokenColumn() lockToken?: number;
  * }
  */
 export function LockTokenColumn(): PropertyDecorator {
