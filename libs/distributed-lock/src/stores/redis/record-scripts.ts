@@ -124,10 +124,10 @@ export const RENEW = script(`${PRELUDE}
   return 'renewed'
 `);
 
-/** The function behind {@link SETTLE} and {@link SETTLE_ALL}. It reads the count of attempts only if the attempt has no result. */
+/** The function behind {@link SETTLE} and {@link SETTLE_ALL}. */
 const SETTLE_RECORD = `
   local function settle(key, owner, ending, uncounted, keepMs, answer, how)
-    local found = redis.call('HMGET', key, 'state', 'owner')
+    local found = redis.call('HMGET', key, 'state', 'owner', 'attempt')
     if found[2] ~= owner then return 'refused' end
     if found[1] == 'done' and ending == 'done' then return 'settled' end
     if ending == 'answered' then
@@ -137,6 +137,7 @@ const SETTLE_RECORD = `
       return 'settled'
     end
     if found[1] ~= 'running' then return 'refused' end
+    local attempt = found[3] - uncounted
     if ending == 'done' then
       redis.call('HSET', key, 'state', 'done', 'answer', answer)
       if how then redis.call('HSET', key, 'how', how) end
@@ -144,21 +145,20 @@ const SETTLE_RECORD = `
     elseif ending == 'abandoned' then
       redis.call('HSET', key, 'state', 'abandoned')
       redis.call('HDEL', key, 'owner', 'leaseEndsMs')
+    elseif ending == 'lapsed' then
+      redis.call('HSET', key, 'leaseEndsMs', '0', 'attempt', attempt)
+      redis.call('HDEL', key, 'owner')
+      return 'settled'
+    elseif redis.call('HMGET', key, 'takenOver')[1] ~= '0' then
+      -- The attempt before has crashed, and still nobody knows what it did.
+      redis.call('HSET', key, 'leaseEndsMs', '0', 'attempt', attempt)
+      redis.call('HDEL', key, 'owner')
+    elseif attempt > 0 then
+      redis.call('HSET', key, 'state', 'absent', 'attempt', attempt)
+      redis.call('HDEL', key, 'owner', 'leaseEndsMs', 'fingerprint')
     else
-      local counted, takenOver = unpack(redis.call('HMGET', key, 'attempt', 'takenOver'))
-      local attempt = counted - uncounted
-      -- After a takeover, the attempt before has crashed, and still nobody knows what it did.
-      if ending == 'lapsed' or takenOver ~= '0' then
-        redis.call('HSET', key, 'leaseEndsMs', '0', 'attempt', attempt)
-        redis.call('HDEL', key, 'owner')
-        if ending == 'lapsed' then return 'settled' end
-      elseif attempt > 0 then
-        redis.call('HSET', key, 'state', 'absent', 'attempt', attempt)
-        redis.call('HDEL', key, 'owner', 'leaseEndsMs', 'fingerprint')
-      else
-        redis.call('DEL', key)
-        return 'settled'
-      end
+      redis.call('DEL', key)
+      return 'settled'
     end
     redis.call('PEXPIRE', key, keepMs)
     return 'settled'
