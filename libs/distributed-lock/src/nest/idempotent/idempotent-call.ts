@@ -11,6 +11,7 @@ import {
   WarnOnce,
   warn,
   type LockError,
+  type LockService,
   type UntrackedCall,
 } from '../../core/index.js';
 import {
@@ -51,6 +52,15 @@ import { ResponseRecorder } from './stored-response.js';
 
 type Options = RunOnceOptions<unknown>;
 
+/** What is known of a call once its record is identified. */
+interface CallContext {
+  readonly app: AppIdempotency;
+  readonly locks: LockService;
+  readonly identity: CallIdentity;
+  readonly address: RecordAddress;
+  readonly steps: ReturnType<typeof stepsOf> | undefined;
+}
+
 /**
  * How long a request keeps retrying its claim after a store error, such as a dropped connection. It applies to requests
  * that otherwise do not wait, because they reject a concurrent duplicate at once.
@@ -90,48 +100,85 @@ export class IdempotentMethodCall implements Procedure<unknown> {
     return this.#untracked ? result.finally(this.#untracked.onEnd) : result;
   }
 
+  /** Identifies the call, builds its options, and runs it. */
   async #claimAndRun(): Promise<unknown> {
     const { method, self } = this.call;
     const app = idempotencyFor(method, self);
     const identified = this.#exchange ? method : withJobFingerprint(method, this.#args);
     const identity = new CallIdentity(identified, app, self, this.#args, this.#exchange);
-    const { isUnkeyed, failsFast } = identity;
+    const { isUnkeyed } = identity;
     if (method.counts && (this.#exchange || !isUnkeyed)) method.counts.calls += 1;
     if (isUnkeyed && !needsAttempt(this.call)) return this.call.proceed(this.#args, WITHOUT_RECORD);
     const locks = locksFor(method, self);
-    if (!isUnkeyed && method.options.outerTransaction !== 'ignore') {
-      this.#untracked = locks.untracked.check('@Idempotent', this.#args, () => method.label);
-      if (!this.#untracked) checkRequestTransaction('@Idempotent', method, locks);
-    }
+    if (!isUnkeyed) this.#checkOuterTransaction(locks);
     // With the option `recover`, `stepsOf()` rejects arguments that cannot be stored. It runs before the fingerprint is
     // computed, because that would read all arguments, however large.
     const steps =
       this.call.plan.attemptParameters.length > 0 ? stepsOf(method, self, this.#args, app) : undefined;
-    const compared =
-      isUnkeyed || method.options.fingerprint !== undefined ? undefined : this.#exchange?.request;
-    this.#unparsedBody = compared && UnparsedBody.of(compared, method.label);
+    const uploadHashes = isUnkeyed ? undefined : this.#inspectRequestBody();
+    const address = this.#addressOf(identity, uploadHashes && (await uploadHashes));
+    if (address.isBoundToCredentials) warnOfUnnamedCaller(method);
+
+    const context: CallContext = { app, locks, identity, address, steps };
+    this.#prepareClaim(context);
+    this.#prepareResultStorage(context);
+    const options = this.#optionsOf(context);
+
+    if (this.#recorder) return await this.#runRequest(context, options, this.#recorder);
+    const running = app.service.runProcedure(address.call, options, this);
+    return identity.ignoresClientKey ? this.#warnIfReplayed(running) : running;
+  }
+
+  /** Reports a call inside a transaction that could roll back after the record says that the work is done. */
+  #checkOuterTransaction(locks: LockService): void {
+    const { method } = this.call;
+    if (method.options.outerTransaction === 'ignore') return;
+    this.#untracked = locks.untracked.check('@Idempotent', this.#args, () => method.label);
+    if (!this.#untracked) checkRequestTransaction('@Idempotent', method, locks);
+  }
+
+  /**
+   * Checks that the fingerprint can cover the body of an HTTP request. Returns a promise only if there are uploads to
+   * inspect, so that other calls go on synchronously.
+   */
+  #inspectRequestBody(): Promise<FileHashes> | undefined {
+    const { label, options } = this.call.method;
+    const request = this.#exchange?.request;
+    if (!request || options.fingerprint !== undefined) return undefined;
+    this.#unparsedBody = UnparsedBody.of(request, label);
     this.#unparsedBody?.requireUnread();
-    const inspection = compared && inspectUploads(compared, method.label);
-    const { call, isBoundToCredentials, fingerprint, equivalentFingerprints } = this.#addressOf(
-      identity,
-      inspection && (await inspection),
-    );
-    if (isBoundToCredentials) warnOfUnnamedCaller(method);
+    return inspectUploads(request, label);
+  }
+
+  /** A call that fails open gets its fallback for an outage. Any other may acquire its lock together with the claim. */
+  #prepareClaim({ app, locks }: CallContext): void {
+    const { method } = this.call;
     if (method.options.onUnavailable === 'run') {
       checkOnUnavailable(method);
-      this.proceedUnprotected = (run) => this.#proceedWithoutRecord(run);
-    } else this.#pairedLock = pairedLockOf(this.call, this.#args, locks, app.service);
+      this.proceedUnprotected = this.#proceedWithoutRecord.bind(this);
+    } else {
+      this.#pairedLock = pairedLockOf(this.call, this.#args, locks, app.service);
+    }
+  }
+
+  #prepareResultStorage({ app, locks, identity, address, steps }: CallContext): void {
     this.#toStorable = identity.handled?.toStorable;
-    const recorder = (this.#recorder =
-      this.#exchange &&
-      new ResponseRecorder(this.#exchange.response, method, app.finalResults, {
-        reader: readerOf(method, app, this.#exchange.request),
-        takesResponse: this.#args.includes(this.#exchange.response),
-        isStoredAtOnce: !steps && this.call.plan.stages.at(-2)?.kind === 'claim',
-        late: new LateResultCodec(call.key, method.options.classes, knownClassesOf(locks)),
-      }));
+    if (!this.#exchange) return;
+    const { method } = this.call;
+    this.#recorder = new ResponseRecorder(this.#exchange.response, method, app.finalResults, {
+      reader: readerOf(method, app, this.#exchange.request),
+      takesResponse: this.#args.includes(this.#exchange.response),
+      isStoredAtOnce: !steps && this.call.plan.stages.at(-2)?.kind === 'claim',
+      late: new LateResultCodec(address.call.key, method.options.classes, knownClassesOf(locks)),
+    });
+  }
+
+  #optionsOf({ app, identity: { failsFast }, address, steps }: CallContext): Options {
+    const { method } = this.call;
+    const { fingerprint, equivalentFingerprints } = address;
+    const recorder = this.#recorder;
     // Uses Object.assign(), because V8 is several times slower at a spread with further properties after it.
-    const options = Object.assign<Options, object, Options>({}, method.options, {
+    return Object.assign<Options, object, Options>({}, method.options, {
       classes: recorder ? recorder.classes : classesOf(method, app),
       finalErrors: withRejectedStreams(
         recorder ? finalErrorsOfRoute(method, recorder.finalErrors) : method.options.finalErrors,
@@ -147,22 +194,27 @@ export class IdempotentMethodCall implements Procedure<unknown> {
       equivalentFingerprints,
       comparesAllVersions: this.#exchange && mayHaveUploads(method, this.#exchange.request, this.#args),
       pairedLock: this.#pairedLock,
-      outerTransaction: 'ignore', // checked above, with the method's name and arguments
+      outerTransaction: 'ignore', // already checked, with the method's name and arguments
     });
-    if (!recorder) {
-      const running = app.service.runProcedure(call, options, this);
-      return identity.ignoresClientKey ? this.#warnIfReplayed(running) : running;
-    }
+  }
+
+  /** Runs or replays an HTTP request. If the work is done but its response is not stored yet, polls for that response. */
+  async #runRequest(
+    { app, identity, address }: CallContext,
+    options: Options,
+    recorder: ResponseRecorder,
+  ): Promise<unknown> {
+    const { method } = this.call;
     let result: unknown;
     try {
       for (let waitedMs = 0; ; waitedMs += POLL_INTERVAL_MS) {
-        result = await app.service.runProcedure(call, options, this);
+        result = await app.service.runProcedure(address.call, options, this);
         if (!recorder.isPending(result) || waitedMs >= MAX_PENDING_WAIT_MS) break;
         this.proceedUnprotected = undefined; // The record has shown that the work is done.
         await sleep(POLL_INTERVAL_MS);
       }
     } catch (error) {
-      if (!isUnkeyed && rerunsAfterCrash(method) && isRetryableBusyLock(error))
+      if (!identity.isUnkeyed && rerunsAfterCrash(method) && isRetryableBusyLock(error))
         inviteRetry(method, error as LockError);
       recorder.addAdvice(error);
       throw error;
