@@ -3,7 +3,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 import { Injectable, Scope } from '@nestjs/common';
-import { DistributedLockModule, lockKey, memoryStore } from 'nestjs-distributed-lock';
+import { DistributedLockModule, lockKey, memoryStore, ScheduledJobs } from 'nestjs-distributed-lock';
 import { FencedBy } from 'nestjs-distributed-lock/typeorm';
 import { ChildEntity, Column, DataSource, Entity, TableInheritance } from 'typeorm';
 
@@ -24,7 +24,7 @@ import { MINUTE, page, start } from './withdrawals.js';
 it('is small enough to read before copying', () => {
   const folder = join(REPOSITORY, 'apps/demo-billing/src/pending-payments');
   const source = readdirSync(folder).map((name) => readFileSync(join(folder, name), 'utf8'));
-  expect(source.join('').trimEnd().split('\n').length).toBeLessThanOrEqual(630);
+  expect(source.join('').trimEnd().split('\n').length).toBeLessThanOrEqual(660);
 });
 
 describe('two providers', () => {
@@ -121,6 +121,7 @@ describe('two providers', () => {
         providers: [Flow],
         override: (builder) => (sharedDb ? builder.overrideProvider(DataSource).useValue(sharedDb) : builder),
       });
+      jest.spyOn(app.get(Flow), 'mayHaveDueRows').mockResolvedValue(true);
       return { db, poller: app.get(PendingPayments), polls: jest.spyOn(app.get(Flow), 'takeDue') };
     };
     const first = await service(Card);
@@ -135,6 +136,73 @@ describe('two providers', () => {
     await expect(bootWith([flowOn(Transfer, 'Cards', Scope.REQUEST)])).rejects.toThrow(
       'Provide Cards as a class, without request scope',
     );
+  });
+});
+
+describeOnEachDialect('an idle flow', (_, kind) => {
+  async function idleShop() {
+    const shop = await start(kind);
+    const jobs = shop.app.get(ScheduledJobs);
+    const name = `pending payments ${shop.flow.queueName}`;
+    const tickAfter = (ms: number) => (shop.skip(ms), shop.app.get(page.PendingPayments).tick());
+    return { ...shop, jobs, name, tickAfter };
+  }
+
+  it('takes no tick, is listed without a missed one, and polls a payment as soon as it is due', async () => {
+    const { jobs, name, tickAfter, withdraw, bank, flow } = await idleShop();
+    const takeDue = jest.spyOn(flow, 'takeDue');
+    for (let i = 0; i < 3; i++) await tickAfter(1_000);
+    expect(takeDue).not.toHaveBeenCalled();
+    expect(await jobs.list()).toMatchObject([{ name, lastTick: { state: 'unknown' } }]);
+    const { id } = await withdraw();
+    bank.find.mockResolvedValue({ status: 'SUCCEEDED' });
+    await tickAfter(flow.pollMs);
+    await eventually(async () => expect((await flow.read(id)).status).toBe('SUCCEEDED'));
+    await tickAfter(15_000);
+    expect(await jobs.list()).toMatchObject([{ name, unsuccessfulTicks: [] }]);
+    expect(await jobs.history(name)).toMatchObject({ unresolvedTicks: [] });
+  });
+
+  it('can be paused, and then polls no payment until it is resumed', async () => {
+    const { jobs, name, tickAfter, withdraw, flow } = await idleShop();
+    const settle = jest.spyOn(flow, 'settle').mockResolvedValue(null);
+    await jobs.pause(name);
+    await withdraw();
+    await tickAfter(MINUTE);
+    expect(settle).not.toHaveBeenCalled();
+    await jobs.resume(name);
+    await tickAfter(MINUTE);
+    expect(settle).toHaveBeenCalledTimes(1);
+  });
+
+  it('does not count the requests of earlier seconds against its next look-ups', async () => {
+    const { tickAfter, withdraw, flow } = await idleShop();
+    const settle = jest.spyOn(flow, 'settle').mockResolvedValue(null);
+    flow.pollMs = MINUTE;
+    for (let i = 0; i < 4; i++) await withdraw(`r${i}`, 1);
+    await tickAfter(0);
+    await tickAfter(2 * MINUTE);
+    expect(settle).toHaveBeenCalledTimes(4);
+  });
+
+  it('takes its ticks while the search for due rows hangs or fails', async () => {
+    const { tickAfter, skip, flow, db } = await idleShop();
+    const takeDue = jest.spyOn(flow, 'takeDue').mockResolvedValue([]);
+    const outage = deferred();
+    const runner = db.createQueryRunner();
+    const query = jest.spyOn(runner, 'query').mockImplementation(async () => {
+      await outage.promise;
+      throw new Error('connection lost');
+    });
+    jest.spyOn(db, 'createQueryRunner').mockReturnValueOnce(runner);
+    const hanging = tickAfter(0);
+    await tickAfter(1_000);
+    expect([takeDue.mock.calls.length, query.mock.calls.length]).toEqual([1, 1]);
+    skip(1_000);
+    outage.resolve();
+    await hanging;
+    query.mockRestore();
+    expect(takeDue).toHaveBeenCalledTimes(2);
   });
 });
 

@@ -33,6 +33,7 @@ export async function start(kind: DatabaseKind = 'sqlite') {
   const flow = app.get(Withdrawals);
   return {
     ...booted,
+    app,
     bank,
     transfers,
     flow,

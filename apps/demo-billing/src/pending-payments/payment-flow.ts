@@ -68,6 +68,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   protected readonly isolation?: 'READ COMMITTED' | 'REPEATABLE READ' | 'SERIALIZABLE';
 
   #recentRequests = 0;
+  #isSearching = false;
   readonly #now = (): number => this.locks.clock.wallMs();
 
   /** Returns the lock key of the subject (the invoice or account). It must match the entity's `@FencedBy`. */
@@ -198,6 +199,25 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     const { url, host, port } = options.replication?.master ?? options;
     const server = url?.replace(/^.*@|\?.*$/g, '') ?? [host, port]; // the login may differ between replicas
     return `${tablePath} ${fingerprintOf([server, database, schema, discriminatorValue]).slice(-8)}`;
+  }
+
+  /** For the poller: false only if the primary database has no due row. A read replica could lag behind. */
+  async mayHaveDueRows(): Promise<boolean> {
+    if (this.#isSearching) return true; // searches must not pile up behind a slow database
+    const runner = this.db.createQueryRunner('master');
+    this.#isSearching = true;
+    try {
+      const where = { checkAtMs: LessThanOrEqual(this.#now()) };
+      const search = this.#rows(runner.manager).createQueryBuilder('due').select('due.id').where(where);
+      if (await search.orderBy('due.checkAtMs').limit(1).cache(false).getRawOne()) return true;
+      this.#recentRequests = 0; // they count only against the look-ups of their own second
+      return false;
+    } catch {
+      return true; // the poll logs the error, if it lasts
+    } finally {
+      this.#isSearching = false;
+      await runner.release();
+    }
   }
 
   /** For the poller: the ids of up to `limit` due rows. What `start()` has sent since the last call counts, too. */

@@ -30,12 +30,15 @@ export class PendingPayments implements OnModuleInit {
     this.#requireOwnRows();
     // Each flow has its own job. With a common one, a service that lacks the flow could win every tick.
     const options = { everyMs: 1_000, onBusy: 'skip' } as const;
-    this.#jobs = this.flows.map((flow) =>
-      this.scheduled.oncePerTick(`pending payments ${flow.queueName}`, () => this.poll([flow]), options),
-    );
+    this.#jobs = this.flows.map((flow) => {
+      const name = `pending payments ${flow.queueName}`;
+      const takeTick = this.scheduled.oncePerTick(name, () => this.poll([flow]), options);
+      // Each tick leaves rows in a SQL lock store, so an idle flow takes none.
+      return async () => ((await flow.mayHaveDueRows()) ? takeTick() : undefined);
+    });
   }
 
-  /** Polls each flow on one replica per second. */
+  /** Polls each flow that has due rows, on one replica per second. */
   @Cron('* * * * * *')
   async tick(): Promise<void> {
     await Promise.all(this.#jobs.map((job) => job()));
