@@ -8,7 +8,6 @@ import {
 } from 'nestjs-distributed-lock/typeorm';
 import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
 
-import { startMariaDb } from './setup/mariadb-server.mjs';
 import { startPostgres } from './setup/postgres-server.mjs';
 import {
   cpuMsOf,
@@ -18,26 +17,15 @@ import {
   peakMemoryOf,
   startProcess,
 } from './setup/processes.mjs';
+import { README_OPTIONS } from './setup/readme-options.mjs';
 import { figureOf } from './setup/rounds.mjs';
 
-const SERVERS = { PostgreSQL: ['postgres', startPostgres], MariaDB: ['mariadb', startMariaDb] };
 /** For each process. A write whose memory grows with the square of its rows then fails, and the machine does not. */
 const MOST_BYTES = 2 * 2 ** 30;
 const WARM_UP_ROWS = 200;
 
 const insert = (manager, Row, rows) => manager.insert(Row, rows);
-const upsert = (manager, Row, rows) => manager.upsert(Row, rows, ['id']);
 const save = (manager, Row, rows) => manager.save(Row, rows);
-/** Without its lock, only the transaction that has inserted a row may change it. */
-const insertAndUpsert = (manager, Row, rows) =>
-  manager.transaction(async (inner) => {
-    await insert(
-      inner,
-      Row,
-      rows.map((row) => ({ ...row, amount: 1 })),
-    );
-    await upsert(inner, Row, rows);
-  });
 
 /**
  * With `hasOwnKey`, each row has a lock of its own, and none is held. Otherwise all are under the lock of their order.
@@ -45,42 +33,36 @@ const insertAndUpsert = (manager, Row, rows) =>
  */
 const WRITES = {
   '`insert()`': { write: insert },
-  '`upsert()`': { write: upsert, exist: true },
-  '`save()`, new rows': { write: save },
   '`save()`, changed rows': { write: save, exist: true, divisor: 10 },
-  '`insert()`, own ids': { write: insert, hasOwnKey: true },
-  '`insert()` and `upsert()`, own ids': { write: insertAndUpsert, hasOwnKey: true },
   '`save()`, own ids': { write: save, hasOwnKey: true },
 };
 
 /** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
 export async function measure({ bulkRows }) {
   const rows = [];
-  for (const [database, [type, start]] of Object.entries(SERVERS)) {
-    const server = await start();
-    try {
-      limitMemory(server.pid, MOST_BYTES);
-      for (const [name, { divisor = 1 }] of Object.entries(WRITES)) {
-        const sizes = [bulkRows / divisor / 4, bulkRows / divisor];
-        const [plainSmall, plain] = await run('plain', type, server, name, sizes);
-        const [small, fenced] = await run('fenced', type, server, name, sizes);
-        const both = (figure) => [fenced[figure], plain[figure]].map(Math.round);
-        const ratios = [fenced.cpuMs / plain.cpuMs, small.cpuMs / plainSmall.cpuMs].map((ratio) =>
-          figureOf([ratio]),
-        );
-        rows.push([database, name, sizes[1], ...['ms', 'nodeMb', 'serverMb'].map(both), ...ratios]);
-      }
-    } finally {
-      await server.stop();
+  const server = await startPostgres();
+  try {
+    limitMemory(server.pid, MOST_BYTES);
+    for (const [name, { divisor = 1 }] of Object.entries(WRITES)) {
+      const sizes = [bulkRows / divisor / 4, bulkRows / divisor];
+      const [plainSmall, plain] = await run('plain', server, name, sizes);
+      const [small, fenced] = await run('fenced', server, name, sizes);
+      const both = (figure) => [fenced[figure], plain[figure]].map(Math.round);
+      const ratios = [fenced.cpuMs / plain.cpuMs, small.cpuMs / plainSmall.cpuMs].map((ratio) =>
+        figureOf([ratio]),
+      );
+      rows.push([name, sizes[1], ...['ms', 'nodeMb', 'serverMb'].map(both), ...ratios]);
     }
+  } finally {
+    await server.stop();
   }
   const ratios = ['CPU ratio', 'With a quarter of the rows'];
-  const head = ['Database', 'Write', 'Rows', 'Time, ms', 'Node, MB', 'Server, MB', ...ratios];
+  const head = ['Write', 'Rows', 'Time, ms', 'Node, MB', 'Server, MB', ...ratios];
   return [{ block: 'bulk', title: 'Bulk writes, fenced / plain', head, rows }];
 }
 
-async function run(contenderName, type, { url, pid }, name, sizes) {
-  const child = await startProcess(CPUS?.client ?? null, import.meta.url, contenderName, type, url, name);
+async function run(contenderName, { url, pid }, name, sizes) {
+  const child = await startProcess(CPUS?.client ?? null, import.meta.url, contenderName, url, name);
   try {
     const results = [];
     for (const size of [Math.min(WARM_UP_ROWS, ...sizes), ...sizes]) {
@@ -101,15 +83,15 @@ async function run(contenderName, type, { url, pid }, name, sizes) {
   }
 }
 
-export async function contender(contenderName, type, url, name) {
+export async function contender(contenderName, url, name) {
   limitMemory(process.pid, MOST_BYTES);
   const { write, exist, hasOwnKey } = WRITES[name];
   const isFenced = contenderName === 'fenced';
   const Row = entityOf(isFenced && (hasOwnKey ? 'ticket:<id>' : 'order:<orderId>'));
-  const options = { type, url, entities: [Row], dropSchema: true, synchronize: true };
+  const options = { type: 'postgres', url, entities: [Row], dropSchema: true, synchronize: true };
   const dataSource = await new DataSource(options).initialize();
   const { manager } = dataSource;
-  const locks = new LockService({ stores: { default: memoryStore() }, strict: '1.0' });
+  const locks = new LockService({ stores: { default: memoryStore() }, strict: README_OPTIONS.strict });
   await createLockTables(dataSource);
   if (isFenced) guardDataSource(dataSource, locks);
   let orderId = 0;

@@ -1,5 +1,5 @@
-// Measures the README's examples over HTTP: routes without a database, a locked update, fenced transactions, permits and
-// two kinds of payment. Each is compared with a baseline that does the same work.
+// Measures the README's examples over HTTP: routes without a database, a locked update, fenced transactions, two kinds
+// of payment, and code without locks. Each is compared with a baseline that does the same work.
 import { TABLES } from './requests/comparisons.mjs';
 import { withDeployments } from './requests/deployment.mjs';
 import { generatePrismaClient } from './setup/prisma.mjs';
@@ -27,28 +27,26 @@ export async function measure(effort, block) {
 }
 
 /** @param {Table} table @param {Effort} effort @returns {Promise<Row[]>} */
-export function measureTable({ hasDatabase, warmUpFactor, comparisons }, effort) {
+export function measureTable({ hasDatabase, warmUpFactor, variants, comparisons }, effort) {
   const names = comparisons.flatMap(({ labels }) => Object.keys(labels));
   // With a database, each round runs in one piece instead of several short slices. A client would spend a large part of
   // each slice waiting for its first response.
   const own = { ...effort, warmUpMs: effort.warmUpMs * warmUpFactor, ...(hasDatabase && { slices: 1 }) };
-  const fewestRequests = hasDatabase ? 0 : effort.routeWarmUp;
-  return withDeployments(names, { hasDatabase }, async (deployments) => {
+  return withDeployments(names, { hasDatabase, variants }, async (deployments) => {
     const rows = [];
-    for (const comparison of comparisons)
-      rows.push(...(await compare(comparison, deployments, own, fewestRequests)));
+    for (const comparison of comparisons) rows.push(...(await compare(comparison, deployments, own)));
     return rows;
   });
 }
 
 /**
  * @param {Comparison} comparison @param {Record<string, import('./requests/deployment.mjs').Deployment>} deployments
- * @param {Effort} effort @param {number} fewestRequests of each warm-up @returns {Promise<Row[]>}
+ * @param {Effort} effort @returns {Promise<Row[]>}
  */
-async function compare({ workload, baseline, labels }, deployments, effort, fewestRequests) {
+async function compare({ workload, baseline, labels }, deployments, effort) {
   const contenders = Object.keys(labels).map((name) => deployments[name]);
   const run = (deployment, forMs) => deployment.run(workload, forMs);
-  const warmUps = await warmUp(contenders, effort, run, fewestRequests);
+  const warmUps = await warmUp(contenders, effort, run);
   const samples = await interleave(contenders, effort, run);
   for (const { verify } of contenders) await verify(workload);
   const rateOf = (name) => Math.round(median(samples[name].map(({ rate }) => rate)));

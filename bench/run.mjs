@@ -1,7 +1,8 @@
 // npm run bench -- [measurement …] [--runs N] [--rounds N] [--round-ms MS] [--warm-up-ms MS] [--smoke] [--json FILE] [--write]
 // Runs measurements, prints their tables and writes a results file. Exits with 1 only for a wrong result.
-// --write runs each measurement three times, and puts the medians into the docs. --warm-up-ms limits the warm-up, and
+// --write runs each measurement three times, and puts the medians into the docs. --warm-up-ms sets the warm-up, and
 // --smoke only checks that the benchmark runs. publish.mjs copies the file of --json into the docs.
+// A measurement such as route@1.0 runs the checkout beside that release.
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { parseArgs } from 'node:util';
@@ -14,23 +15,26 @@ import { tableOf } from './report/tables.mjs';
 import { TABLES } from './requests/comparisons.mjs';
 import { describeMachine } from './setup/machine.mjs';
 import { installPeers } from './setup/peers.mjs';
+import { RELEASES } from './setup/releases.mjs';
+import { SUITES } from './side-by-side.mjs';
 
 /** Each table of `requests.mjs` is a measurement. The name `requests` stands for all of them. */
 const REQUESTS = TABLES.map(({ block }) => block);
 /** The measurements whose results the documentation shows. They run by default. */
-const PUBLISHED = [...REQUESTS, 'no-locks', 'ticks', 'bulk'];
+const PUBLISHED = [...REQUESTS, 'ticks', 'bulk'];
+const SIDE_BY_SIDE = RELEASES.flatMap((release) => Object.keys(SUITES).map((suite) => `${suite}@${release}`));
 /**
- * The others run only if they are named: the idempotent route alone, the delay that batches fencing tokens, a tenfold
- * payload, and the memory of a million idempotent requests.
+ * The others run only if they are named: the comparisons with a release, the delay that batches fencing tokens, a
+ * tenfold payload, and the memory of a million idempotent requests.
  */
-const MEASUREMENTS = [...PUBLISHED, 'idempotent-route', 'gathering', 'payload', 'memory'];
+const MEASUREMENTS = [...PUBLISHED, ...SIDE_BY_SIDE, 'gathering', 'payload', 'memory'];
 /** @type {import('./setup/rounds.mjs').Effort} */
 const EFFORT = {
   rounds: 5,
-  roundMs: 1_500,
-  slices: 4,
-  warmUpMs: 11_000,
-  routeWarmUp: 40_000,
+  roundMs: 400,
+  slices: 2,
+  warmUpMs: 3_600,
+  sideBySideShare: 1,
   warmUpTicks: 22,
   ticks: 9,
   memoryRequests: 1_000_000,
@@ -41,7 +45,7 @@ const SMOKE_TEST = {
   roundMs: 100,
   slices: 2,
   warmUpMs: 15,
-  routeWarmUp: 500,
+  sideBySideShare: 0,
   warmUpTicks: 1,
   ticks: 2,
   memoryRequests: 2_000,
@@ -74,17 +78,23 @@ console.log(`Took ${Math.round(process.uptime())} s. The results are in ${file}.
  * @param {string} measurement @returns {Promise<import('./setup/results.mjs').Result[][]>} the runs of each table
  */
 async function repeat(measurement) {
-  const { measure } = await import(
-    REQUESTS.includes(measurement) ? './requests.mjs' : `./${measurement}.mjs`
-  );
+  const { measure, runsTogether } = await import(fileOf(measurement));
+  const start = () => measure(effort, measurement);
+  const finished = runsTogether ? await Promise.all(Array.from({ length: runs }, start)) : [];
   const tables = [];
   for (let run = 1; run <= runs; run += 1) {
-    for (const [index, result] of (await measure(effort, measurement)).entries()) {
+    for (const [index, result] of (finished[run - 1] ?? (await start())).entries()) {
       (tables[index] ??= []).push(result);
       await print(result, `run ${run} of ${runs}, after ${Math.round(process.uptime())} s`);
     }
   }
   return tables;
+}
+
+/** @param {string} measurement @returns {string} */
+function fileOf(measurement) {
+  if (REQUESTS.includes(measurement)) return './requests.mjs';
+  return SIDE_BY_SIDE.includes(measurement) ? './side-by-side.mjs' : `./${measurement}.mjs`;
 }
 
 /** @param {import('./setup/results.mjs').Result} result @param {string} remark @returns {Promise<void>} */

@@ -10,41 +10,33 @@ import { DistributedLockModule, Locked } from 'nestjs-distributed-lock';
 
 import { decorate } from './setup/decorate.mjs';
 import { startContenders, stop } from './setup/processes.mjs';
+import { README_OPTIONS } from './setup/readme-options.mjs';
 import { startRedis } from './setup/redis-server.mjs';
 import { median } from './setup/rounds.mjs';
 
 /** @typedef {import('./setup/rounds.mjs').Effort} Effort */
 
-/** The options of `@Locked`, by label. */
-const JOBS = { 'Default options': {}, "`onBusy: 'skip'`": { onBusy: 'skip' } };
 const REPLICAS = ['replica-1', 'replica-2'];
 const JOB_MS = 20;
 
+/** Nothing is timed, so the runs need not wait for each other. */
+export const runsTogether = true;
+
 /** @param {Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
 export async function measure(effort) {
-  // Nothing is timed, so the jobs can run together, each on its own server.
-  const rows = await Promise.all(
-    Object.entries(JOBS).map(async ([label, options]) => [label, ...(await countPerTick(options, effort))]),
-  );
-  return [
-    {
-      block: 'ticks',
-      title: 'One tick of a job',
-      head: ['Job', 'Requests', 'Commands inside scripts'],
-      rows,
-    },
-  ];
+  const head = ['Requests', 'Commands inside scripts'];
+  return [{ block: 'ticks', title: 'One tick of a job', head, rows: [await countPerTick(effort)] }];
 }
 
-/** @param {object} options @param {Effort} effort @returns {Promise<[requests: number, scripted: number]>} medians */
-async function countPerTick(options, { warmUpTicks, ticks }) {
+/** @param {Effort} effort @returns {Promise<[requests: number, scripted: number]>} medians */
+async function countPerTick({ warmUpTicks, ticks }) {
   const redis = await startRedis();
   const url = `redis://127.0.0.1:${redis.port}`;
   let replicas = [];
   let monitor;
   try {
     monitor = await new Redis(url, { lazyConnect: true }).monitor();
-    replicas = await startContenders(import.meta.filename, REPLICAS, url, options);
+    replicas = await startContenders(import.meta.filename, REPLICAS, url);
     const firstSecond = Math.ceil(Date.now() / 1_000) + warmUpTicks;
     const counts = Array.from({ length: ticks }, () => ({ requests: 0, scripted: 0, runs: 0 }));
     const count = (second, field) => {
@@ -67,8 +59,8 @@ async function countPerTick(options, { warmUpTicks, ticks }) {
   }
 }
 
-/** @param {string} name of the replica @param {string} store @param {object} options of `@Locked` */
-export async function contender(name, store, options) {
+/** @param {string} name of the replica @param {string} store */
+export async function contender(name, store) {
   const plannedSeconds = [];
   class Sweeper {
     async sweep(plannedAt) {
@@ -78,13 +70,13 @@ export async function contender(name, store, options) {
   }
   const decorators = [
     Cron('* * * * * *', { threshold: 900 }),
-    Locked('sweep', options),
+    Locked('sweep'),
     Reflect.metadata('design:paramtypes', [Date]),
   ];
   decorate(Sweeper, 'sweep', decorators, []);
   const imports = [
     ScheduleModule.forRoot(),
-    DistributedLockModule.forRoot({ store, name, namespace: 'shop', strict: '1.0' }),
+    DistributedLockModule.forRoot({ store, name, namespace: 'shop', ...README_OPTIONS }),
   ];
   await NestFactory.createApplicationContext(
     { module: class Shop {}, imports, providers: [Sweeper] },

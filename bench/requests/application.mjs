@@ -2,6 +2,8 @@
 // it.
 import 'reflect-metadata';
 
+import { GCProfiler } from 'node:v8';
+
 import { Body, Controller, Headers, Param, Post } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { TypeOrmModule } from '@nestjs/typeorm';
@@ -20,7 +22,7 @@ import { effects } from './work.mjs';
  */
 /**
  * @typedef {object} Contender What it adds to the application.
- * @property {(key: string) => object} [tokenColumn] for the lock with this key template
+ * @property {(key: string) => object | undefined} [tokenColumn] for the lock with this key template, if its entity is fenced
  * @property {unknown[]} [imports]
  * @property {unknown[]} [providers]
  * @property {Record<string, Route>} routes by path
@@ -56,6 +58,7 @@ export async function contender(name, urls) {
   for (const [path, { handlerOf }] of Object.entries(routes)) handlers[path] = await handlerOf(app);
   const server = await app.listen(0, '127.0.0.1');
   server.keepAliveTimeout = 0;
+  const collections = new GCProfiler();
 
   return {
     port: () => server.address().port,
@@ -63,11 +66,29 @@ export async function contender(name, urls) {
       const { user, system } = process.cpuUsage();
       return { nodeMs: (user + system) / 1_000, roundTrips: roundTrips(), effects: effects.count };
     },
+    watchCollections() {
+      // What has survived so far is promoted now, so that it is not counted.
+      for (let i = 0; i < 2; i += 1) globalThis.gc({ type: 'minor' });
+      collections.start();
+    },
+    promotedBytes: () => promotedBytesIn(collections.stop()),
     memory() {
       globalThis.gc();
       return process.memoryUsage();
     },
   };
+}
+
+/** @param {import('node:v8').GCProfilerResult} profile @returns {number} */
+function promotedBytesIn({ statistics }) {
+  const oldBytes = ({ heapSpaceStatistics }) =>
+    heapSpaceStatistics.find(({ spaceName }) => spaceName === 'old_space').spaceUsedSize;
+  const young = statistics.filter(({ gcType }) => gcType === 'Scavenge');
+  if (young.length === 0) throw new Error('V8 has not collected its young generation.');
+  return young.reduce(
+    (sum, { beforeGC, afterGC }) => sum + Math.max(0, oldBytes(afterGC) - oldBytes(beforeGC)),
+    0,
+  );
 }
 
 /** @param {string} url @param {Contender['tokenColumn']} tokenColumn @returns {import('@nestjs/common').DynamicModule} */
@@ -99,7 +120,7 @@ function countRoundTrips() {
 /** @param {Contender['tokenColumn']} tokenColumn @returns {EntitySchema[]} */
 function entitiesWith(tokenColumn) {
   const text = { type: 'text' };
-  const fencedBy = (key) => tokenColumn && { lockToken: tokenColumn(key) };
+  const fencedBy = (key) => tokenColumn?.(key) && { lockToken: tokenColumn(key) };
   return [
     new EntitySchema({
       name: 'invoice',

@@ -18,6 +18,7 @@ const connections = new Map();
 export function contender() {
   return {
     run,
+    send,
     /** @param {Target} target @param {number} id @returns {Promise<string>} the body */
     post: async (target, id) => (await connectionsTo(target.port, 1))[0].send(requestsFor(target)(id)),
   };
@@ -50,6 +51,22 @@ async function run(target, { firstId, ids = Infinity, inFlight, forMs }) {
   };
   await Promise.all((await connectionsTo(target.port, inFlight)).map(keepSending));
   return { sent, rate };
+}
+
+/**
+ * Sends exactly `count` requests.
+ * @param {Target} target
+ * @param {Omit<Load, 'forMs'> & { count: number }} load
+ * @returns {Promise<{ sent: number }>}
+ */
+async function send(target, { firstId, ids = Infinity, inFlight, count }) {
+  let sent = 0;
+  const requestOf = requestsFor(target);
+  const keepSending = async (connection) => {
+    while (sent < count) await connection.send(requestOf(firstId + (sent++ % ids)));
+  };
+  await Promise.all((await connectionsTo(target.port, inFlight)).map(keepSending));
+  return { sent };
 }
 
 /**

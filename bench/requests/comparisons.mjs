@@ -13,13 +13,23 @@
  * @property {string} title
  * @property {boolean} hasDatabase
  * @property {boolean} [usesPrisma]
- * @property {number} warmUpFactor multiplies the time limit of the warm-up. Slow requests need longer to make their code hot
+ * @property {number} warmUpFactor multiplies the time of the warm-up. Slow requests need longer to make their code hot
+ * @property {Record<string, import('./deployment.mjs').Variant>} [variants]
  * @property {Comparison[]} comparisons
  */
 
 /** The number of order lines in the body. They make up 2 KB in the request, and again in the response. */
 const lines = 20;
 const baseline = 'plain_routes';
+
+/** @type {Record<string, import('./deployment.mjs').Workload>} */
+export const WORKLOADS = {
+  locked: { path: 'locked', lines },
+  idempotent: { path: 'idempotent', lines, isIdempotent: true },
+  replay: { path: 'idempotent', lines, isIdempotent: true, isReplay: true },
+  update: { path: 'pay', lines: 0 },
+  payment: { path: 'pay', lines: 0, isIdempotent: true },
+};
 
 /** @type {Table[]} */
 export const TABLES = [
@@ -35,22 +45,21 @@ export const TABLES = [
         labels: { routes: '**No decorator**', plain_routes: 'Without this library' },
       },
       {
-        workload: { path: 'locked', lines },
+        workload: WORKLOADS.locked,
         baseline,
         labels: { routes: '**`@Locked`**', plain_routes: 'redis-semaphore' },
         readme: [['Locked method', 'routes', baseline]],
       },
       {
-        workload: { path: 'idempotent', lines, isIdempotent: true },
+        workload: WORKLOADS.idempotent,
         baseline,
         labels: { routes: '**`@Idempotent`**', plain_routes: 'node-idempotency' },
         readme: [['Idempotent route', 'routes', baseline]],
       },
       {
-        workload: { path: 'idempotent', lines, isIdempotent: true, isReplay: true },
+        workload: WORKLOADS.replay,
         baseline,
         labels: { routes: '**`@Idempotent`, replay**', plain_routes: 'node-idempotency, replay' },
-        readme: [['Its replay', 'routes', baseline]],
       },
     ],
   },
@@ -58,21 +67,20 @@ export const TABLES = [
     block: 'update',
     title: 'A locked update',
     hasDatabase: true,
-    warmUpFactor: 1.25,
+    warmUpFactor: 1.5,
     comparisons: [
       {
-        workload: { path: 'pay', lines: 0 },
+        workload: WORKLOADS.update,
         baseline: 'plain_update',
         labels: {
           update: '**`@Locked`, fenced**',
           prepared_update: '**With `preparedStatements`**',
-          careful_fence: 'Careful hand-written fence',
           tuned_fence: 'Tuned hand-written fence',
           plain_update: 'redis-semaphore',
         },
         readme: [
           ['Fenced update, TypeORM', 'update', 'plain_update'],
-          ['The same, against a hand-written fence', 'update', 'careful_fence'],
+          ['The same, against a tuned fence', 'update', 'tuned_fence'],
         ],
       },
     ],
@@ -82,19 +90,18 @@ export const TABLES = [
     title: 'A fenced transaction',
     hasDatabase: true,
     usesPrisma: true,
-    warmUpFactor: 2.5,
+    warmUpFactor: 1.75,
     comparisons: [
       {
-        workload: { path: 'pay', lines: 0 },
+        workload: WORKLOADS.update,
         baseline: 'plain_pg',
         labels: {
           fenced_pg: '**`pg`, fenced**',
-          with_trigger: '**With the trigger**',
           plain_pg: '`pg`, redis-semaphore',
         },
       },
       {
-        workload: { path: 'pay', lines: 0 },
+        workload: WORKLOADS.update,
         baseline: 'plain_prisma',
         labels: { fenced_prisma: '**Prisma, fenced**', plain_prisma: 'Prisma, redis-semaphore' },
         readme: [['Fenced transaction, Prisma', 'fenced_prisma', 'plain_prisma']],
@@ -102,37 +109,46 @@ export const TABLES = [
     ],
   },
   {
-    block: 'permits',
-    title: 'Permits',
-    hasDatabase: true,
-    warmUpFactor: 1,
-    comparisons: [
-      {
-        workload: { path: 'pay', lines: 0 },
-        baseline: 'redis_permits',
-        labels: { postgres_permits: '**On PostgreSQL**', redis_permits: '**On Redis**' },
-      },
-    ],
-  },
-  {
     block: 'payments',
     title: 'A payment',
     hasDatabase: true,
-    warmUpFactor: 3.5,
+    warmUpFactor: 2.5,
     comparisons: [
       {
-        workload: { path: 'pay', lines: 0, isIdempotent: true },
+        workload: WORKLOADS.payment,
         baseline: 'plain_pending_row',
         labels: {
           steps: '**Steps**',
           pending_row: '**Pending row**',
           plain_pending_row: 'Hand-made pending row',
-          row_lock: 'Row lock',
         },
         readme: [
           ['Payment with steps', 'steps', 'plain_pending_row'],
           ['Pending payment', 'pending_row', 'plain_pending_row'],
         ],
+      },
+    ],
+  },
+  {
+    block: 'no-locks',
+    title: 'Code without locks',
+    hasDatabase: true,
+    warmUpFactor: 1.5,
+    variants: {
+      no_locks_22: { contender: 'no_locks', nodeMajor: 22 },
+      plain_no_locks_22: { contender: 'plain_no_locks', nodeMajor: 22 },
+    },
+    comparisons: [
+      {
+        workload: WORKLOADS.update,
+        baseline: 'plain_no_locks',
+        labels: {
+          no_locks: '**Guarded**',
+          plain_no_locks: 'Without this library',
+          no_locks_22: '**Guarded, Node 22**',
+          plain_no_locks_22: 'Without this library, Node 22',
+        },
+        readme: [['Read and `save()` without a lock', 'no_locks', 'plain_no_locks']],
       },
     ],
   },

@@ -4,8 +4,9 @@ import { join } from 'node:path';
 
 import pg from 'pg';
 
+import { installNode } from '../setup/nodes.mjs';
 import { startPostgres } from '../setup/postgres-server.mjs';
-import { CPUS, startProcess, stop } from '../setup/processes.mjs';
+import { CPUS, startProcess, startProcessWith, stop } from '../setup/processes.mjs';
 import { startRedis } from '../setup/redis-server.mjs';
 
 /** @typedef {Awaited<ReturnType<typeof deploy>>} Deployment */
@@ -16,6 +17,13 @@ import { startRedis } from '../setup/redis-server.mjs';
  * @property {number} lines the order lines in each request. One has about 100 bytes
  * @property {boolean} [isIdempotent] a retry must get the first response
  * @property {boolean} [isReplay] each request retries one that an earlier workload has sent to this path
+ */
+/**
+ * @typedef {object} Variant How an application differs from the default.
+ * @property {string} [contender] default: the application's name
+ * @property {string} [library] the folder of a built library. Default: the checkout
+ * @property {number} [nodeMajor] default: the running Node
+ * @property {string[]} [nodeFlags]
  */
 /** @typedef {Record<'nodeMs' | 'redisMs' | 'postgresMs' | 'roundTrips' | 'effects', number>} Counters */
 /** @typedef {import('./clients.mjs').Responses & Counters} Sample The counters are per request. */
@@ -28,10 +36,10 @@ const REPLAYED_IDS = 1_000;
 /**
  * Starts new servers and the named applications, and stops them after `use`.
  *
- * @template T @param {string[]} names see `application.mjs` @param {{ hasDatabase: boolean }} options
+ * @template T @param {string[]} names see `application.mjs` @param {{ hasDatabase: boolean, variants?: Record<string, Variant> }} options
  * @param {(deployments: Record<string, Deployment>, shared: Shared) => Promise<T>} use @returns {Promise<T>}
  */
-export async function withDeployments(names, { hasDatabase }, use) {
+export async function withDeployments(names, { hasDatabase, variants = {} }, use) {
   const [shared, deployments] = [{}, {}];
   try {
     shared.clients = await startProcess(
@@ -41,18 +49,24 @@ export async function withDeployments(names, { hasDatabase }, use) {
     );
     shared.redis = await startRedis();
     if (hasDatabase) shared.postgres = await startPostgres();
-    for (const name of names) deployments[name] ??= await deploy(name, shared);
+    for (const name of names) deployments[name] ??= await deploy(name, variants[name] ?? {}, shared);
     return await use(deployments, shared);
   } finally {
     await stop(...Object.values(deployments), ...Object.values(shared));
   }
 }
 
-/** @param {string} name @param {Shared} shared */
-async function deploy(name, { postgres, redis, clients }) {
+/** @param {string} name @param {Variant} variant @param {Shared} shared */
+async function deploy(
+  name,
+  { contender = name, library, nodeMajor, nodeFlags },
+  { postgres, redis, clients },
+) {
   const urls = { database: await postgres?.createDatabase(name), redis: `redis://127.0.0.1:${redis.port}` };
   const program = join(import.meta.dirname, 'application.mjs');
-  const application = await startProcess(CPUS?.client ?? null, program, name, urls);
+  const node = nodeMajor && installNode(nodeMajor);
+  const options = { cpu: CPUS?.client ?? null, node, nodeFlags, env: { BENCH_LIBRARY: library } };
+  const application = await startProcessWith(options, program, contender, urls);
   const port = await application.call('port');
   const database = postgres && new pg.Client(urls.database);
   await database?.connect();
@@ -75,21 +89,34 @@ async function deploy(name, { postgres, redis, clients }) {
     redisMs: redis.cpuMs(),
     postgresMs: postgres?.cpuMs() ?? 0,
   });
+  /** @param {'run' | 'send'} command of `clients.mjs` @param {Workload} workload @param {object} load */
+  const callClients = async (command, { path, lines, isReplay }, load) => {
+    const sent = sentByPath[path] ?? 0;
+    const ids = isReplay ? { firstId: 0, ids: Math.min(sent, REPLAYED_IDS) } : { firstId: sent };
+    const responses = await clients.call(command, { port, path, lines }, { ...ids, ...load });
+    if (!isReplay) sentByPath[path] = sent + responses.sent;
+    return responses;
+  };
 
   return {
     name,
-    /** @param {Workload} workload @param {number} forMs @returns {Promise<Sample>} */
-    async run({ path, lines, isReplay }, forMs) {
+    counters,
+    /** @param {Workload} workload @param {number} count @param {number} [inFlight] @returns {Promise<void>} */
+    async send(workload, count, inFlight = IN_FLIGHT) {
       await createInvoices();
-      const sent = sentByPath[path] ?? 0;
-      const ids = isReplay ? { firstId: 0, ids: Math.min(sent, REPLAYED_IDS) } : { firstId: sent };
+      await callClients('send', workload, { inFlight, count });
+    },
+    /** The bytes that move to V8's old generation. @param {() => Promise<void>} work @returns {Promise<number>} */
+    async promotedBytesDuring(work) {
+      await application.call('watchCollections');
+      await work();
+      return application.call('promotedBytes');
+    },
+    /** @param {Workload} workload @param {number} forMs @returns {Promise<Sample>} */
+    async run(workload, forMs) {
+      await createInvoices();
       const before = await counters();
-      const responses = await clients.call(
-        'run',
-        { port, path, lines },
-        { ...ids, inFlight: IN_FLIGHT, forMs },
-      );
-      if (!isReplay) sentByPath[path] = sent + responses.sent;
+      const responses = await callClients('run', workload, { inFlight: IN_FLIGHT, forMs });
       const perRequest = ([counter, after]) => [counter, (after - before[counter]) / responses.sent];
       return { ...responses, ...Object.fromEntries(Object.entries(await counters()).map(perRequest)) };
     },

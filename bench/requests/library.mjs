@@ -1,30 +1,33 @@
 // The benchmarked implementations that use this library, written as the documentation recommends. `application.mjs`
 // serves them.
+import { createRequire } from 'node:module';
+import { join } from 'node:path';
+
 import { Injectable } from '@nestjs/common';
-import {
-  CurrentAttempt,
-  DistributedLockModule,
-  Idempotent,
-  Locked,
-  lockKey,
-  LockService,
-} from 'nestjs-distributed-lock';
-import {
-  FencedDatabase,
-  installWriteTriggerSql,
-  pgAdapter,
-  prismaAdapter,
-} from 'nestjs-distributed-lock/orm';
-import { sqlDatabase } from 'nestjs-distributed-lock/sql';
-import { DistributedLockTypeOrmModule, lockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
 import { decorate } from '../setup/decorate.mjs';
+import { README_OPTIONS } from '../setup/readme-options.mjs';
 import { pgLayer, prismaLayer } from './data-layers.mjs';
-import { chargeCard, markPaid, order, payWithPendingRow, reserve } from './work.mjs';
+import { chargeCard, markPaid, order, payWithPendingRow, readAndSave, reserve } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
 /** @typedef {import('./application.mjs').Urls} Urls */
+
+// A package can load itself by its name. `deployment.mjs` says which build that is.
+const load = createRequire(
+  join(process.env.BENCH_LIBRARY ?? join(import.meta.dirname, '../..'), 'package.json'),
+);
+const { CurrentAttempt, DistributedLockModule, Idempotent, Locked, lockKey, LockService } =
+  load('nestjs-distributed-lock');
+const { FencedDatabase, pgAdapter, prismaAdapter } = load('nestjs-distributed-lock/orm');
+const { sqlDatabase } = load('nestjs-distributed-lock/sql');
+const { DistributedLockTypeOrmModule, lockTokenColumn } = load('nestjs-distributed-lock/typeorm');
+/** The README of 0.10 has the newest `strict` of its time. */
+const OPTIONS = {
+  ...README_OPTIONS,
+  ...(load('./package.json').version.startsWith('0.') && { strict: '0.8' }),
+};
 
 const HOUR = 3_600_000;
 const [OTHER_MODULES, PROVIDERS_PER_MODULE] = [100, 10];
@@ -39,15 +42,8 @@ export const CONTENDERS = {
   prepared_update: ({ redis }) => locked(redis, markPaid, { preparedStatements: true }),
   fenced_pg: (urls) => inFencedTransaction(urls, pgLayer, pgAdapter),
   fenced_prisma: (urls) => inFencedTransaction(urls, prismaLayer, prismaAdapter),
-  with_trigger: (urls) =>
-    inFencedTransaction(
-      urls,
-      pgLayer,
-      pgAdapter,
-      installWriteTriggerSql('postgres', 'invoice', { key: 'invoice:<id>' }),
-    ),
-  redis_permits: ({ redis }) => withPermit(redis),
-  postgres_permits: ({ database }) => withPermit({ url: database, createTables: true }),
+  save: ({ redis }) => locked(redis, readAndSave),
+  no_locks: ({ redis }) => withoutLocks(redis),
   pending_row: ({ redis }) => locked(redis, payWithPendingRow),
   ungathered_update: (urls) => withoutGathering(CONTENDERS.update(urls)),
   ungathered_pending_row: (urls) => withoutGathering(CONTENDERS.pending_row(urls)),
@@ -87,13 +83,13 @@ function methodOf(instance, name) {
   return (...request) => instance[name](...request);
 }
 
-/** @param {string | object} store @param {object} [idempotency] @returns {unknown} */
+/** @param {string} store @param {object} [idempotency] @returns {unknown} */
 function libraryModule(store, idempotency) {
   // Each benchmarked application has its own namespace, because all of them share one Redis server.
   return DistributedLockModule.forRoot({
     store,
     namespace: `shop-${process.pid}`,
-    strict: '1.0',
+    ...OPTIONS,
     idempotency,
   });
 }
@@ -111,9 +107,9 @@ function locked(store, work, guardOptions) {
 
 /**
  * @param {Urls} urls @param {import('./data-layers.mjs').DataLayerOn} layerOn @param {(client: object) => object} adapterOf
- * @param {string[]} [migration] @returns {Contender}
+ * @returns {Contender}
  */
-function inFencedTransaction(urls, layerOn, adapterOf, migration = []) {
+function inFencedTransaction(urls, layerOn, adapterOf) {
   const handlerOf = async (app) => {
     const [pool, locks] = [app.get(DataSource).driver.master, app.get(LockService)];
     const database = sqlDatabase(urls.database, { createTables: true });
@@ -125,19 +121,18 @@ function inFencedTransaction(urls, layerOn, adapterOf, migration = []) {
       locks,
     });
     await db.open();
-    for (const statement of migration) await pool.query(statement);
     return (id) => locks.withLock(invoiceKey({ id }), () => db.transaction((tx) => layer.markPaid(tx, id)));
   };
   return { imports: [libraryModule(urls.redis)], routes: { pay: { handlerOf } } };
 }
 
-/** All requests share one key, which has a permit for each. @param {string | object} store @returns {Contender} */
-function withPermit(store) {
-  const handlerOf = (app) => {
-    const [database, locks] = [app.get(DataSource), app.get(LockService)];
-    return (id) => locks.withLock('exports', { permits: 100 }, () => markPaid(database, id));
+/** The DataSource is guarded, but only its payments are fenced. @param {string} store @returns {Contender} */
+function withoutLocks(store) {
+  return {
+    tokenColumn: (key) => (key === 'invoice:<invoiceId>' ? lockTokenColumn(key) : undefined),
+    imports: [libraryModule(store), DistributedLockTypeOrmModule.forRoot()],
+    routes: { pay: { handlerOf: (app) => readAndSave.bind(null, app.get(DataSource)) } },
   };
-  return { imports: [libraryModule(store)], routes: { pay: { handlerOf } } };
 }
 
 /** Locks are on Redis, and records in the application's database. @param {Urls} urls @param {unknown[]} others @returns {Contender} */

@@ -6,17 +6,17 @@ import { DataSource } from 'typeorm';
 
 import { requirePeer } from '../setup/peers.mjs';
 import { pgLayer, prismaLayer } from './data-layers.mjs';
-import { carefulFence, TOKEN_COLUMN, tokenLock, tunedFence } from './hand-written-fences.mjs';
-import { chargeCard, effects, markPaid, order, payWithPendingRow } from './work.mjs';
+import { tokenLock, tunedFence } from './hand-written-fence.mjs';
+import { effects, markPaid, order, payWithPendingRow, readAndSave } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
-/** @typedef {import('./hand-written-fences.mjs').Fence} Fence */
+/** @typedef {import('./hand-written-fence.mjs').Fence} Fence */
 /** @typedef {import('./work.mjs').Handler} Handler */
 
 /** @type {Record<string, (urls: import('./application.mjs').Urls) => Contender>} */
 export const CONTENDERS = {
   plain_update: ({ redis }) => withDatabase((database) => underMutex(redis, markPaid.bind(null, database))),
-  careful_fence: ({ redis }) => ({ ...withFence(redis, carefulFence), tokenColumn: () => TOKEN_COLUMN }),
+  plain_no_locks: () => withDatabase((database) => readAndSave.bind(null, database)),
   tuned_fence: (urls) =>
     withFence(urls.redis, async (database) => {
       const connection = new pg.Client(urls.database);
@@ -41,13 +41,6 @@ export const CONTENDERS = {
       },
     };
   },
-
-  row_lock: () =>
-    withDatabase(
-      (database) =>
-        (id, _requestId, { card }) =>
-          database.transaction((manager) => payUnderRowLock(manager, id, card)),
-    ),
 };
 
 /** @param {(database: DataSource) => Handler | Promise<Handler>} handlerOf @returns {Contender} */
@@ -89,18 +82,4 @@ function underMutex(url, work) {
     await mutex.acquire();
     return work(id, ...request).finally(() => mutex.release());
   };
-}
-
-/**
- * The transaction keeps its connection during the provider call.
- *
- * @param {import('typeorm').EntityManager} manager @param {string} id @param {string} card @returns {Promise<{ chargeId: string }>}
- */
-async function payUnderRowLock(manager, id, card) {
-  const lock = { mode: 'pessimistic_write' };
-  const { amount, status, chargeId } = await manager.findOneOrFail('invoice', { where: { id }, lock });
-  if (status === 'PAID') return { chargeId };
-  const charge = await chargeCard({ amount, card }, id);
-  await manager.update('invoice', { id }, { status: 'PAID', chargeId: charge.id });
-  return { chargeId: charge.id };
 }

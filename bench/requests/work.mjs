@@ -21,6 +21,15 @@ export async function markPaid(database, id) {
   return { id };
 }
 
+/** @param {import('typeorm').DataSource} database @param {string} id @returns {Promise<object>} */
+export async function readAndSave(database, id) {
+  effects.count += 1;
+  const invoice = await database.manager.findOneByOrFail('invoice', { id });
+  invoice.status = 'PAID';
+  await database.manager.save('invoice', invoice);
+  return { id };
+}
+
 /** @type {Handler} */
 export async function order(item, _requestId, { lines }) {
   effects.count += 1;

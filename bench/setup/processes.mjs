@@ -36,9 +36,16 @@ export async function stop(...started) {
   for (const each of started) await each.stop();
 }
 
-export async function startProcess(cpu, file, ...args) {
-  const nodeArgs = ['--expose-gc', '--no-warnings', CHILD, file, JSON.stringify(args)];
-  const child = spawnOn(cpu, process.execPath, nodeArgs, {
+export function startProcess(cpu, file, ...args) {
+  return startProcessWith({ cpu }, file, ...args);
+}
+
+/** @param {{ cpu: string | null, node?: string, nodeFlags?: string[], env?: Record<string, string | undefined> }} options */
+export async function startProcessWith({ cpu, node = process.execPath, nodeFlags = [], env }, file, ...args) {
+  // A process that waits for its turn looks idle to V8's memory reducer, which would shrink its heap.
+  const flags = ['--expose-gc', '--no-warnings', '--no-memory-reducer', ...nodeFlags];
+  const child = spawnOn(cpu, node, [...flags, CHILD, file, JSON.stringify(args)], {
+    env: { ...process.env, ...env },
     stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
   });
   const calls = new Map();

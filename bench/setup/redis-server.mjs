@@ -4,19 +4,19 @@ import { connect, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
+import { adviceFor, locate } from '../../test/support/servers/binaries.mjs';
 import { cpuMsOf, CPUS, spawnOn } from './processes.mjs';
 
 export async function startRedis() {
+  const binaries = locate('redis');
+  if (!binaries) throw new Error(adviceFor('redis'));
   const port = await freePort();
   const folder = mkdtempSync(join(tmpdir(), 'lock-bench-'));
   const args = ['--port', port, '--bind', '127.0.0.1', '--dir', folder, '--save', '', '--appendonly', 'no'];
-  const server = spawnOn(CPUS?.server ?? null, 'redis-server', args.map(String), { stdio: 'ignore' });
-  const gone = new Promise((resolve, reject) => {
-    server.once('exit', resolve);
-    server.once('error', () =>
-      reject(new Error('redis-server was not found; install it, or put it on the PATH.')),
-    );
-  });
+  const env = { PATH: process.env.PATH, LD_LIBRARY_PATH: binaries.libraries.join(':') };
+  const program = join(binaries.folder, 'redis-server');
+  const server = spawnOn(CPUS?.server ?? null, program, args.map(String), { env, stdio: 'ignore' });
+  const gone = new Promise((resolve, reject) => server.once('exit', resolve).once('error', reject));
   await Promise.race([untilListening(port), gone]);
   return {
     port,

@@ -6,8 +6,8 @@
  * @property {number} rounds
  * @property {number} roundMs
  * @property {number} slices per round. The speed of a shared machine changes within a second, so contenders should alternate faster
- * @property {number} warmUpMs the longest warm-up of one contender, once it has had its fewest calls
- * @property {number} routeWarmUp the fewest requests that warm up a route without a database
+ * @property {number} warmUpMs of one contender
+ * @property {number} sideBySideShare multiplies the times of `side-by-side.mjs`
  * @property {number} warmUpTicks they fill a job's history, and outlast the boot's search for missed ticks
  * @property {number} ticks
  * @property {number} memoryRequests
@@ -17,39 +17,23 @@
 /** @typedef {{ sent: number, nodeMs: number }} Cost The number of calls, and Node's CPU time for each. */
 /** @typedef {{ sent: number, isWarm: boolean }} WarmUp */
 
-const MOST_TURNS = 15;
-/**
- * The minimum number of warm-up runs for each benchmarked implementation. With fewer, noise often makes it look as if
- * its cost per call had stopped falling.
- */
-const FEWEST_TURNS = 9;
-/** The warm-up counts as finished once the cost per call falls by less than this fraction. */
+const WARM_UP_TURNS = 6;
+/** A contender counts as warm if its cost per call falls by less than this fraction. */
 const TOLERANCE = 0.03;
 
 /**
- * Warms up the contenders, which take turns running. A contender is finished when its cost no longer falls, or after
- * `warmUpMs`, but never before it has had `fewestCalls`. Its cost can stay level for thousands of calls, and then fall again.
+ * Warms up the contenders, which take turns running, for `warmUpMs` each.
  * @template {{ name: string }} Contender
  * @param {Contender[]} contenders
  * @param {Effort} effort
  * @param {(contender: Contender, forMs: number) => Promise<Cost>} run
- * @param {number} [fewestCalls]
  * @returns {Promise<Record<string, WarmUp>>}
  */
-export async function warmUp(contenders, { warmUpMs }, run, fewestCalls = 0) {
-  const turns = new Map(contenders.map((contender) => [contender, []]));
-  const total = (own, field) => sum(own.map((turn) => turn[field]));
-  const needsMore = ([, own]) =>
-    total(own, 'sent') < fewestCalls || (!hasStoppedFalling(own) && total(own, 'tookMs') < warmUpMs);
-  while ([...turns].some(needsMore)) {
-    for (const [contender, own] of [...turns].filter(needsMore)) {
-      const startedAtMs = performance.now();
-      const cost = await run(contender, warmUpMs / MOST_TURNS);
-      own.push({ ...cost, tookMs: performance.now() - startedAtMs });
-    }
-  }
-  const outcomeOf = (own) => ({ sent: total(own, 'sent'), isWarm: hasStoppedFalling(own) });
-  return Object.fromEntries([...turns].map(([{ name }, own]) => [name, outcomeOf(own)]));
+export async function warmUp(contenders, { warmUpMs }, run) {
+  const effort = { rounds: WARM_UP_TURNS, roundMs: warmUpMs / WARM_UP_TURNS, slices: 1 };
+  const turns = await interleave(contenders, effort, run);
+  const outcomeOf = (own) => ({ sent: sum(own.map(({ sent }) => sent)), isWarm: hasStoppedFalling(own) });
+  return Object.fromEntries(Object.entries(turns).map(([name, own]) => [name, outcomeOf(own)]));
 }
 
 /**
@@ -58,7 +42,6 @@ export async function warmUp(contenders, { warmUpMs }, run, fewestCalls = 0) {
  * @returns {boolean}
  */
 function hasStoppedFalling(turns) {
-  if (turns.length < FEWEST_TURNS) return false;
   const costs = turns.map(({ nodeMs }) => nodeMs);
   const third = Math.floor(costs.length / 3);
   return mean(costs.slice(-third)) > (1 - TOLERANCE) * mean(costs.slice(-2 * third, -third));
@@ -98,7 +81,7 @@ function sum(list) {
  * @param {Sample[]} list
  * @returns {Sample}
  */
-function mean(list) {
+export function mean(list) {
   if (typeof list[0] === 'number') return sum(list) / list.length;
   return Object.fromEntries(
     Object.keys(list[0]).map((field) => [field, mean(list.map((one) => one[field]))]),
@@ -108,23 +91,6 @@ function mean(list) {
 /** @param {number[]} samples @returns {Figure} */
 export function figureOf(samples) {
   return { figure: median(samples), low: quantile(samples, 0.25), high: quantile(samples, 0.75) };
-}
-
-/**
- * Keeps `inFlight` calls running for `forMs`.
- *
- * @param {() => Promise<unknown>} call @param {number} inFlight @param {number} forMs
- * @returns {Promise<Cost>}
- */
-export async function runRound(call, inFlight, forMs) {
-  const [startedAtMs, cpuBefore] = [performance.now(), process.cpuUsage()];
-  let count = 0;
-  const keepCalling = async () => {
-    for (; performance.now() - startedAtMs < forMs; count += 1) await call();
-  };
-  await Promise.all(Array.from({ length: inFlight }, keepCalling));
-  const { user, system } = process.cpuUsage(cpuBefore);
-  return { sent: count, nodeMs: (user + system) / 1_000 / count };
 }
 
 /** @param {number[]} list @returns {number} */

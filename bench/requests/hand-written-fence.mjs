@@ -1,5 +1,5 @@
-// Two fences for PostgreSQL that a team could write itself. `plain.mjs` serves them beside this library's fenced update.
-// Each protects one hand-written statement, and its lock neither waits nor renews.
+// A fence for PostgreSQL that a team could write itself. `plain.mjs` serves it beside this library's fenced update.
+// It protects one hand-written statement, and its lock neither waits nor renews.
 import { randomUUID } from 'node:crypto';
 
 /** @typedef {import('typeorm').DataSource} DataSource */
@@ -23,9 +23,6 @@ const RAISE_ALL = `
 /** `FOR SHARE` makes the next raise wait until this update has committed. */
 const HAS_TOKEN = 'EXISTS (SELECT 1 FROM fence WHERE fence.id = :id AND fence.token = :token FOR SHARE)';
 
-/** The column of the invoice in which {@link carefulFence} stores the token. */
-export const TOKEN_COLUMN = /** @type {const} */ ({ type: 'bigint', default: 0 });
-
 /** A Redis lock that gives each owner a higher fencing token. @param {import('ioredis').Redis} redis @returns {Lock} */
 export function tokenLock(redis) {
   const [acquire, release] = [ACQUIRE, RELEASE].map((script) => redis.script('LOAD', script));
@@ -38,19 +35,6 @@ export function tokenLock(redis) {
     } finally {
       await redis.evalsha(String(await release), 1, key, owner);
     }
-  };
-}
-
-/**
- * Commits the token to the invoice's row, and then updates the row only if it still has that token.
- * @param {DataSource} database @returns {Fence}
- */
-export function carefulFence(database) {
-  return {
-    raise: (id, token) =>
-      updateWhere(database, 'id = :id AND "lockToken" < :token', id, token, { lockToken: token }),
-    update: (id, token, values) =>
-      updateWhere(database, 'id = :id AND "lockToken" = :token', id, token, values),
   };
 }
 

@@ -1,21 +1,15 @@
-// The benchmark compares this library with two hand-written fences. That is only fair if they reject stale writes.
+// The benchmark compares this library with a hand-written fence. That is only fair if it rejects stale writes.
 import { Redis } from 'ioredis';
 import { Client } from 'pg';
 import { DataSource, EntitySchema } from 'typeorm';
 
-import {
-  carefulFence,
-  TOKEN_COLUMN,
-  tokenLock,
-  tunedFence,
-  type Fence,
-} from '../../bench/requests/hand-written-fences.mjs';
+import { tokenLock, tunedFence, type Fence } from '../../bench/requests/hand-written-fence.mjs';
 import { startPostgres, type PostgresServer } from '../support/servers/postgres-server.js';
 import { startRedis, type RedisServer } from '../support/servers/redis-server.js';
 
-const Invoice = new EntitySchema<{ id: string; status: string; lockToken: string }>({
+const Invoice = new EntitySchema<{ id: string; status: string }>({
   name: 'invoice',
-  columns: { id: { type: 'text', primary: true }, status: { type: 'text' }, lockToken: TOKEN_COLUMN },
+  columns: { id: { type: 'text', primary: true }, status: { type: 'text' } },
 });
 
 let servers: [PostgresServer, RedisServer];
@@ -39,10 +33,7 @@ afterAll(async () => {
 
 const statusOf = async (id: string) => (await database.manager.findOneByOrFail(Invoice, { id })).status;
 
-describe.each([
-  ['careful', async () => carefulFence(database)],
-  ['tuned', () => tunedFence(database, connection)],
-])('the %s hand-written fence', (_name, create) => {
+describe('the hand-written fence', () => {
   let fence: Fence;
 
   beforeEach(async () => {
@@ -51,7 +42,7 @@ describe.each([
       Invoice,
       ['1', '2'].map((id) => ({ id, status: 'OPEN' })),
     );
-    fence = await create();
+    fence = await tunedFence(database, connection);
   });
 
   it('rejects a stale write before and after the write of the new owner', async () => {
