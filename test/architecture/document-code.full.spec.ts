@@ -19,13 +19,14 @@ const OPTIONS: ts.CompilerOptions = {
 describe('the code of documents and docstrings', () => {
   beforeAll(() => {
     Logger.overrideLogger(false);
+    process.env['RESULT_KEYS'] = Buffer.alloc(32).toString('base64');
     jest.spyOn(LockTesting, 'setup').mockImplementation(); // it registers a hook, and the tests of documents do not run here
   });
 
   // Skip the ADRs, which show only fragments of code. Skip the Prisma recipe too: it needs a generated client, so
-  // orm-recipes.full.spec.ts compiles and runs it.
+  // orm-recipes.full.spec.ts compiles and runs it. prisma-8-recipe.full.spec.ts does so for Prisma 8.
   const pages = documents.filter(
-    (path) => !path.startsWith('docs/adr/') && path !== 'docs/fencing/prisma.md',
+    (path) => !path.startsWith('docs/adr/') && !path.startsWith('docs/fencing/prisma'),
   );
 
   it.each(pages)('can be loaded: %s', (page) => {

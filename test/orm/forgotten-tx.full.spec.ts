@@ -9,13 +9,14 @@ import { Sequelize, type Transaction } from 'sequelize';
 
 import { type Bank, gate } from './bank.js';
 import { adapterContract } from './contract.js';
-import { type Client, LIBRARIES, type MikroOrmClient, sequelize } from './libraries.js';
+import { type Client, LIBRARIES, type MikroOrmClient, runsOn, sequelize } from './libraries.js';
 import type { PrismaClient } from './prisma-client.js';
 import { collectWarnings, warning } from './warnings.js';
 
 /** Sets the balance of an account to 1. Without `tx`, it uses the root client. */
 type Write = (client: Client, id: number, tx?: unknown) => PromiseLike<unknown>;
 
+const KINDS = ['postgres', 'mariadb', 'mysql'] as const;
 const PAID = { balance: 1 };
 const DECLINED = new Error('declined');
 const update: Write = (client, id, tx) => client.write(tx ?? client.main, id, 1);
@@ -51,6 +52,7 @@ const WRITES: Record<string, Record<string, Write>> = {
     'an extended client': ({ main }, id, tx) =>
       (tx ?? (main as PrismaClient).$extends({})).account.updateMany({ where: { id }, data: PAID }),
   },
+  'Prisma 8': { update, raw, ownTransaction },
   Knex: {
     update,
     raw,
@@ -77,7 +79,12 @@ const WRITES: Record<string, Record<string, Write>> = {
 };
 
 for (const [name, writes] of Object.entries(WRITES))
-  adapterContract(name, LIBRARIES[name]!, ['postgres', 'mariadb', 'mysql'], [(bank) => places(bank, writes)]);
+  adapterContract(
+    name,
+    LIBRARIES[name]!,
+    KINDS.filter((kind) => runsOn(name, kind)),
+    [(bank) => places(bank, writes)],
+  );
 adapterContract('Sequelize', sequelize, ['postgres', 'mariadb'], [sequelizeFeatures]);
 
 async function setUp(bank: Bank, poolSize = 3) {

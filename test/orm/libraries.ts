@@ -16,6 +16,7 @@ import pg from 'pg';
 
 import type { DatabaseKind } from '../support/databases.js';
 import { inRotation } from '../support/rotation.js';
+import type { Prisma8 } from './prisma-8.js';
 
 /** A database library, with the table `account` accessed in its own way. */
 export interface Client<Tx = unknown> {
@@ -173,6 +174,23 @@ export const prisma = async (
   });
 };
 
+export const prisma8 =
+  (optionsFor: (pool: pg.Pool) => object = () => ({})): Library =>
+  async (url, _kind, size) => {
+    const { executeRaw, prisma8On } = await import('./prisma-8.js');
+    const pool = pgPool(url, size);
+    const db = await prisma8On(pool, optionsFor(pool));
+    return client({
+      adapter: prismaAdapter<Prisma8>(db, pool),
+      main: db,
+      read: async (tx, id) => (await tx.orm.public.Account.where({ id }).first())?.balance,
+      write: (tx, id, balance) => tx.orm.public.Account.where({ id }).updateFirst({ balance }),
+      execute: executeRaw,
+      nested: (tx, work) => tx.transaction(work),
+      close: () => db.close().then(() => pool.end()),
+    });
+  };
+
 export const drizzleOnPostgresJs: Library = async (url, _kind, size) => {
   const { eq } = await import('drizzle-orm');
   const { pgTable, integer } = await import('drizzle-orm/pg-core');
@@ -287,6 +305,7 @@ export const LIBRARIES: Readonly<Record<string, Library>> = {
   Kysely: kysely,
   Drizzle: drizzle,
   Prisma: prisma,
+  'Prisma 8': prisma8(),
   Knex: knex,
   Sequelize: sequelize,
   'MikroORM 6': mikroOrm(6),
@@ -296,7 +315,7 @@ export const LIBRARIES: Readonly<Record<string, Library>> = {
 };
 
 export function runsOn(name: string, kind: DatabaseKind): boolean {
-  return kind === 'postgres' || !name.endsWith('postgres.js');
+  return kind === 'postgres' || !(name.endsWith('postgres.js') || name === 'Prisma 8');
 }
 
 /** The name of each library, the library, and those of `kinds` that it runs on. In CI, they take turns on MariaDB and MySQL. */

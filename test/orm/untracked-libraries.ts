@@ -20,6 +20,7 @@ import { Sequelize, type Transaction } from 'sequelize';
 
 import { READ, type Row, typed, writeSql } from '../guarantees/transactions/untracked/table.js';
 import { type PrismaClient, prismaClientAt } from './prisma-client.js';
+import { executeRaw, type Prisma8, prisma8On } from './prisma-8.js';
 
 interface Account {
   id: number;
@@ -69,6 +70,24 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
         derive: (tx, work) => tx.$transaction(work),
         adapter: () => prismaAdapter(root),
         close: () => root.$disconnect(),
+      });
+    },
+  },
+  'Prisma 8': {
+    library: 'Prisma',
+    isProven: false,
+    tracker: 'prismaAdapter',
+    async connect({ place }) {
+      const pool = new pg.Pool({ connectionString: place });
+      const root = await prisma8On(pool);
+      return typed<Prisma8>({
+        root,
+        begin: (work) => root.transaction(work),
+        read: async (tx) => (await tx.orm.public.Account.first()).balance,
+        write: (tx, balance) => executeRaw(tx, writeSql(balance)),
+        derive: (tx, work) => tx.transaction(work),
+        adapter: () => prismaAdapter(root, pool),
+        close: () => pool.end(),
       });
     },
   },

@@ -17,6 +17,10 @@ const MODULES: ReadonlyMap<string, readonly [specifier: string, build: 'cjs' | '
   ['decimal:prisma-library+esm', ['@prisma/client/runtime/library', 'esm']],
 ]);
 
+/** Prisma 8 returns a `BigNumber` of bignumber.js, and exports that class. It has only an ES build. */
+const PRISMA_8 = 'decimal:prisma-8';
+const PRISMA_8_MODULE = ['@prisma/orm-postgres/runtime', 'esm'] as const;
+
 /** Undefined for a module that is not installed. */
 const loaded = new Map<string, DecimalClass | undefined>();
 
@@ -27,10 +31,11 @@ export function isDecimal(value: object): boolean {
 
 /** Undefined for a subclass, for a bundled copy, and for a class from `Decimal.clone()`, which has a precision of its own. */
 export function decimalClassOf(value: object): KnownClass | undefined {
-  if (!isDecimal(value)) return undefined;
+  const isBigNumber = '_isBigNumber' in value;
+  if (!isBigNumber && !isDecimal(value)) return undefined;
   const isItsClass = (name: string): boolean =>
     load(name) === value.constructor && Object.getPrototypeOf(value) === value.constructor.prototype;
-  const name = [...MODULES.keys()].find(isItsClass);
+  const name = (isBigNumber ? [PRISMA_8] : [...MODULES.keys()]).find(isItsClass);
   return name === undefined ? undefined : decimalClassNamed(name);
 }
 
@@ -41,10 +46,10 @@ export function decimalClassNamed(name: string): KnownClass | undefined {
 }
 
 function load(name: string): DecimalClass | undefined {
-  const source = MODULES.get(name);
+  const source = name === PRISMA_8 ? PRISMA_8_MODULE : MODULES.get(name);
   if (source && !loaded.has(name)) {
-    const exported = requireFromApplication(...source) as { readonly Decimal?: DecimalClass } | undefined;
-    loaded.set(name, exported?.Decimal);
+    const exported = requireFromApplication(...source) as Readonly<Record<string, DecimalClass>> | undefined;
+    loaded.set(name, exported?.[name === PRISMA_8 ? 'BigNumber' : 'Decimal']);
   }
   return loaded.get(name);
 }

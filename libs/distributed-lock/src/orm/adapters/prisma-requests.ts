@@ -66,7 +66,7 @@ type Guard = AdapterOptions['guard'];
 
 const METHODS = ['_request', '_executeRequest', '_transactionWithCallback', '_createPrismaPromise'];
 const READS = /^(?:find|count|aggregate|groupBy)/;
-const NEEDS = 'a PrismaClient of Prisma 7';
+const NEEDS = 'a PrismaClient of Prisma 7, or a PostgreSQL client of Prisma 8 and its pool';
 
 const byClient = new WeakMap<object, PrismaRequests>();
 /**

@@ -3,6 +3,8 @@
 import type { IsolationLevel } from '../../idempotency/index.js';
 import { classify } from '../../sql/index.js';
 import { type AdapterResult, type TransactionAdapter, wrongClient } from '../adapter.js';
+import { isPrisma8, prisma8Adapter, type Prisma8Client } from './prisma-8.js';
+import { LEVELS } from './prisma-levels.js';
 import { PrismaRequests, type RawStatements } from './prisma-requests.js';
 
 interface PrismaTransactions<Tx> {
@@ -18,13 +20,6 @@ interface PrismaError extends DriverAdapterError {
   readonly meta?: { readonly driverAdapterError?: DriverAdapterError };
 }
 
-const LEVELS = {
-  'READ UNCOMMITTED': 'ReadUncommitted',
-  'READ COMMITTED': 'ReadCommitted',
-  'REPEATABLE READ': 'RepeatableRead',
-  SERIALIZABLE: 'Serializable',
-} as const;
-
 const MYSQL_CODES: Readonly<Record<string, string>> = {
   1020: 'ER_CHECKREAD',
   1062: 'ER_DUP_ENTRY',
@@ -39,6 +34,17 @@ const CANNOT_PREPARE = '1295';
 const NO_TIMEOUT_MS = 2 ** 31 - 1;
 
 /**
+ * Runs fenced transactions with Prisma 8 on PostgreSQL. Prisma's transaction `timeout` does not apply to them:
+ * `maxHoldMs` and the idle limit replace it.
+ *
+ * @param pool the `pg` pool of the client, as in `postgres({ contract, pg: pool })`. With another pool, the boot fails
+ *
+ * @example
+ * const adapterOf = <Tx>(prisma: { orm: object; transaction(work: (tx: Tx) => Promise<void>): Promise<void> }) =>
+ *   prismaAdapter(prisma, pool);
+ */
+export function prismaAdapter<Tx>(prisma: Prisma8Client<Tx>, pool: object): TransactionAdapter<Tx>;
+/**
  * Runs fenced transactions with Prisma 7. Prisma's transaction `timeout` does not apply to them: `maxHoldMs`
  * and the idle limit replace it. An operation that a query extension moves into another transaction is rejected.
  *
@@ -46,7 +52,12 @@ const NO_TIMEOUT_MS = 2 ** 31 - 1;
  * const fenced = <Tx>(prisma: Parameters<typeof prismaAdapter<Tx>>[0], database: string) =>
  *   new FencedDatabase({ adapter: prismaAdapter(prisma), database, locks, keys: ['account:<id>'] });
  */
-export function prismaAdapter<Tx>(prisma: PrismaTransactions<Tx>): TransactionAdapter<Tx> {
+export function prismaAdapter<Tx>(prisma: PrismaTransactions<Tx>): TransactionAdapter<Tx>;
+export function prismaAdapter<Tx>(
+  prisma: PrismaTransactions<Tx> | Prisma8Client<Tx>,
+  pool?: object,
+): TransactionAdapter<Tx> {
+  if (isPrisma8<Tx>(prisma)) return prisma8Adapter(prisma, pool);
   const requests = PrismaRequests.of(prisma);
   return {
     serverCode,

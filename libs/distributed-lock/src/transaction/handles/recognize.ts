@@ -33,7 +33,7 @@ export function transactionOf(value: unknown): Transaction | undefined {
     if (typeof value === 'function') return ofKnex(value) ?? ofPostgresJs(value);
     const reader = readerOf(Object.getPrototypeOf(value) as object | null);
     if (reader) return reader(value);
-    return types.isProxy(value) ? ofPrisma(value) : undefined;
+    return types.isProxy(value) ? ofPrisma(value) : ofPrisma8(value);
   } catch {
     return undefined; // A proxy or a stub that throws is no evidence.
   }
@@ -158,6 +158,13 @@ const PRISMA_SCOPE = Symbol.for('prisma.client.transaction.scope_context');
 function ofPrisma(tx: Handle): Transaction | undefined {
   if (!('$executeRawUnsafe' in tx && '_engineConfig' in tx) || '$connect' in tx) return undefined;
   if (own(own(own(tx[PRISMA_SCOPE], 'scopeState'), 'stack'), 'length') === 0) return undefined;
+  return { library: 'Prisma', isProven: false, root: tx, hidesRoot: true };
+}
+
+/** The client has the same members, but does not inherit `invalidated`. */
+function ofPrisma8(tx: Handle): Transaction | undefined {
+  if (!Object.hasOwn(tx, 'nativeEnums') || typeof own(tx, 'transaction') !== 'function') return undefined;
+  if (tx['invalidated'] !== false) return undefined;
   return { library: 'Prisma', isProven: false, root: tx, hidesRoot: true };
 }
 
