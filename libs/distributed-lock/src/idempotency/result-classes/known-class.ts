@@ -1,4 +1,4 @@
-// The form in which entities.ts, decimals.ts and bson-values.ts describe a class to typed-json.ts.
+// The form in which entities.ts, decimals.ts, intervals.ts and bson-values.ts describe a class to typed-json.ts.
 
 /** A class whose instances are stored as their enumerable properties. They may be part of a cycle. */
 interface PropertiesClass {
@@ -7,6 +7,8 @@ interface PropertiesClass {
   /** Makes the instance that receives the stored properties. */
   readonly create: () => object;
   readonly store?: undefined;
+  /** True if a replica that does not know the class, such as one of an earlier release, revives a plain object. */
+  readonly isOptional?: boolean;
 }
 
 /** A class whose instances are stored as one value. */
@@ -14,6 +16,7 @@ interface ValueClass {
   readonly name: string;
   readonly store: (instance: object) => unknown;
   readonly revive: (stored: never) => unknown;
+  readonly isOptional?: undefined;
 }
 
 export type KnownClass = PropertiesClass | ValueClass;

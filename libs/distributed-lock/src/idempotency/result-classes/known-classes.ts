@@ -5,6 +5,7 @@ import { globalSlot } from '../../core/index.js';
 import { bsonClassNamed, bsonClassOf } from './bson-values.js';
 import { decimalClassNamed, decimalClassOf } from './decimals.js';
 import { EntityClasses, type NamedSource } from './entities.js';
+import { intervalClassNamed, intervalClassOf } from './intervals.js';
 import type { KnownClass } from './known-class.js';
 
 type ErrorClass = (abstract new (...args: never[]) => unknown) & { readonly prototype: unknown };
@@ -50,6 +51,7 @@ export class KnownClasses {
     return (
       decimalClassOf(value) ??
       bsonClassOf(value) ??
+      intervalClassOf(value) ??
       this.#entities?.classOf(value) ??
       this.#readEntities().classOf(value)
     );
@@ -59,6 +61,7 @@ export class KnownClasses {
     return (
       decimalClassNamed(name) ??
       bsonClassNamed(name) ??
+      intervalClassNamed(name) ??
       this.#entities?.named(name) ??
       this.#readEntities().named(name)
     );

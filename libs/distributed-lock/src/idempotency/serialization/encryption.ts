@@ -1,7 +1,7 @@
 // The interface with which an application encrypts results and journals.
 
 /**
- * Encrypts stored results.
+ * Encrypts stored results. `aesGcmEncryption()` returns one. Write your own to use a key service.
  *
  * @example
  * const encryption: ResultEncryption = {

@@ -69,6 +69,7 @@ export class Reader {
       case 'set':
         return filled(new Set(), v as Json[], (set, item) => set.add(item), onCreate);
       case 'object':
+        if (typeof name === 'string' && this.known?.named(name)) return this.#instance(name, v, onCreate);
         return plainFrom(v as JsonObject, onCreate);
       case 'class':
         return this.#instance(name as string, v, onCreate);

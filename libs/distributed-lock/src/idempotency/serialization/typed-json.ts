@@ -5,6 +5,7 @@ import { warnOnce, types } from '../../core/index.js';
 import { adviceFor, classNameOf, consistsOfProperties } from '../result-classes/advice.js';
 import { hasPrivateFields, mayHideState } from '../result-classes/hidden-state.js';
 import type { ClassFinder } from '../result-classes/known-class.js';
+import { isQueryResult } from '../result-classes/query-results.js';
 import type { ResultClass, ResultClasses } from '../result-classes/registered-classes.js';
 import { arrayPropertiesOf } from './array-properties.js';
 import { encodeBinary } from './binary-values.js';
@@ -404,6 +405,7 @@ class Writer {
   #unregistered(value: object): Written {
     const isMissing = this.#missing?.has(Object.getPrototypeOf(value));
     const known = isMissing ? undefined : this.options.known?.classOf(value);
+    if (known?.isOptional) return this.#plain(value, `${tagOf('object')},"name":${stringText(known.name)}`);
     if (known) {
       this.needsReferences = true;
       return this.#instance(value, known.name, known);
@@ -411,7 +413,8 @@ class Writer {
     const { toJSON } = value as { toJSON?: unknown };
     const name = classNameOf(value);
     if (isDeferredValue(value)) throw this.#unstorable(`a ${name}`);
-    if (this.options.toReturn) return this.#noteMissing(value, name);
+    if (this.options.toReturn)
+      return isQueryResult(value, name) ? this.#plain(value) : this.#noteMissing(value, name);
     if (typeof toJSON === 'function') return this.#open(value, [toJSON.call(value)], 'single');
     if (isLong(value)) return this.#plain(value);
     if (Object.keys(value).length === 0) throw this.#unstorable(`a ${name}, which shows no properties`);
