@@ -29,6 +29,7 @@ import {
   type IdempotencyStore,
   type ResultEncryption,
 } from '../../idempotency/index.js';
+import { isAutomaticMock } from './automatic-mocks.js';
 import { isStaticOwner, type DecoratedMethod } from './method-source.js';
 
 /**
@@ -75,7 +76,7 @@ export function injectLocks(prototype: object): void {
   Object.defineProperty(prototype, LOCKS_PROPERTY, {
     configurable: true,
     set(this: object, locks: LockService) {
-      putLocks(this, locks.self);
+      putLocks(this, (locks as Partial<LockService>).self ?? null); // A test's mock may have no `self`.
       injectionListeners.get(locks.self)?.(this);
     },
   });
@@ -130,10 +131,10 @@ export function allowDirectCalls(locks: LockService): void {
 export function locksFor(method: DecoratedMethod, self: unknown): LockService {
   const locks = isObject(self) ? (self as WithLocks)[LOCKS_PROPERTY] : undefined;
   if (locks instanceof SharedBetween) return theRunningOne(method, locks);
-  if (locks) return locks;
+  if (locks && !isAutomaticMock(locks)) return locks;
   if (!isInstanceOf(self, method.owner)) throw calledWithoutObject(method);
   if (standalone.value) return standalone.value;
-  throw locks === null ? missingInTest(method) : madeOutsideNest(method);
+  throw locks === undefined ? madeOutsideNest(method) : missingInTest(method);
 }
 
 /**
@@ -155,7 +156,7 @@ function theRunningOne({ label }: DecoratedMethod, { services }: SharedBetween):
   );
 }
 
-function putLocks(target: object, value: LockService | SharedBetween): void {
+function putLocks(target: object, value: LockService | SharedBetween | null): void {
   Object.defineProperty(target, LOCKS_PROPERTY, { value, configurable: true, writable: true });
 }
 
@@ -218,11 +219,11 @@ export interface IdempotencyModuleOptions {
    */
   readonly defaults?: IdempotencyDefaults;
   /**
-   * Encrypts stored results with your functions `{ encrypt, decrypt }`. Each gets `(text, recordId)`, and returns a
-   * string or a promise of one.
+   * Encrypts stored results, steps and arguments: `aesGcmEncryption(keys)`, or your own `{ encrypt, decrypt }`. Each of
+   * those functions gets `(text, recordId)`, and returns a string or a promise of one.
    *
-   * `encrypt` must return text without NUL characters, such as base64. Use `recordId` as additional authenticated data,
-   * as the example in docs/idempotency/methods.md does.
+   * Your `encrypt` must return text without NUL characters, such as base64. Use `recordId` as additional authenticated
+   * data, so that a text cannot be copied to another record.
    */
   readonly encryption?: ResultEncryption;
   /**
