@@ -1,7 +1,7 @@
 // The guard's advice on stale reads, missing locks and writes that it cannot guard.
-import { keepContext, Locked, LockService } from 'nestjs-distributed-lock';
+import { keepContext, Locked, lockKey, LockService } from 'nestjs-distributed-lock';
 import { guardDataSource, unfenced } from 'nestjs-distributed-lock/typeorm';
-import type { EntityManager } from 'typeorm';
+import { type EntityManager, In, type Repository } from 'typeorm';
 
 import { NEWEST_STRICT } from '../../support/strict.js';
 import {
@@ -166,6 +166,32 @@ const MISSING_LOCKS: Case[] = [
       for (const { id } of open)
         await locked(() => bills.update({ id, status: 'OPEN' }, { status: 'OVERDUE' }), id);
     },
+  },
+  ...Object.entries<(bills: Repository<Bill>, ids: number[]) => Promise<unknown>>({
+    'a list of ids': (bills, ids) => bills.update(ids, { note: 'sent' }),
+    'In()': (bills, ids) => bills.update({ id: In(ids) }, { note: 'sent' }),
+    'IN in SQL': (bills, ids) =>
+      bills.createQueryBuilder().update({ note: 'sent' }).where('id IN (:...ids)', { ids }).execute(),
+  }).map(([criteria, update]): Case => ({
+    mistake: `updates rows by ${criteria} under the lock of their parent`,
+    advice: 'write each row under its lock',
+    run: ({ bills, id, spare, locks, locked, race }, isFixed) =>
+      locks.withLock(lockKey('program:<programId>')({ programId: 'p' }), async () => {
+        if (!isFixed) return update(bills, [id, spare]);
+        await race();
+        for (const one of [id, spare]) await locked(() => update(bills, [one]), one);
+        return undefined;
+      }),
+    bill: { note: 'sent' },
+  })),
+  {
+    mistake: 'updates one row under the lock of its parent',
+    advice: `This call holds "program:p". Put @Locked('bill:<0>')`,
+    run: (scene, isFixed) =>
+      scene.locks.withLock(lockKey('program:<programId>')({ programId: 'p' }), () =>
+        isFixed ? scene.locked(() => addFee(scene)) : addFee(scene),
+      ),
+    bill: WITH_FEE,
   },
   {
     mistake: 'updates many rows that no locked call uses',

@@ -18,7 +18,7 @@ const BOOT_TIMEOUT_MS = 5_000;
 const MISSING = /^(?:42|3F)...$|^SQLITE_ERROR$|^ER_(?:NO_SUCH_TABLE|BAD_FIELD_ERROR|NO_DB_ERROR)$/;
 const DENIED = /^(?:42501|ER_\w+ACCESS_DENIED_ERROR)$/;
 const AT_BOOT =
-  'If your migrations run under a lock, let the store create its tables: store: { url, createTables: true }.';
+  'If your migrations run under a lock or in a lifecycle hook, let the store create its tables: store: { url, createTables: true }.';
 const OWN_STORE = 'If you have set idempotency.store, write that there.';
 const FENCE_AT_BOOT =
   'FencedDatabase checks it in onModuleInit(). If your migrations run later in the boot, let it create the table: ' +

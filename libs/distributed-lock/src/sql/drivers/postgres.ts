@@ -77,9 +77,16 @@ export function openPostgres(
   pool.on('connect', (client) => supervise(client as PgClient));
   for (const listener of onConnect) pool.on('connect', listener);
   const borrowed = new TransientSet<OwnSession>();
+  let hasConnected = false;
   return connected({
-    acquire: () => pool.connect().then((client) => new PostgresSession(client, borrowed)),
+    acquire: () =>
+      pool.connect().then((client) => {
+        hasConnected = true;
+        return new PostgresSession(client, borrowed);
+      }),
     close: () => {
+      // An imitation of `pg` that has never connected has nothing to close. PGlite's would close the application's database.
+      if (!hasConnected && !('totalCount' in pool)) return Promise.resolve();
       const ended = pool.end();
       for (const session of borrowed) session.release();
       return ended;

@@ -1,3 +1,4 @@
+export { explainCustomDriver } from './custom-driver.js';
 export { dataSourceOf, dialectOf, placeOf, realDataSource, requirePrimaryReads } from './data-source.js';
 export { MethodLayer, override } from './overrides.js';
 export { poolLoadOf } from './pool-load.js';

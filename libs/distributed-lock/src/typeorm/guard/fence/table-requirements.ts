@@ -7,6 +7,9 @@ import { warn } from '../../../core/index.js';
 import type { Dialect } from '../../../sql/index.js';
 import { type FencedEntity, readTokenStorages, type TokenStorage } from '../../fence/index.js';
 
+export const MIGRATE_FIRST =
+  'If that migration exists, run it before the boot, for example with migrationsRun: true. A lifecycle hook is too late';
+
 export interface UnmetRequirement {
   readonly problem: string;
   /** True if this problem would make writes fail even with `mode: 'observe'`, so it is an error in every mode. */
@@ -40,7 +43,7 @@ function problemOf({ table, column, state, unsafeEngine }: TokenStorage): string
       `Run ALTER TABLE ${table} ENGINE = InnoDB`
     );
   if (state === 'missing')
-    return `table ${table} has no column ${column}. Add it in a migration, with addLockTokenColumn()`;
+    return `table ${table} has no column ${column}. Add it in a migration, with addLockTokenColumn(). ${MIGRATE_FIRST}`;
   if (state !== 'nullable') return null;
   return (
     `column ${column} of table ${table} takes NULL, so it cannot reject a stale write. In a migration, ` +

@@ -58,7 +58,7 @@ export function missingLockAdvice(
   const holds = `This call holds "${first.key}"${held.length > 1 ? ` and ${held.length - 1} more` : ''}.`;
   if (held.some(hasKey)) return `${holds} Take that lock in the tenant of the row.`;
   if (held.some(isOfEntity)) return `${holds} ${addLock}`;
-  const similar = held.find((lease) => mayBeMisspelled(lease, entity.template, key));
+  const similar = held.find((lease) => mayBeMisspelled(lease, entity.template, key ?? namedKeys?.[0]));
   if (!similar) return `${holds} ${addLock}`;
   const corrected = filled(entity.template, placeholdersIn(similar));
   return `This call holds "${similar.key}". If that is meant for this row, change '${similar.template}' to '${corrected}'. Otherwise take both locks.`;

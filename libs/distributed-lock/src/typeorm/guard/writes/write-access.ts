@@ -131,7 +131,7 @@ export class WriteAccess {
     const keys = keysOf(entity, rows);
     const held = (keys && writeTokens.forKeys(entity, keys)) ?? writeTokens.forEntity(entity);
     if (held.length + newRows.length === 0) {
-      const isBulk = !rows && !mentionsKey(entity, statement);
+      const isBulk = rows ? new Set(keys).size > 1 : !mentionsKey(entity, statement);
       violations.withoutToken({ ...write, isBulk, namedKeys: keys });
       statement.exempt = true;
       return null;
@@ -289,7 +289,9 @@ export class WriteAccess {
  * error message.
  */
 function mentionsKey({ keyColumns }: FencedEntity, { builder }: WriteStatement): boolean {
-  const words = new Set(whereOf(builder).split(/\W+/));
+  // A column that is compared with a list selects many rows, so it does not count.
+  const where = whereOf(builder).replace(/\b\w+["`]?(?:\s+IN|\s*=\s*ANY)\s*\(/gi, '');
+  const words = new Set(where.split(/\W+/));
   return keyColumns.every(
     ({ propertyName, databaseName }) => words.has(propertyName) || words.has(databaseName),
   );
