@@ -121,6 +121,7 @@ export {
   type TransactionalOptions,
 } from './idempotency/index.js';
 export {
+  aesGcmEncryption,
   AcceptFencingToken,
   comeBackInMs,
   retryDelayMs,

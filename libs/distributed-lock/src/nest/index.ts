@@ -53,3 +53,4 @@ export {
 } from './module-options.js';
 export { DistributedLockModule } from './module.js';
 export { RmqAckInterceptor } from './transports/rabbitmq.js';
+export { aesGcmEncryption } from './idempotent/aes-gcm-encryption.js';
