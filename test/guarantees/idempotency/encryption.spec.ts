@@ -128,8 +128,14 @@ describeOnDatabases(['postgres'], 'encrypted records', (start) => {
       await replica(aesGcmEncryption([NEW])),
       await replica(aesGcmEncryption([NEW, OLD])),
     ];
-    for (const key of ['done', 'open']) {
-      await expect(pay(hasty, key)).rejects.toThrow(UNREADABLE);
+    for (const [key, code] of Object.entries({
+      done: 'IDEMPOTENCY_RESULT_OMITTED',
+      open: 'IDEMPOTENCY_UNFINISHED',
+    })) {
+      await expect(pay(hasty, key)).rejects.toMatchObject({
+        code,
+        cause: { message: expect.stringMatching(UNREADABLE) },
+      });
       expect(await pay(mended, key)).toBe(`card of ${key}`);
     }
     expect(charge).toHaveBeenCalledTimes(2);

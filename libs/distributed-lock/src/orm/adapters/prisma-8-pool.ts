@@ -7,13 +7,13 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import type { EventEmitter } from 'node:events';
 
 import { type AdapterQuery, sqlOf } from '../adapter.js';
-import { BypassWatch, writeIn } from './bypass-watch.js';
+import { BypassWatch, readIn, writeIn } from './bypass-watch.js';
 import { queryOn, tolerateEndedSessions, withMethods } from './driver-connections.js';
 
 /** Prisma passes its own BEGIN, COMMIT, ROLLBACK and savepoints as strings, and all other statements as objects. */
 type Interceptor = (send: () => Promise<unknown>, statement: unknown) => Promise<unknown>;
 
-interface PgClient {
+interface PgClient extends EventEmitter {
   query: (...args: unknown[]) => Promise<unknown>;
 }
 
@@ -81,7 +81,9 @@ export class PrismaPool {
     statement: unknown,
   ): Promise<unknown> {
     if (typeof statement !== 'string') {
-      this.bypasses.reporter()?.(writeIn('postgres', sqlOf(statement)));
+      const report = this.bypasses.reporter();
+      report?.(writeIn('postgres', sqlOf(statement)));
+      report?.(readIn('postgres', sqlOf(statement)), 'read');
       return send();
     }
     const beginning = beginnings.getStore();

@@ -3,6 +3,7 @@
 import { driverCode } from '../../sql/index.js';
 import { type AdapterOptions, hasMethod, sqlOf, type TransactionAdapter, wrongClient } from '../adapter.js';
 import { isPgPool } from './driver-connections.js';
+import { closeWithSession } from './prisma-8-cursors.js';
 import { type PrismaConnection, PrismaPool } from './prisma-8-pool.js';
 import { LEVELS } from './prisma-levels.js';
 
@@ -76,7 +77,11 @@ function guardStatements(
 ): void {
   connection.interceptor = (send, statement) => {
     if (statement === 'COMMIT') return noteResponse(send(), commit);
-    return statement === 'ROLLBACK' ? send() : guard(send, sqlOf(statement));
+    if (statement === 'ROLLBACK') return send();
+    return guard(() => {
+      closeWithSession(statement, connection.client);
+      return send();
+    }, sqlOf(statement));
   };
 }
 

@@ -203,7 +203,7 @@ export class PrismaRequests {
     if (guard) return guard(send, sqlOf(Array.isArray(args) ? args[0] : args));
     const fenced = extended.getStore();
     if (transaction && fenced && fenced.model === model && fenced.action === action) throw movedOut(fenced);
-    if (model && !READS.test(action)) this.#bypasses.reporter()?.(`${model}.${action}()`);
+    if (model) this.#bypasses.reporter()?.(`${model}.${action}()`, READS.test(action) ? 'read' : 'write');
     return send();
   }
 }
