@@ -70,7 +70,7 @@ const ONLY_NAMED = {
     '`memoryStore()`': ['MemoryStoreOptions'],
     '`memoryIdempotencyStore()`': ['MemoryIdempotencyStoreOptions'],
   },
-  '## Database primitives\n\nSee [their page](../fencing/primitives.md).': {
+  '## Database primitives\n\nSee [their page](../reference/primitives.md).': {
     '`transition()`': ['TransitionOptions'],
     '`insertOnce()`': ['InsertOnceOptions'],
     '`withRowLock()`': ['RowLockOptions'],
