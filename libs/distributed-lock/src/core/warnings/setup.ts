@@ -20,7 +20,7 @@ export const SETUP_WARNINGS = {
     message: ({ reason }: Values<'reason'>) =>
       `${reason}. After SENTINEL FAILOVER, the store would write to the old primary for about ten seconds, and Redis ` +
       'discards those writes. A lock can then have two owners, and a completed call can run again.',
-    fix: ({ advice }: Values<'advice'>) => advice,
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   MESSAGE_ACKNOWLEDGED_TWICE: {
     message: ({ reason }: Values<'reason'>) => `${reason}. A message was acknowledged twice.`,
@@ -110,7 +110,7 @@ export const SETUP_WARNINGS = {
   QUEUE_JOB_LOST: {
     message: ({ id, queue, reason }: Values<'id' | 'queue' | 'reason'>) =>
       `The job ${id} of the queue "${queue}" has failed, and the queue will not try it again: ${reason}`,
-    fix: ({ advice }: Values<'advice'>) => advice,
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
     level: 'error',
   },
   REDIS_NOT_CHECKED: {
