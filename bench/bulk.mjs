@@ -28,13 +28,11 @@ const insert = (manager, Row, rows) => manager.insert(Row, rows);
 const save = (manager, Row, rows) => manager.save(Row, rows);
 
 /**
- * With `hasOwnKey`, each row has a lock of its own, and none is held. Otherwise all are under the lock of their order.
  * `divisor` reduces the rows of a write that sends a statement for each row, and would take most of the run's time.
  */
 const WRITES = {
   '`insert()`': { write: insert },
   '`save()`, changed rows': { write: save, exist: true, divisor: 10 },
-  '`save()`, own ids': { write: save, hasOwnKey: true },
 };
 
 /** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
@@ -85,9 +83,9 @@ async function run(contenderName, { url, pid }, name, sizes) {
 
 export async function contender(contenderName, url, name) {
   limitMemory(process.pid, MOST_BYTES);
-  const { write, exist, hasOwnKey } = WRITES[name];
+  const { write, exist } = WRITES[name];
   const isFenced = contenderName === 'fenced';
-  const Row = entityOf(isFenced && (hasOwnKey ? 'ticket:<id>' : 'order:<orderId>'));
+  const Row = entityOf(isFenced && 'order:<orderId>');
   const options = { type: 'postgres', url, entities: [Row], dropSchema: true, synchronize: true };
   const dataSource = await new DataSource(options).initialize();
   const { manager } = dataSource;
@@ -97,8 +95,7 @@ export async function contender(contenderName, url, name) {
   let orderId = 0;
   let lastId = 0;
   let rows;
-  const locked = (work) =>
-    isFenced && !hasOwnKey ? locks.withLock(`order:${orderId}`, { ttlMs: 600_000 }, work) : work();
+  const locked = (work) => (isFenced ? locks.withLock(`order:${orderId}`, { ttlMs: 600_000 }, work) : work());
   return {
     async prepare(size) {
       orderId += 1;

@@ -12,7 +12,7 @@ export function measure(effort) {
   return withDeployments(['routes'], { hasDatabase: false }, async ({ routes }) => {
     const workloadOf = ({ lines }) => ({ path: 'idempotent', lines, isIdempotent: true });
     const run = (size, forMs) => routes.run(workloadOf(size), forMs);
-    await warmUp(SIZES, effort, run);
+    for (const size of SIZES) await warmUp([size], effort, run);
     const samples = await interleave(SIZES, effort, run);
     for (const size of SIZES) await routes.verify(workloadOf(size));
     const rowOf = (label, counter) => {

@@ -2,7 +2,7 @@
 // All processes get the same number of requests, so they are equally warm. They take turns in slices of a few hundred
 // requests, so a slow phase of the machine affects all of them.
 import { WORKLOADS } from './requests/comparisons.mjs';
-import { withDeployments } from './requests/deployment.mjs';
+import { whileUnpinned, withDeployments } from './requests/deployment.mjs';
 import { buildRelease } from './setup/releases.mjs';
 import { figureOf, mean } from './setup/rounds.mjs';
 
@@ -56,7 +56,9 @@ export function measure({ sideBySideShare }, name) {
     const all = Object.values(deployments);
     const rows = [];
     for (const { label, workload, warmUpMs, measureMs } of paths) {
-      const warmUp = await takeTurns(all, workload, sliceRequests, warmUpMs * sideBySideShare);
+      const warmUp = await whileUnpinned(all, () =>
+        warmUpEqually(all, workload, sliceRequests, warmUpMs * sideBySideShare),
+      );
       const { sent, costs } = await takeTurns(all, workload, sliceRequests, measureMs * sideBySideShare);
       for (const { verify } of all) await verify(workload);
       const [own, earlier] = ['checkout', 'release'].map((version) =>
@@ -67,13 +69,27 @@ export function measure({ sideBySideShare }, name) {
         figureOf([mean(own) / mean(earlier)]),
         own.map(Math.round),
         earlier.map(Math.round),
-        warmUp.sent,
+        warmUp,
         sent,
       ]);
     }
     const head = ['Path', 'Ratio', 'Checkout, µs', `${release}, µs`, 'Warm-up', 'Requests'];
     return [{ title: `Node's CPU time per request, against ${release}`, head, rows }];
   });
+}
+
+/**
+ * @param {Deployment[]} deployments @param {Path['workload']} workload @param {number} sliceRequests @param {number} forMs
+ * @returns {Promise<number>} the requests that each has served
+ */
+async function warmUpEqually(deployments, workload, sliceRequests, forMs) {
+  const untilMs = performance.now() + forMs;
+  let sent = 0;
+  do {
+    await Promise.all(deployments.map(({ send }) => send(workload, sliceRequests)));
+    sent += sliceRequests;
+  } while (performance.now() < untilMs);
+  return sent;
 }
 
 /**

@@ -37,13 +37,8 @@ export const TABLES = [
     block: 'route',
     title: 'Routes without a database',
     hasDatabase: false,
-    warmUpFactor: 1,
+    warmUpFactor: 1.25,
     comparisons: [
-      {
-        workload: { path: 'undecorated', lines },
-        baseline,
-        labels: { routes: '**No decorator**', plain_routes: 'Without this library' },
-      },
       {
         workload: WORKLOADS.locked,
         baseline,
@@ -74,7 +69,6 @@ export const TABLES = [
         baseline: 'plain_update',
         labels: {
           update: '**`@Locked`, fenced**',
-          prepared_update: '**With `preparedStatements`**',
           tuned_fence: 'Tuned hand-written fence',
           plain_update: 'redis-semaphore',
         },
@@ -136,7 +130,6 @@ export const TABLES = [
     warmUpFactor: 1.5,
     variants: {
       no_locks_22: { contender: 'no_locks', nodeMajor: 22 },
-      plain_no_locks_22: { contender: 'plain_no_locks', nodeMajor: 22 },
     },
     comparisons: [
       {
@@ -146,7 +139,6 @@ export const TABLES = [
           no_locks: '**Guarded**',
           plain_no_locks: 'Without this library',
           no_locks_22: '**Guarded, Node 22**',
-          plain_no_locks_22: 'Without this library, Node 22',
         },
         readme: [['Read and `save()` without a lock', 'no_locks', 'plain_no_locks']],
       },

@@ -6,7 +6,7 @@ import pg from 'pg';
 
 import { installNode } from '../setup/nodes.mjs';
 import { startPostgres } from '../setup/postgres-server.mjs';
-import { CPUS, startProcess, startProcessWith, stop } from '../setup/processes.mjs';
+import { CPUS, setPinned, startProcess, startProcessWith, stop } from '../setup/processes.mjs';
 import { startRedis } from '../setup/redis-server.mjs';
 
 /** @typedef {Awaited<ReturnType<typeof deploy>>} Deployment */
@@ -49,11 +49,24 @@ export async function withDeployments(names, { hasDatabase, variants = {} }, use
     );
     shared.redis = await startRedis();
     if (hasDatabase) shared.postgres = await startPostgres();
-    for (const name of names) deployments[name] ??= await deploy(name, variants[name] ?? {}, shared);
+    const starts = [...new Set(names)].map((name) => deploy(name, variants[name] ?? {}, shared));
+    for (const { value } of await Promise.allSettled(starts)) if (value) deployments[value.name] = value;
+    await Promise.all(starts); // throws only now, so that the others are stopped
     return await use(deployments, shared);
   } finally {
     await stop(...Object.values(deployments), ...Object.values(shared));
   }
+}
+
+/**
+ * Lets the applications use both CPUs during a warm-up, so that it serves more requests in its time.
+ * @template T @param {Deployment[]} deployments @param {() => Promise<T>} warmUp @returns {Promise<T>}
+ */
+export async function whileUnpinned(deployments, warmUp) {
+  for (const { pid } of deployments) setPinned(pid, false);
+  const result = await warmUp();
+  for (const { pid } of deployments) setPinned(pid, true);
+  return result;
 }
 
 /** @param {string} name @param {Variant} variant @param {Shared} shared */
@@ -65,8 +78,9 @@ async function deploy(
   const urls = { database: await postgres?.createDatabase(name), redis: `redis://127.0.0.1:${redis.port}` };
   const program = join(import.meta.dirname, 'application.mjs');
   const node = nodeMajor && installNode(nodeMajor);
-  const options = { cpu: CPUS?.client ?? null, node, nodeFlags, env: { BENCH_LIBRARY: library } };
+  const options = { cpu: null, node, nodeFlags, env: { BENCH_LIBRARY: library } };
   const application = await startProcessWith(options, program, contender, urls);
+  setPinned(application.pid, true);
   const port = await application.call('port');
   const database = postgres && new pg.Client(urls.database);
   await database?.connect();
@@ -100,6 +114,7 @@ async function deploy(
 
   return {
     name,
+    pid: application.pid,
     counters,
     /** @param {Workload} workload @param {number} count @param {number} [inFlight] @returns {Promise<void>} */
     async send(workload, count, inFlight = IN_FLIGHT) {

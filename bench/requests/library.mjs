@@ -39,7 +39,6 @@ class CardDeclined extends Error {}
 /** @type {Record<string, (urls: Urls) => Contender>} */
 export const CONTENDERS = {
   update: ({ redis }) => locked(redis, markPaid),
-  prepared_update: ({ redis }) => locked(redis, markPaid, { preparedStatements: true }),
   fenced_pg: (urls) => inFencedTransaction(urls, pgLayer, pgAdapter),
   fenced_prisma: (urls) => inFencedTransaction(urls, prismaLayer, prismaAdapter),
   save: ({ redis }) => locked(redis, readAndSave),
@@ -61,7 +60,6 @@ export const CONTENDERS = {
       imports: [libraryModule(redis, { caller: 'anybody' })],
       providers: [Orders],
       routes: {
-        undecorated: { handlerOf: () => order },
         locked: { handlerOf: (app) => methodOf(app.get(Orders), 'place') },
         idempotent: { decorators: [Idempotent()], handlerOf: () => order },
       },
@@ -94,15 +92,15 @@ function libraryModule(store, idempotency) {
   });
 }
 
-/** @param {string} store @param {import('./work.mjs').DatabaseWork} work @param {object} [guardOptions] @returns {Contender} */
-function locked(store, work, guardOptions) {
+/** @param {string} store @param {import('./work.mjs').DatabaseWork} work @returns {Contender} */
+function locked(store, work) {
   class Invoices {
     async handle(id, requestId, body) {
       return work(this.database, id, requestId, body);
     }
   }
   decorate(Invoices, 'handle', [Locked('invoice:<id>')], []);
-  return fenced(Invoices, [libraryModule(store)], guardOptions);
+  return fenced(Invoices, [libraryModule(store)]);
 }
 
 /**
@@ -169,14 +167,14 @@ function withSteps({ redis, database }, others) {
   return fenced(Billing, [libraryModule(redis, { store: database }), ...others]);
 }
 
-/** @param {Function} service has the method `handle` @param {unknown[]} imports @param {object} [guardOptions] @returns {Contender} */
-function fenced(service, imports, guardOptions) {
+/** @param {Function} service has the method `handle` @param {unknown[]} imports @returns {Contender} */
+function fenced(service, imports) {
   Injectable()(service);
   const handlerOf = (app) =>
     methodOf(Object.assign(app.get(service), { database: app.get(DataSource) }), 'handle');
   return {
     tokenColumn: lockTokenColumn,
-    imports: [...imports, DistributedLockTypeOrmModule.forRoot(guardOptions)],
+    imports: [...imports, DistributedLockTypeOrmModule.forRoot()],
     providers: [service],
     routes: { pay: { handlerOf } },
   };

@@ -35,7 +35,6 @@ export const CONTENDERS = {
         NodeIdempotencyModule.forRootAsync({ storage: { adapter: 'redis', options: { url: redis } } }),
       ],
       routes: {
-        undecorated: { handlerOf: () => order },
         locked: { handlerOf: () => underMutex(redis, order) },
         idempotent: { decorators: [UseInterceptors(NodeIdempotencyInterceptor)], handlerOf: () => order },
       },

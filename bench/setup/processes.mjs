@@ -32,6 +32,13 @@ export function startContenders(file, names, ...args) {
   return Promise.all(names.map((name) => startProcess(CPUS?.client ?? null, file, name, ...args)));
 }
 
+/** Moves all threads of a process to the CPU of the contenders, or lets them use that of the servers too. @param {number} pid @param {boolean} isPinned @returns {void} */
+export function setPinned(pid, isPinned) {
+  if (!CPUS) return;
+  const cpus = isPinned ? CPUS.client : `${CPUS.server},${CPUS.client}`;
+  execFileSync('taskset', ['--all-tasks', '--cpu-list', '--pid', cpus, String(pid)]);
+}
+
 export async function stop(...started) {
   for (const each of started) await each.stop();
 }
@@ -64,7 +71,7 @@ export async function startProcessWith({ cpu, node = process.execPath, nodeFlags
     });
   const ready = call(null); // the first message says that it is ready
   await ready;
-  return { name: args[0], call, stop: () => child.kill('SIGKILL') };
+  return { name: args[0], pid: child.pid, call, stop: () => child.kill('SIGKILL') };
 }
 
 /** The CPU time of a process and its children, running or ended. It is NaN except on Linux. @param {number} pid @returns {number} */

@@ -22,7 +22,7 @@ const WARM_UP_TURNS = 6;
 const TOLERANCE = 0.03;
 
 /**
- * Warms up the contenders, which take turns running, for `warmUpMs` each.
+ * Warms up the contenders together. That takes `warmUpMs` for each of them.
  * @template {{ name: string }} Contender
  * @param {Contender[]} contenders
  * @param {Effort} effort
@@ -30,8 +30,10 @@ const TOLERANCE = 0.03;
  * @returns {Promise<Record<string, WarmUp>>}
  */
 export async function warmUp(contenders, { warmUpMs }, run) {
-  const effort = { rounds: WARM_UP_TURNS, roundMs: warmUpMs / WARM_UP_TURNS, slices: 1 };
-  const turns = await interleave(contenders, effort, run);
+  const turnMs = (warmUpMs * contenders.length) / WARM_UP_TURNS;
+  const turns = Object.fromEntries(contenders.map(({ name }) => [name, []]));
+  for (let turn = 0; turn < WARM_UP_TURNS; turn += 1)
+    await Promise.all(contenders.map(async (one) => turns[one.name].push(await run(one, turnMs))));
   const outcomeOf = (own) => ({ sent: sum(own.map(({ sent }) => sent)), isWarm: hasStoppedFalling(own) });
   return Object.fromEntries(Object.entries(turns).map(([name, own]) => [name, outcomeOf(own)]));
 }
