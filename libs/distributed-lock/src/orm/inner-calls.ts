@@ -145,7 +145,7 @@ export class InnerCalls {
   }
 
   async #check(changed: ReadonlySet<Lease>, added: ReadonlySet<Lease>): Promise<void> {
-    await this.dependencies.fence.upFor([...added]);
+    await this.dependencies.fence.ensureRaised([...added]);
     for (const lease of changed) await this.#secure(lease, added.has(lease));
   }
 

@@ -333,7 +333,7 @@ class Writer {
     this.#current = visit.parent;
     if (visit === this.#searchFrom) this.#searchFrom = visit.parent;
     visit.isOpen = false;
-    let text = form instanceof ArrayText ? form.text : this.#joined(form, visit.parts as Text[]);
+    let text = form instanceof ArrayText ? form.text : this.#joinParts(form, visit.parts as Text[]);
     if (tag) text = this.#isCanonical && text === UNDEFINED ? `${tag}}` : enclose(`${tag},"v":`, text, '}');
     if (id !== undefined) text = enclose(`${tagOf('shared')},"id":${id},"v":`, text, '}');
     else if (!this.findsRepeats && visit.depth > SEARCHED_DEPTH) this.#remembered?.delete(value);
@@ -367,7 +367,7 @@ class Writer {
     return this.#length - (this.#cache?.covered ?? 0);
   }
 
-  #joined(form: ObjectLayout | 'single', texts: readonly Text[]): Text {
+  #joinParts(form: ObjectLayout | 'single', texts: readonly Text[]): Text {
     if (form === 'single') return texts[0] as Text;
     const text = form.textOf(texts, this.#isCanonical, this.#isCanonical ? UNDEFINED : undefined);
     const mark = form.keys.indexOf(MARK);

@@ -80,7 +80,7 @@ export class MongoFence implements Fence {
   }
 
   /** Raises the fences of locks that were acquired before this fence was registered. */
-  async upFor(leases: readonly Lease[]): Promise<void> {
+  async ensureRaised(leases: readonly Lease[]): Promise<void> {
     for (const lease of leases.filter(({ hold }) => !this.#raised.has(hold)))
       await this.locks.fences.raiseAtUse(this, lease, (timeoutMs) => this.raise(lease, timeoutMs));
   }

@@ -89,7 +89,7 @@ interface DatabaseFenceOptions<Entity> {
   /** Text for error messages that tells the user how to create the fence table in a migration. */
   readonly creator: string;
   /**
-   * True: the fence is raised at acquisition, before the locked work runs. False: it is raised by `upFor()`, before the
+   * True: the fence is raised at acquisition, before the locked work runs. False: it is raised by `ensureRaised()`, before the
    * first statement.
    */
   readonly onAcquire: boolean;
@@ -109,7 +109,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   readonly namespaces: NamespaceWatch;
   protected readonly rows: FenceRows;
   protected readonly raisedAt = new WeakMap<Lease, number>();
-  /** For each lease, the write of its token to the fence that `upFor()` has started and that has not finished yet. */
+  /** For each lease, the write of its token to the fence that `ensureRaised()` has started and that has not finished yet. */
   readonly #pendingRaises = new WeakMap<Lease, Promise<void>>();
   readonly #raises: FenceRaises;
   readonly #acceptance: TokenAcceptance;
@@ -240,7 +240,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
    *
    * @throws {FencedOutError} there is a newer owner
    */
-  upFor(leases: readonly Lease[]): Promise<unknown> | undefined {
+  ensureRaised(leases: readonly Lease[]): Promise<unknown> | undefined {
     const late = leases.filter(
       (lease) => !this.raisedAt.has(lease) && isLive(lease.state) && this.concerns(lease),
     );

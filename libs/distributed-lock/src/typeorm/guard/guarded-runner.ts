@@ -259,7 +259,8 @@ export class RunnerGuard {
     const { runner, control, leases, connection, classified } = statement;
     connection.transaction?.fences.noteStatement(classified);
     if (control === 'commit') return this.#pinFences(statement);
-    const rising = control === null || control === 'begin' ? this.shared.fence.upFor(leases) : undefined;
+    const rising =
+      control === null || control === 'begin' ? this.shared.fence.ensureRaised(leases) : undefined;
     if (!rising) return this.#prepare(statement);
     return rising.then(() => {
       if (control === 'begin') this.shared.transactions.beginsNow(runner);

@@ -211,7 +211,7 @@ export class WriteAccess {
     if (policy.observing || !isEntitled)
       return otherRowsPass ? expressions.unchanged(entity, qualifier) : null;
     return expressions.forUpdate(entity, tokens, {
-      newRows: listed(entity, newRows),
+      newRows: rowListOf(entity, newRows),
       otherRowsPass,
       qualifier,
     });
@@ -221,7 +221,8 @@ export class WriteAccess {
     const statement = currentStatement();
     if (!statement?.runner || !tokens.some(({ beside }) => beside?.length)) return tokens;
     const transaction = this.shared.transactions.usedBy(statement.runner);
-    statement.onGuardPassed = () => notePassed(transaction, tokens);
+    // V8 would put a function that is assigned directly into its old generation, where it keeps the transaction.
+    statement.onGuardPassed = notePassed.bind(undefined, transaction, tokens);
     return unlessPassed(transaction, tokens);
   }
 
@@ -251,7 +252,7 @@ export class WriteAccess {
     // a call that has lost a lock that may protect those rows.
     const lost = action === 'refuse' ? [] : this.shared.writeTokens.lostFor(entity, keys);
     return expressions.forUpdate(entity, tokens, {
-      newRows: listed(entity, newRows),
+      newRows: rowListOf(entity, newRows),
       otherRowsPass: action !== 'refuse' && lost.length === 0,
     });
   }
@@ -297,7 +298,7 @@ function mentionsKey({ keyColumns }: FencedEntity, { builder }: WriteStatement):
   );
 }
 
-function listed({ metadata }: FencedEntity, rows: readonly NewRow[]): RowList {
+function rowListOf({ metadata }: FencedEntity, rows: readonly NewRow[]): RowList {
   return { columns: metadata.primaryColumns, values: rows.map(({ primaryKey }) => primaryKey) };
 }
 

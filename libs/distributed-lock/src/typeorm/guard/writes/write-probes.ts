@@ -76,12 +76,12 @@ export class WriteProbes {
 
 /** For observing mode: the fence still records each owner, but a failure to do so stops no work. */
 export function tolerateFailedRaises(fence: DataSourceFence): void {
-  const [prepare, upFor] = [fence.prepare.bind(fence), fence.upFor.bind(fence)];
+  const [prepare, ensureRaised] = [fence.prepare.bind(fence), fence.ensureRaised.bind(fence)];
   const failed = new WeakSet<object>();
   override(fence, 'prepare', (lease) => prepare(lease)?.catch(() => undefined));
   override<Fence, 'tolerateFailure'>(fence, 'tolerateFailure', (lease) => void failed.add(lease));
-  override(fence, 'upFor', (leases) =>
-    upFor(leases.filter((lease) => !failed.has(lease)))?.catch(() =>
+  override(fence, 'ensureRaised', (leases) =>
+    ensureRaised(leases.filter((lease) => !failed.has(lease)))?.catch(() =>
       leases.forEach((lease) => failed.add(lease)),
     ),
   );
