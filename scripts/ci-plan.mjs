@@ -4,6 +4,7 @@ import { createHash } from 'node:crypto';
 /** The specs and folders of specs that every CI run includes, besides those that test the documented guarantees. */
 export const ALWAYS = [
   'test/architecture',
+  'test/benchmark',
   'test/compatibility',
   'test/guarantees/idempotency/transactional-crashes.full.spec.ts',
   'test/guarantees/messages/bullmq.full.spec.ts',
