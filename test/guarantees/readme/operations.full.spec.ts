@@ -21,8 +21,8 @@ import { bullMqSender, rabbitMqSender } from './senders.js';
 
 /** The job takes its lock only after the grace period of 10 seconds. */
 const SLOW_JOB_MS = 12_000;
-/** What docs/production/deploying.md asks of Kubernetes for that job. */
-const TERMINATION_GRACE_MS = SLOW_JOB_MS + 30_000;
+/** The limit of docs/production/deploying.md: the grace period, that job, and the time to close the stores. */
+const TERMINATION_GRACE_MS = 10_000 + SLOW_JOB_MS + 10_000;
 
 const hostsOf = (servers: readonly { host: string; port: number }[]) =>
   servers.map(({ host, port }) => `${host}:${port}`).join();
