@@ -34,8 +34,8 @@ const CANNOT_PREPARE = '1295';
 const NO_TIMEOUT_MS = 2 ** 31 - 1;
 
 /**
- * Runs fenced transactions with Prisma 8 on PostgreSQL. Prisma's transaction `timeout` does not apply to them:
- * `maxHoldMs` and the idle limit replace it.
+ * Runs fenced transactions with Prisma 8 on PostgreSQL, or, without `pool`, with Prisma 7. Prisma's transaction
+ * `timeout` does not apply to them: `maxHoldMs` and the idle limit replace it.
  *
  * @param pool the `pg` pool of the client, as in `postgres({ contract, pg: pool })`. With another pool, the boot fails
  *
