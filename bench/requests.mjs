@@ -1,7 +1,7 @@
 // Measures the README's examples over HTTP: routes without a database, a locked update, fenced transactions, two kinds
 // of payment, and code without locks. Each is compared with a baseline that does the same work.
 import { TABLES } from './requests/comparisons.mjs';
-import { whileUnpinned, withDeployments } from './requests/deployment.mjs';
+import { warmUpOnBothCpus, withDeployments } from './requests/deployment.mjs';
 import { generatePrismaClient } from './setup/prisma.mjs';
 import { figureOf, interleave, median, warmUp, warmUpText } from './setup/rounds.mjs';
 
@@ -46,7 +46,7 @@ export function measureTable({ hasDatabase, warmUpFactor, variants, comparisons 
 async function compare({ workload, baseline, labels }, deployments, effort) {
   const contenders = Object.keys(labels).map((name) => deployments[name]);
   const run = (deployment, forMs) => deployment.run(workload, forMs);
-  const warmUps = await whileUnpinned(contenders, () => warmUp(contenders, effort, run));
+  const warmUps = await warmUpOnBothCpus(contenders, workload, () => warmUp(contenders, effort, run));
   const samples = await interleave(contenders, effort, run);
   for (const { verify } of contenders) await verify(workload);
   const rateOf = (name) => Math.round(median(samples[name].map(({ rate }) => rate)));

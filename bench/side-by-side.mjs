@@ -2,7 +2,7 @@
 // All processes get the same number of requests, so they are equally warm. They take turns in slices of a few hundred
 // requests, so a slow phase of the machine affects all of them.
 import { WORKLOADS } from './requests/comparisons.mjs';
-import { whileUnpinned, withDeployments } from './requests/deployment.mjs';
+import { warmUpOnBothCpus, withDeployments } from './requests/deployment.mjs';
 import { buildRelease } from './setup/releases.mjs';
 import { figureOf, mean } from './setup/rounds.mjs';
 
@@ -56,7 +56,7 @@ export function measure({ sideBySideShare }, name) {
     const all = Object.values(deployments);
     const rows = [];
     for (const { label, workload, warmUpMs, measureMs } of paths) {
-      const warmUp = await whileUnpinned(all, () =>
+      const warmUp = await warmUpOnBothCpus(all, workload, () =>
         warmUpEqually(all, workload, sliceRequests, warmUpMs * sideBySideShare),
       );
       const { sent, costs } = await takeTurns(all, workload, sliceRequests, measureMs * sideBySideShare);

@@ -59,11 +59,13 @@ export async function withDeployments(names, { hasDatabase, variants = {} }, use
 }
 
 /**
- * Lets the applications use both CPUs during a warm-up, so that it serves more requests in its time.
- * @template T @param {Deployment[]} deployments @param {() => Promise<T>} warmUp @returns {Promise<T>}
+ * Lets the applications use both CPUs during a warm-up, so that it serves more requests in its time. Each first gets
+ * a light load, because under the full one, cold code and new connections can exceed a store's timeout.
+ * @template T @param {Deployment[]} deployments @param {Workload} workload @param {() => Promise<T>} warmUp @returns {Promise<T>}
  */
-export async function whileUnpinned(deployments, warmUp) {
+export async function warmUpOnBothCpus(deployments, workload, warmUp) {
   for (const { pid } of deployments) setPinned(pid, false);
+  await Promise.all(deployments.map(({ send }) => send(workload, IN_FLIGHT / 2, IN_FLIGHT / 8)));
   const result = await warmUp();
   for (const { pid } of deployments) setPinned(pid, true);
   return result;
