@@ -2,7 +2,7 @@
 import { describeOnDatabases } from '../../support/databases.js';
 import { describeWithServers, startPgBouncer } from '../../support/servers/index.js';
 import { Bank, type Replica } from '../bank.js';
-import { driver, prisma } from '../libraries.js';
+import { driver, prisma, prisma8 } from '../libraries.js';
 import { writeTrigger } from './contract.js';
 
 /** Its replicas reach the database through another URL than the administrator. */
@@ -45,6 +45,10 @@ class RestrictedBank extends IndirectBank {
 
 describeWithServers(['postgres', 'pgbouncer'], 'Prisma behind PgBouncer', () =>
   writeTrigger(new PooledBank('postgres', prisma)),
+);
+
+describeWithServers(['postgres', 'pgbouncer'], 'Prisma 8 behind PgBouncer', () =>
+  writeTrigger(new PooledBank('postgres', prisma8())),
 );
 
 describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a restricted user', (_start, _dialect, kind) =>
