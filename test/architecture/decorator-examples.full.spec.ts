@@ -1,4 +1,4 @@
-// An editor shows these examples, so each must boot under the README's options, and pass the audit.
+// An editor shows these examples, so each must boot under the README's options. The boot also logs the audit.
 import { compileFunction } from 'node:vm';
 
 import { Controller, type DynamicModule, Injectable, Module, type Type } from '@nestjs/common';
@@ -8,7 +8,6 @@ import { DistributedLockModule } from 'nestjs-distributed-lock';
 import { createLockTables, DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 import ts from 'typescript';
 
-import { AUDIT, type LockAudit } from '../../libs/distributed-lock/src/nest/index.js';
 import { describeOnDatabases } from '../support/databases.js';
 import { Opened } from '../support/opened.js';
 import { FOR_ROOT, VARIABLES } from '../support/readme.js';
@@ -74,7 +73,6 @@ describeOnDatabases(['postgres'], "The decorators' examples", (start) => {
     opened.atEnd(() => app.close());
     await app.init();
 
-    const { audit } = app.get<LockAudit>(AUDIT, { strict: false });
-    expect([...log, ...audit.flatMap(({ warnings }) => warnings)]).toEqual([]);
+    expect(log).toEqual([]);
   });
 });
