@@ -64,6 +64,12 @@ const MOCKERS: Record<string, (type: Type<Service>) => Promise<Service>> = {
   Suites: async (type) => (await load('@suites/unit').TestBed.solitary(type).compile()).unit,
   Automock: async (type) => load('@automock/jest').TestBed.create(type).compile().unit,
   'useMocker() with createMock()': withMocker(createMock),
+  'useMocker(createMock)': async (type) =>
+    (
+      await Test.createTestingModule({ providers: [type] })
+        .useMocker(createMock)
+        .compile()
+    ).get(type),
   'useMocker() with a strict createMock()': withMocker(() => createMock({}, { strict: true })),
   'useMocker() with empty objects': withMocker(() => ({})),
 };

@@ -67,12 +67,22 @@ export function explainUnknownDependencies(
           const dependent = typeof wrapper.name === 'string' ? wrapper.name : module.metatype.name;
           const explained = explain(dependent, container.getModules(), token);
           if (!explained || !('standIn' in explained)) throw explained ?? error;
-          const { mocker } = this as { mocker?: (token: unknown) => unknown }; // set by `useMocker()`
-          const instance = mocker?.(token) || explained.standIn;
+          const instance = mockOf(this, token) || explained.standIn;
           return new InstanceWrapper({ name: token, token, instance, isResolved: true, host: module });
         });
       },
   );
+}
+
+/** What the function of `useMocker()` returns for `token`. */
+function mockOf(injector: Injector, token: unknown): unknown {
+  const { mocker } = injector as { mocker?: (token: unknown) => unknown };
+  try {
+    return mocker?.(token);
+  } catch {
+    // A mocker may accept only classes, as `createMock` does. The test has not asked for a mock of our symbol.
+    return undefined;
+  }
 }
 
 /** `convert` decides what an HTTP exception filter receives, after Nest has chosen that filter. */
