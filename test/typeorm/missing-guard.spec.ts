@@ -187,8 +187,6 @@ describe('a DataSource that the boot cannot see', () => {
     })
     class Root {}
     const app = await boot(Root);
-    // The boot guesses that Billing.pay is unfenced, because it cannot see whether the factory adds a guard.
-    logged = logged.filter((message) => !message.startsWith('[METHOD_UNFENCED]'));
     return { app, locks: app.get(LockService) };
   }
 
