@@ -67,7 +67,7 @@ const MYSQL: Sample[] = [
   ['polygon', 'POLYGON((0 0,1 0,1 1,0 0))'],
 ];
 
-describeOnDatabases(['postgres', 'mariadb'], 'the result of TypeORM', (start, dialect) => {
+describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the result of TypeORM', (start, dialect) => {
   @Entity('sample')
   class Row {
     @PrimaryGeneratedColumn() id!: number;

@@ -118,7 +118,8 @@ export const IDEMPOTENCY_WARNINGS = {
       'second connection, so concurrent calls can exhaust the pool.',
     fix:
       'Read through the parameter `@CurrentManager() manager`, or the argument in attempt.transaction(). Emit events after the ' +
-      'call. If a queue started this for another caller, wrap the queue where it is made: keepContext(queue).',
+      'call, to idempotent listeners, because a replay emits them again. ' +
+      'If a queue started this for another caller, wrap the queue where it is made: keepContext(queue).',
   },
   RECORDS_LOST: {
     message: ({ seconds }: Values<'seconds'>) =>
@@ -221,7 +222,8 @@ export const IDEMPOTENCY_WARNINGS = {
       `A write to ${table} went past the transaction of its idempotent call, because it has a lock or a transaction of its ` +
       'own. If the call fails, the write stays, and the next attempt does it again.',
     fix:
-      'To prevent that, take the lock around the call, and write through the manager of the call. If a queue started this for ' +
+      'To prevent that, take the lock around the call, and write through the manager of the call. Remove the inner lock ' +
+      'or transaction. If a queue started this for ' +
       'another caller, wrap the queue where it is made: keepContext(queue).',
     process: { type: 'BesideIdempotentCall', code: 'OUTSIDE_TRANSACTION' },
   },
@@ -231,7 +233,8 @@ export const IDEMPOTENCY_WARNINGS = {
       'stays, and the next attempt does it again.',
     fix:
       'Await it inside the call, and send it through the parameter `@CurrentManager() manager`, or the argument in ' +
-      'attempt.transaction(). Emit events after the call. If a queue started this for another caller, wrap the queue where it ' +
+      'attempt.transaction(). Emit events after the call, to idempotent listeners, because a replay emits them again. ' +
+      'If a queue started this for another caller, wrap the queue where it ' +
       'is made: keepContext(queue). Start a shared timer outside the call.',
   },
 } satisfies WarningEntries;

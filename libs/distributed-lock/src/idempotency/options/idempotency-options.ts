@@ -449,9 +449,11 @@ function transactionalOf<T>(
     );
   throw new LockConfigInvalidError(
     `transactional needs records in the database that the method writes to, and the store is "${store.kind}". Set ` +
-      'idempotency: { store: typeormIdempotencyStore({ dataSource }) }, or omit transactional. Without TypeORM, use a SQL ' +
-      'store, and pass the IdempotencyService to your FencedDatabase. Records do not move: in another store, a retry of ' +
-      'any earlier call runs again. For a running system, see node_modules/nestjs-distributed-lock/docs/production/moving.md.',
+      "idempotency.store to the URL of your DataSource's own database and schema. With SQLite, tenants, several DataSources, " +
+      'a lazy module or runOnce(), set idempotency: { store: typeormIdempotencyStore({ dataSource }) }. Without TypeORM, use ' +
+      'a SQL store, and pass the IdempotencyService to your FencedDatabase. Records do not move: in another store, a retry of ' +
+      'any earlier call runs again. For a running system, see node_modules/nestjs-distributed-lock/docs/production/moving.md, ' +
+      'or omit transactional.',
   );
 }
 

@@ -16,8 +16,8 @@ export function bypassedTransaction(table: string): OutsideTransactionError {
   return new OutsideTransactionError(
     `A write to ${table} was not sent, because it went past the transaction of its idempotent call. If the call fails, the ` +
       'write would stay, and the next attempt would do it again. Write through the parameter `@CurrentManager() manager`, or ' +
-      'the argument in attempt.transaction(). If a listener writes, emit its event after the call. If this write may happen ' +
-      `more than once, use unfenced('why', () => …). ${KEEP_CONTEXT_ADVICE}`,
+      'the argument in attempt.transaction(). If a listener writes, make it idempotent, and emit its event after the call. ' +
+      `If this write may happen more than once, use unfenced('why', () => …). ${KEEP_CONTEXT_ADVICE}`,
     {},
   );
 }
