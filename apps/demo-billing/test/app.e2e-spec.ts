@@ -19,6 +19,9 @@ import {
 const TENANT = { 'X-Tenant': 'Gulf Trading Co.' };
 /** Warnings of mistakes that `strict` does not reject. */
 const MISTAKES = [
+  'READ_BYPASSED_TRANSACTION',
+  'WRITE_OUTLIVED_TRANSACTION',
+  'WRITE_IN_OWN_TRANSACTION',
   'CALLER_GUESSED',
   'ERROR_STORED',
   'HANDLER_RETURNS_WORK',

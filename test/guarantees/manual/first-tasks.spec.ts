@@ -17,6 +17,7 @@ it('takes a lock by hand, and releases it at the end of the block', async () => 
 });
 
 it('replays the result of runOnce() until it is erased', async () => {
+  process.env['RESULT_KEYS'] = Buffer.alloc(32).toString('base64'); // for the page's example of encryption
   const { Statements } = await exportsOf('docs/idempotency/methods.md');
   const { app, calls } = await boot({ providers: [Statements] });
   const create = (language: string) => app.get(Statements).create('1', language);
