@@ -3,7 +3,7 @@
 const { default: Sequencer } = require('@jest/test-sequencer');
 
 const takesLong = ({ path }) =>
-  /\/(?:conformance|simulated-ticks|\w+-driver\.|newest\/|nest-versions|(?:package|contract|transaction-rules)\.full)[^/]*$/.test(
+  /\/(?:conformance|simulated-ticks|\w+-driver\.|newest\/|nest-versions|readme\/|old-generation|(?:package|contract|transaction-rules)\.full)[^/]*$/.test(
     path,
   );
 

@@ -67,7 +67,7 @@ const MYSQL: Sample[] = [
   ['polygon', 'POLYGON((0 0,1 0,1 1,0 0))'],
 ];
 
-describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the result of TypeORM', (start, dialect) => {
+describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the result of TypeORM', (start, dialect, kind) => {
   @Entity('sample')
   class Row {
     @PrimaryGeneratedColumn() id!: number;
@@ -133,6 +133,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the result of TypeORM', (
     'a raw read': () => rows.query('SELECT * FROM sample'),
     'a raw write': () => rows.query('UPDATE sample SET amount = 2'),
   };
+  if (kind === 'mysql') delete METHODS['returning']; // MySQL has no RETURNING.
 
   it.each(Object.entries(METHODS))('is replayed for %s, also by release 1.0', async (name, method) => {
     const id = await insert();
