@@ -10,7 +10,7 @@ for (const [name, library, kinds] of librariesOn('postgres', 'mariadb'))
 adapterContract('the main client of Prisma', prisma, ['postgres'], [mainClient]);
 
 function mainClient(bank: Bank): void {
-  it('warns once of a write beside a transactional call, and of no other use', async () => {
+  it('warns once of a write beside a transactional call, and of no correct use', async () => {
     const [{ idempotency, client }, { id }] = [await bank.replica(), await bank.account()];
     const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     bank.afterTest(async () => warn.mockRestore());
@@ -18,7 +18,7 @@ function mainClient(bank: Bank): void {
       idempotency.runOnce(key, { transactional: true }, async ({ manager }) => void (await work(manager)));
     const warnings = () =>
       warn.mock.calls.map(([text]) => String(text)).filter((text) => text.includes('went past'));
-    await call('correct', (tx) => client.read(client.main, id).then(() => client.write(tx, id, 1)));
+    await call('correct', (tx) => client.read(tx, id).then(() => client.write(tx, id, 1)));
     await client.write(client.main, id, 2);
     expect(warnings()).toEqual([]);
     for (const key of ['first', 'second']) await call(key, () => client.write(client.main, id, 3));
