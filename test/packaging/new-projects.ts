@@ -216,6 +216,8 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
            DistributedLockTypeOrmModule.forRoot(),`,
           );
           addToModule(project, `import { LoansService } from './loans.js';`, 'providers', 'LoansService,');
+          // A reader removes the first method. The tests on Redis still call it, so it gets a key of its own.
+          project.change('src/app.service.ts', "'instalment:", "'first-instalment:");
           project.write([...readme, JOB, ORDERS, FENCE]);
           project.compile();
         });
