@@ -25,7 +25,10 @@ describeWithServers(['redis'], 'The fault sweep of jobs', () => {
 
     const programs = Object.keys(PROGRAMS) as Cell['program'][];
     const faultless = programs.flatMap((program) => CLIENTS.map((client) => ({ program, client })));
+    // A slow run can include a request of a timer. A fault that is planned for that extra request would never strike.
     const requestCounts = await Promise.all(faultless.map((cell) => play(cell, redis)));
+    for (const [position, cell] of faultless.entries())
+      requestCounts[position] = Math.min(requestCounts[position]!, await play(cell, redis));
     const cells = faultless.flatMap((cell, position) => {
       const all = Array.from({ length: requestCounts[position]! }).flatMap((_, index) =>
         (Object.keys(FAULTS) as Fault[]).map((fault) => ({ ...cell, plan: { fault, index } })),
