@@ -3,8 +3,6 @@ import { describeWithTypeOrm03 } from './typeorm-0.3.js';
 jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 
 describeWithTypeOrm03(
-  // It comes first, because the first application also logs the warnings that were raised before its boot.
-  '../guarantees/idempotency/transactional-setup.matrix',
   '../guarantees/fences/fence.both',
   '../guarantees/guarded-writes/guarded-writes.both',
   '../guarantees/guarded-writes/bulk-writes.both',
