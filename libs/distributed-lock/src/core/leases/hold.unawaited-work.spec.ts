@@ -136,7 +136,8 @@ describe('unawaited work', () => {
   ])('keeps no earlier lease in memory when each round starts the next one %s', async (_, start) => {
     setFlagsFromString('--expose-gc');
     const collectGarbage = runInNewContext('gc') as () => void;
-    const locks = new LockService({ stores: { default: memoryStore() } });
+    // Collecting a large heap blocks the event loop, and with it the renewals, for longer than the default TTL.
+    const locks = new LockService({ stores: { default: memoryStore() }, defaults: { ttlMs: 600_000 } });
     let rounds = 0;
     let forgotten = 0;
     const leases = new FinalizationRegistry(() => (forgotten += 1));
