@@ -7,7 +7,7 @@ import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { stepsOf } from '../architecture/document-code.js';
 import { REPOSITORY } from '../architecture/repository-files.js';
-import { run, type PackedLibrary } from './packed-library.js';
+import { run } from './packed-library.js';
 
 /**
  * Flags for `nest new`. `--no-observe` leaves out `@nestjs/observe`, which would report to its vendor. `--skip-install`
@@ -20,19 +20,25 @@ export class GuideProject {
   readonly #folder: string;
   readonly #children: ChildProcess[] = [];
 
-  /** Creates and builds the project. `variables` replace the guide's `export` lines. */
+  /**
+   * Creates and builds the project.
+   *
+   * @param library a tarball or git URL, which replaces that of the guide's `npm install`
+   * @param variables they replace the guide's `export` lines
+   */
   constructor(
     page: string,
-    library: PackedLibrary,
+    parentFolder: string,
+    library: string,
     private readonly variables: NodeJS.ProcessEnv,
   ) {
     this.#text = readFileSync(join(REPOSITORY, page), 'utf8');
     const [create = ''] = this.commands(/cli@latest new/);
-    run('sh', ['-ec', `npm_config_yes=true ${create} ${NEST_NEW_FLAGS}`], library.folder);
-    this.#folder = join(library.folder, this.commands(/^cd /).join().slice('cd '.length));
+    run('sh', ['-ec', `npm_config_yes=true ${create} ${NEST_NEW_FLAGS}`], parentFolder);
+    this.#folder = join(parentFolder, this.commands(/^cd /).join().slice('cd '.length));
     this.shell(
       this.commands(/^npm install/).map(
-        (line) => `${line.replace(/\S+\.tgz/, library.tarball)} --no-audit --prefer-offline`,
+        (line) => `${line.replace(/\S+\.tgz/, library)} --no-audit --prefer-offline`,
       ),
     );
     for (const { name, code } of stepsOf(page).at(-1) ?? []) {

@@ -1,3 +1,5 @@
+import { mkdtempSync } from 'node:fs';
+import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import {
   describeWithServers,
@@ -7,7 +9,7 @@ import {
   type RedisServer,
 } from '../support/servers/index.js';
 import { GuideProject } from './guide-project.js';
-import { packLibrary, type PackedLibrary } from './packed-library.js';
+import { GIT_URL, packLibrary, type PackedLibrary } from './packed-library.js';
 
 /** Installing or building takes seconds, but can take minutes on a busy machine. */
 jest.setTimeout(600_000);
@@ -21,13 +23,19 @@ beforeAll(() => void (library = packLibrary()));
 afterAll(() => library.remove());
 
 describeWithServers(['postgres', 'redis'], 'the guide, in a project from the newest `nest new`', () => {
+  describe('from the tarball', () => testGuide(() => library.tarball));
+  describe('from a git URL', () => testGuide(() => GIT_URL));
+});
+
+function testGuide(source: () => string): void {
   let postgres: PostgresServer;
   let redis: RedisServer;
   let project: GuideProject;
 
   beforeAll(async () => {
     [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
-    project = new GuideProject('docs/start/guide.md', library, {
+    const folder = mkdtempSync(join(library.folder, 'guide-'));
+    project = new GuideProject('docs/start/guide.md', folder, source(), {
       DATABASE_URL: postgres.url,
       LOCK_NAMESPACE: 'shop-dev',
       REDIS_URL: redis.url,
@@ -58,7 +66,7 @@ describeWithServers(['postgres', 'redis'], 'the guide, in a project from the new
   it('passes its four tests, and that of the template', () => {
     expect(project.shell(['NO_COLOR=1 npm test'])).toMatch(/Tests\s+5 passed/);
   });
-});
+}
 
 describeWithServers(['postgres'], 'the payment guide, in a project from the newest `nest new`', () => {
   let postgres: PostgresServer;
@@ -67,7 +75,7 @@ describeWithServers(['postgres'], 'the payment guide, in a project from the newe
 
   beforeAll(async () => {
     postgres = await startPostgres();
-    project = new GuideProject('docs/payments/guide.md', library, {
+    project = new GuideProject('docs/payments/guide.md', library.folder, library.tarball, {
       DATABASE_URL: postgres.url,
       LOCK_NAMESPACE: 'billing-dev',
     });

@@ -1,12 +1,10 @@
-import { pathToFileURL } from 'node:url';
-
 import { stepsOf } from '../architecture/document-code.js';
-import { REPOSITORY } from '../architecture/repository-files.js';
 import { BOOK, FOR_ROOT, IMPORTS, PAY, VARIABLES } from '../support/readme.js';
 import { inRotation } from '../support/rotation.js';
 import { describeWithServers, startRedis, type RedisServer } from '../support/servers/index.js';
 import { IDEMPOTENT, SCHEDULED } from './members.js';
 import { NewProject, NODES } from './new-project.js';
+import { GIT_URL } from './packed-library.js';
 
 /**
  * Each row describes a new project that is set up by following the README. With `from: 'git'`, npm installs the last
@@ -151,7 +149,7 @@ export function describeNewProjects(made: () => { readonly tarball: string; read
       beforeAll(() => {
         project = new NewProject(made().tools, versions, VARIABLES);
         project.install([
-          from === 'git' ? `git+${pathToFileURL(REPOSITORY).href}` : made().tarball,
+          from === 'git' ? GIT_URL : made().tarball,
           `@nestjs/schedule@${nest === 12 ? 12 : 6}`,
         ]);
         addToModule(project, IMPORTS, 'imports', FOR_ROOT);

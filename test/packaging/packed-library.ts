@@ -12,9 +12,12 @@ import {
 } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { delimiter, dirname, join } from 'node:path';
+import { pathToFileURL } from 'node:url';
 
 const REPOSITORY = dirname(dirname(import.meta.dirname));
 export const NAME = 'nestjs-distributed-lock';
+/** From here, npm installs the last commit. */
+export const GIT_URL = `git+${pathToFileURL(REPOSITORY).href}`;
 export const readJson = (path: string) => JSON.parse(readFileSync(join(REPOSITORY, path), 'utf8'));
 export const ENTRY_POINTS = Object.keys(readJson('tsconfig.json').compilerOptions.paths);
 
