@@ -140,7 +140,7 @@ export default defineConfig({
         items: [
           page('Routes', '/idempotency/routes'),
           page('Retries for clients', '/idempotency/clients'),
-          page('Services and messages', '/idempotency/methods'),
+          page('Services and runOnce()', '/idempotency/methods'),
           page('Webhooks', '/idempotency/webhooks'),
           page('BullMQ', '/idempotency/bullmq'),
           page('Kafka', '/idempotency/kafka'),
