@@ -2,11 +2,11 @@
 import { type ChildProcess, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdirSync, readFileSync, writeFileSync } from 'node:fs';
-import { type AddressInfo, createServer } from 'node:net';
 import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { stepsOf } from '../architecture/document-code.js';
 import { REPOSITORY } from '../architecture/repository-files.js';
+import { freePort } from '../support/servers/free-port.js';
 import { run } from './packed-library.js';
 
 /**
@@ -105,12 +105,4 @@ export class GuideProject {
     if (!from.test(code)) throw new Error(`${name} has no ${String(from)}:\n${code}`);
     writeFileSync(join(this.#folder, name), code.replace(from, to));
   }
-}
-
-async function freePort(): Promise<number> {
-  const server = createServer().listen(0, '127.0.0.1');
-  await once(server, 'listening');
-  const { port } = server.address() as AddressInfo;
-  await once(server.close(), 'close');
-  return port;
 }
