@@ -258,4 +258,17 @@ describe('the account of a run', () => {
     const { problems, incidents } = drawUpAccount(evidence({ bank: { ...bank, ...wrong } }));
     expect([...problems, ...incidents]).toEqual([problem]);
   });
+
+  it.each([
+    [6, []],
+    [7, ['1 nightly reports are missing']],
+  ])('expects no report for the 4 of %d nights in which all workers were down', (nights, expected) => {
+    const run = evidence({ bank: { ...bank, reports: { ...bank.reports, nights } } });
+    run.journal.noteWorkers(false, 0); // The first boot is no downtime.
+    run.journal.noteWorkers(true, 10_000);
+    run.journal.noteWorkers(false, 13_000);
+    run.journal.noteWorkers(false, 15_000);
+    run.journal.noteWorkers(true, 21_500);
+    expect(drawUpAccount(run).incidents).toEqual(expected);
+  });
 });

@@ -124,7 +124,7 @@ export function drawUpAccount(evidence: Evidence): Account {
     incidents: [
       ...journal.incidents,
       ...(endedEarly ? [] : unmailed.map((id) => `invoice ${id} got no receipt`)),
-      ...jobProblems(bank, journal.pauses + journal.kills),
+      ...jobProblems(bank, journal.pauses + journal.kills, journal.downtimeMs),
     ],
     endedEarly,
   };

@@ -1,5 +1,6 @@
 import { ACCOUNTS, OPENING_CENTS } from '../../../demo-billing/src/bank/sample-accounts.js';
 import { formatMoney } from '../../../demo-billing/src/money/money.js';
+import { NIGHT_SECONDS } from '../application/app-options.js';
 import type { BankStatement } from '../storage/bank-book.js';
 
 /** What the company has in all its accounts together. No transfer may change that. */
@@ -21,6 +22,12 @@ export function balanceProblems(bank: BankStatement): string[] {
     .map((cents) => `the accounts had ${euros(ALL_CENTS)} together, and then ${euros(cents)}`);
 }
 
+/** Counts the nights that should have a report, but have none. No timer fires while all workers are down. */
+export function missingReports({ reports }: BankStatement, downtimeMs: number): number {
+  const nightsDown = Math.floor(downtimeMs / (NIGHT_SECONDS * 1_000));
+  return Math.max(0, reports.nights - nightsDown - reports.written);
+}
+
 /**
  * What went wrong with the scheduled job and the leader.
  *
@@ -28,9 +35,9 @@ export function balanceProblems(bank: BankStatement): string[] {
  *
  * @param strikes how many workers were paused or killed. Each may have left a report to a successor that had no time left to write it
  */
-export function jobProblems(bank: BankStatement, strikes: number): string[] {
-  const { written, repeated, nights } = bank.reports;
-  const missing = nights - written;
+export function jobProblems(bank: BankStatement, strikes: number, downtimeMs: number): string[] {
+  const { written, repeated } = bank.reports;
+  const missing = missingReports(bank, downtimeMs);
   return [
     ...(repeated > written ? ['several workers wrote the same nightly reports'] : []),
     ...(missing > strikes ? [`${missing} nightly reports are missing`] : []),

@@ -2,6 +2,7 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { drawUpAccount, type Account } from '../account/account.js';
+import { missingReports } from '../account/bank.js';
 import type { DemoOptions } from '../command-line/demo-options.js';
 import type { FaultPlan } from '../faults/fault-plan.js';
 import type { InvoiceLine } from '../invoices/invoice-line.js';
@@ -107,11 +108,13 @@ export class BillingRun {
       said: (worker, message) => {
         if (message.kind === 'settled' || message.kind === 'recovered') stall.progress();
         this.#note(message);
+        this.#journal.noteWorkers(pool.isAnyAwake, performance.now());
         deaths.said(worker, message);
         dispatcher.said(worker, message);
         this.#show();
       },
       died: (worker, how) => {
+        this.#journal.noteWorkers(pool.isAnyAwake, performance.now());
         deaths.died(worker, how);
         dispatcher.died(worker);
       },
@@ -131,7 +134,9 @@ export class BillingRun {
     try {
       pool.start();
       await this.#unlessEnded(dispatcher.finished());
-      if (!settings.unsafe) await this.#unlessEnded(this.#recoveries(book));
+      if (settings.unsafe) return;
+      await this.#unlessEnded(this.#recoveries(book));
+      await this.#unlessEnded(this.#lateReports(book, 2 * times.pauseMs));
     } finally {
       stall.stop();
       dispatcher.stop();
@@ -152,6 +157,18 @@ export class BillingRun {
   async #recoveries(book: InvoiceBook): Promise<void> {
     const ids = [...this.plan.neverRetried];
     while (!this.#ended.signal.aborted && (await book.paidOut(ids)) < ids.length) await sleep(POLL_MS);
+  }
+
+  /**
+   * Resolves when no nightly report is missing, or after `limitMs`. A worker that was paused or killed can hold up the
+   * reports of several nights until its leases expire.
+   */
+  async #lateReports(book: InvoiceBook, limitMs: number): Promise<void> {
+    const deadlineMs = performance.now() + limitMs;
+    while (!this.#ended.signal.aborted && performance.now() < deadlineMs) {
+      if (missingReports(await book.bank(), this.#journal.downtimeMs) === 0) return;
+      await sleep(POLL_MS);
+    }
   }
 
   /** Undefined when the run ended first. */

@@ -35,6 +35,20 @@ export class RunJournal {
   readonly #open = new Map<string, InvoiceHistory>();
   readonly #closed = { takeOvers: 0, furtherAttempts: 0 };
   #settledInvoices = 0;
+  #downtimeMs = 0;
+  #lastSeen: { readonly isAnyAwake: boolean; readonly atMs: number } | undefined;
+
+  /** Call it whenever a worker may have booted, paused, resumed or died. */
+  noteWorkers(isAnyAwake: boolean, atMs: number): void {
+    if (!this.#lastSeen && !isAnyAwake) return;
+    if (this.#lastSeen?.isAnyAwake === false) this.#downtimeMs += atMs - this.#lastSeen.atMs;
+    this.#lastSeen = { isAnyAwake, atMs };
+  }
+
+  /** For how long no worker was awake, since the first one has booted. */
+  get downtimeMs(): number {
+    return this.#downtimeMs;
+  }
 
   acquired(invoiceId: string, worker: string, token: number): void {
     this.#historyOf(invoiceId).acquisitions.push({ worker, token });

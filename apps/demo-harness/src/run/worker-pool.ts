@@ -33,6 +33,10 @@ export class WorkerPool {
     return [...this.#workers.keys()].filter((worker) => worker.ready);
   }
 
+  get isAnyAwake(): boolean {
+    return this.ready.some(({ pausedForMs }) => pausedForMs === null);
+  }
+
   /** Also those that are still starting. */
   get workers(): WorkerProcess[] {
     return [...this.#workers.keys()];
