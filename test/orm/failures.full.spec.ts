@@ -6,7 +6,7 @@
  *
  * The sweep then lets each message of a call meet each fault. It runs a seeded sample; `SWEEP=1` runs all of it.
  */
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 
 import { currentLease, type Lease, memoryStore } from 'nestjs-distributed-lock';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
@@ -20,6 +20,7 @@ import { type Fault, FaultyNetwork, type Step, STEPS } from './faulty-network.js
 import { runsOn } from './libraries.js';
 import {
   Account,
+  IDLE_LIMIT_MS,
   NESTINGS,
   ORMS,
   type PaymentApp,
@@ -207,6 +208,9 @@ async function frozenOwner(cell: Cell): Promise<void> {
   await until('the owner sends COMMIT', () => network.hasStruck || payment.error !== undefined);
   expect(payment.error).toBeUndefined();
   await servers.lockStore.release({ key: lease.qualifiedKey, ownerId: lease.ownerId, keepForMs: 0 }, 5_000);
+  // On MariaDB, only the idle limit ends the frozen session, and the successor waits 4.5 seconds for its fence row.
+  // It arrives halfway through that limit, so it still meets the open transaction, and the two timeouts do not race.
+  if (servers.kind === 'mariadb') await sleep(IDLE_LIMIT_MS / 2);
   await successor.update(payment.id, deposit(successor, payment.id, 100));
   network.thaw();
   await call;

@@ -33,7 +33,7 @@ import { driver, LIBRARIES, type Library } from './libraries.js';
 
 export const POOL_SIZE = 2;
 /** Ends the waits of a frozen owner and of an exhausted pool. The TTL is so long that no expiry can hide a lock that stays held. */
-const IDLE_LIMIT_MS = 4_000;
+export const IDLE_LIMIT_MS = 4_000;
 const TTL_MS = 600_000;
 
 @Entity('account')
