@@ -1,9 +1,11 @@
 // npm run test:mistakes [-- WORD…]: plants each mistake whose name has one of the words, and expects its test to fail.
 // CI plants a sample that its commit chooses.
-import { spawnSync } from 'node:child_process';
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
+import { text } from 'node:stream/consumers';
 
 import { ROTATED_MISTAKES } from '../../scripts/ci-plan.mjs';
 import { suiteOf } from '../../scripts/suites.cjs';
@@ -20,21 +22,18 @@ if (selected.length === 0)
 const SUITES = { short: 'npm test', matrix: 'the matrix' };
 type Suite = keyof typeof SUITES;
 
-console.log(`Planting ${selected.length} mistakes, one at a time`);
+/** Each run has its own process and servers, and keeps one core busy. */
+const RUNS_AT_ONCE = 2;
+
+console.log(`Planting ${selected.length} mistakes, each in a run of its own`);
 const found: Record<Suite, PlantedMistake[]> = { short: [], matrix: [] };
-for (const mistake of selected) {
-  const suite = (['short', 'matrix'] as const).find(
-    (one) =>
-      [one, 'both'].includes(suiteOf(mistake.spec)) && runTestsOf(one, [mistake], mistake).numFailedTests > 0,
-  );
-  if (suite) found[suite].push(mistake);
-  console.log(`${suite ? `found by ${SUITES[suite]}` : 'MISSED'}: ${mistake.name}`);
-}
+const waiting = [...selected];
+await Promise.all(Array.from({ length: RUNS_AT_ONCE }, plantWaitingMistakes));
 
 console.log('Running the same tests without a mistake');
 for (const suite of ['short', 'matrix'] as const) {
   if (found[suite].length === 0) continue;
-  const control = runTestsOf(suite, found[suite]);
+  const control = await runTestsOf(suite, found[suite]);
   if (!control.success) throw new Error(`The tests fail without a mistake:\n${control.output}`);
 }
 
@@ -44,7 +43,24 @@ console.log(
 );
 process.exitCode = missed > 0 ? 1 : 0;
 
-function runTestsOf(suite: Suite, mistakes: readonly PlantedMistake[], planted?: PlantedMistake) {
+async function plantWaitingMistakes() {
+  for (let mistake = waiting.shift(); mistake; mistake = waiting.shift()) {
+    const suite = await suiteThatFinds(mistake);
+    if (suite) found[suite].push(mistake);
+    console.log(`${suite ? `found by ${SUITES[suite]}` : 'MISSED'}: ${mistake.name}`);
+  }
+}
+
+async function suiteThatFinds(mistake: PlantedMistake): Promise<Suite | undefined> {
+  for (const suite of ['short', 'matrix'] as const) {
+    if (![suite, 'both'].includes(suiteOf(mistake.spec))) continue;
+    const { numFailedTests } = await runTestsOf(suite, [mistake], mistake);
+    if (numFailedTests > 0) return suite;
+  }
+  return undefined;
+}
+
+async function runTestsOf(suite: Suite, mistakes: readonly PlantedMistake[], planted?: PlantedMistake) {
   const folder = mkdtempSync(join(tmpdir(), 'lock-mistakes-'));
   const outputFile = join(folder, 'result.json');
   const jest = [
@@ -56,21 +72,18 @@ function runTestsOf(suite: Suite, mistakes: readonly PlantedMistake[], planted?:
   ];
   const tests = ['-t', mistakes.map(({ test }) => test).join('|'), ...mistakes.map(({ spec }) => spec)];
   try {
-    const { stderr } = spawnSync(
-      process.execPath,
-      [...jest, '--json', `--outputFile=${outputFile}`, ...tests],
-      {
-        encoding: 'utf8',
-        env: {
-          ...process.env,
-          ROTATION: '', // the test that finds a mistake must not be left out
-          TEST_SUITE: suite,
-          TEST_ON: mistakes.map(({ on }) => on).join(),
-          PLANTED_MISTAKE: JSON.stringify(planted),
-        },
+    const child = spawn(process.execPath, [...jest, '--json', `--outputFile=${outputFile}`, ...tests], {
+      stdio: ['ignore', 'ignore', 'pipe'],
+      env: {
+        ...process.env,
+        ROTATION: '', // the test that finds a mistake must not be left out
+        TEST_SUITE: suite,
+        TEST_ON: mistakes.map(({ on }) => on).join(),
+        PLANTED_MISTAKE: JSON.stringify(planted),
       },
-    );
-    return { ...JSON.parse(readFileSync(outputFile, 'utf8')), output: stderr };
+    });
+    const [output] = await Promise.all([text(child.stderr), once(child, 'close')]);
+    return { ...JSON.parse(readFileSync(outputFile, 'utf8')), output };
   } finally {
     rmSync(folder, { recursive: true });
   }
