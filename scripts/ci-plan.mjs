@@ -27,13 +27,16 @@ export const TOO_LONG = [
   'test/demo/servers.full.spec.ts',
   'test/guarantees/races/random-owners.full.spec.ts',
   'test/guarantees/schedules/catch-up.full.spec.ts',
+  'test/guarantees/schedules/rolling-restarts.full.spec.ts',
   'test/packaging/guide.full.spec.ts',
   'test/packaging/orm-recipes.full.spec.ts',
+  'test/packaging/tracing-agents.full.spec.ts',
   'test/soak',
+  'test/stores/holders.full.spec.ts',
 ];
 
 /** How many further specs a CI run samples. */
-export const ROTATED_SPECS = 6;
+export const ROTATED_SPECS = 4;
 export const ROTATED_MISTAKES = 8;
 
 /** @typedef {{ text: string, tests: string[] }} Guarantee */

@@ -19,7 +19,7 @@ jobs:
         # See .ci/run. Each night, the specs and planted mistakes run that a commit only samples.
         part: >-
           ${{ fromJSON(github.event_name == 'schedule'
-          && '["all-full", "all-mistakes"]'
+          && '["all-matrix", "all-full", "all-mistakes"]'
           || '["test", "matrix", "check", "nodes", "full", "mistakes"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ github.event_name == 'schedule' && 150 || 45 }}

@@ -22,7 +22,7 @@ import {
   Account,
   IDLE_LIMIT_MS,
   NESTINGS,
-  ORMS,
+  ORMS_IN_ROTATION,
   type PaymentApp,
   POOL_SIZE,
   type Servers,
@@ -249,7 +249,7 @@ const nestings = Object.keys(NESTINGS) as (keyof typeof NESTINGS)[];
 const ORMS_AT_ONCE = 6;
 
 describeOnDatabases(['postgres', 'mariadb'], 'A locked, idempotent payment', (start, _dialect, kind) => {
-  const all = Object.keys(ORMS).filter((orm) => runsOn(orm, kind));
+  const all = ORMS_IN_ROTATION.filter((orm) => runsOn(orm, kind));
   for (let group = 1; all.length > 0; group += 1) {
     const orms = all.splice(-ORMS_AT_ONCE);
     describe(`in group ${group}`, () => describeCells(orms, start, kind));

@@ -28,6 +28,7 @@ import {
 import { Column, DataSource, Entity, type EntityManager, PrimaryColumn } from 'typeorm';
 
 import type { DatabaseKind } from '../support/databases.js';
+import { inRotation } from '../support/rotation.js';
 import { databaseAt } from '../support/store-places.js';
 import { driver, LIBRARIES, type Library } from './libraries.js';
 
@@ -174,6 +175,9 @@ export const ORMS: Readonly<Record<string, Wire>> = {
   'the driver': adapted(driver),
   ...Object.fromEntries(Object.entries(LIBRARIES).map(([name, library]) => [name, adapted(library)])),
 };
+
+/** The names of all {@link ORMS}. In CI, the libraries with an adapter take turns. */
+export const ORMS_IN_ROTATION = ['TypeORM', 'the driver', ...inRotation(Object.keys(LIBRARIES), 3)];
 
 /** postgres.js has no such timeout. That of mysql2 is set for each statement, which only TypeORM does by itself. */
 export function hasQueryTimeout(orm: string, kind: DatabaseKind): boolean {

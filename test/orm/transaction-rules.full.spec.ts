@@ -1,10 +1,11 @@
+import { inRotation } from '../support/rotation.js';
 import type { Bank } from './bank.js';
 import { adapterContract } from './contract.js';
 import { librariesOn, prisma } from './libraries.js';
 import { staleCommits } from './stale-commits.js';
 import { endedSessions, innerCalls } from './transaction-rules.js';
 
-for (const [name, library, kinds] of librariesOn('postgres', 'mariadb'))
+for (const [name, library, kinds] of inRotation(librariesOn('postgres', 'mariadb'), 3))
   adapterContract(name, library, kinds, [innerCalls, endedSessions, staleCommits]);
 
 adapterContract('the main client of Prisma', prisma, ['postgres'], [mainClient]);

@@ -1,4 +1,5 @@
 import { Opened } from '../support/opened.js';
+import { inRotation } from '../support/rotation.js';
 import { describeWithServers } from '../support/servers/index.js';
 import { nodeIn } from './nodes.js';
 import { packLibrary, type PackedLibrary } from './packed-library.js';
@@ -14,11 +15,13 @@ describeWithServers(['redis', 'postgres'], 'the packed library', () => {
   beforeAll(() => void (library = packLibrary()));
   afterAll(() => library.remove());
 
-  it.each([
-    { nest: 10, typeorm: '0.3', node: 18 }, // the oldest Node that the package promises
-    { nest: 11, typeorm: '0.3', node: 24 },
-    { nest: 12, typeorm: '1', node: 24 },
-  ])(
+  it.each(
+    inRotation([
+      { nest: 10, typeorm: '0.3', node: 18 }, // the oldest Node that the package promises
+      { nest: 11, typeorm: '0.3', node: 24 },
+      { nest: 12, typeorm: '1', node: 24 },
+    ]),
+  )(
     'installs beside Nest $nest and its Terminus, charges once and rejects a stale write on Node $node',
     async ({ nest, typeorm, node }) => {
       const peers = {

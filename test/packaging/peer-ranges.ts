@@ -3,6 +3,7 @@ import { join } from 'node:path';
 
 import { OLDEST_PEERS } from '../../libs/distributed-lock/test/setup-internals.js';
 import { Opened } from '../support/opened.js';
+import { inRotation } from '../support/rotation.js';
 import { describeWithServers, startPostgres, startRedis } from '../support/servers/index.js';
 import { npm, run, type PackedLibrary } from './packed-library.js';
 
@@ -136,14 +137,17 @@ export function describePeerRanges(packed: () => PackedLibrary): void {
   describeWithServers(['redis', 'postgres'], 'peer ranges', () => {
     const opened = new Opened();
 
-    it.each(['lowest', 'newest'] as const)('works with the %s version of each peer', async (end) => {
-      // At these ends, the peers rule out each other, through optional peers that are not used here.
-      expect(
-        await payWith(peersAt(end, packed()), packed(), opened, { npmFlags: ['--legacy-peer-deps'] }),
-      ).toEqual({
-        ...PAID_ONCE,
-        warnsOfReplicas: end === 'lowest',
-      });
-    });
+    it.each(inRotation(['lowest', 'newest'] as const))(
+      'works with the %s version of each peer',
+      async (end) => {
+        // At these ends, the peers rule out each other, through optional peers that are not used here.
+        expect(
+          await payWith(peersAt(end, packed()), packed(), opened, { npmFlags: ['--legacy-peer-deps'] }),
+        ).toEqual({
+          ...PAID_ONCE,
+          warnsOfReplicas: end === 'lowest',
+        });
+      },
+    );
   });
 }

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 
 import type { DataSource, DataSourceOptions } from 'typeorm';
 
+import { inRotation } from './rotation.js';
 import {
   describeWithServers,
   startMariaDb,
@@ -52,8 +53,11 @@ export function describeOnMySqlDatabases(title: string, body: Body): void {
   describeOnDatabases(['mariadb', 'mysql'], title, body);
 }
 
+/** In CI, a block for both MariaDB and MySQL runs on one of them. Each block chooses for itself, so every run tests both. */
 export function describeOnDatabases(kinds: readonly DatabaseKind[], title: string, body: Body): void {
-  for (const kind of kinds) {
+  const isMySql = (kind: DatabaseKind) => databases[kind].dialect === 'mysql';
+  const chosen = inRotation(kinds.filter(isMySql), 1, title);
+  for (const kind of kinds.filter((one) => !isMySql(one) || chosen.includes(one))) {
     const { name, servers, dialect } = databases[kind];
     describeWithServers(servers, `${title}, on ${name}`, () =>
       body(() => databases[kind].start(), dialect, kind),

@@ -3,6 +3,7 @@ import type { Browser } from 'playwright-core';
 
 import { Replica } from '../../compatibility/releases.js';
 import { eventually } from '../../support/eventually.js';
+import { inRotation } from '../../support/rotation.js';
 import { startBrowser } from '../../support/servers/browser.js';
 import {
   describeWithServers,
@@ -43,11 +44,13 @@ async function historyOf(replica: Replica<Commands>) {
   return { runs: runs.map(({ result }) => result), unresolved: unresolvedTicks.map(({ state }) => state) };
 }
 
-describe.each([
-  ['redis', () => startRedis()],
-  ['postgres', () => startPostgres()],
-  ['mongodb', () => startMongoDb()],
-] as const)('On %s', (kind, start) => {
+describe.each(
+  inRotation([
+    ['redis', () => startRedis()],
+    ['postgres', () => startPostgres()],
+    ['mongodb', () => startMongoDb()],
+  ] as const),
+)('On %s', (kind, start) => {
   describeWithServers([kind], 'a billing', () => {
     let server: TestServer;
     beforeAll(async () => {

@@ -1,4 +1,5 @@
 import { until } from '../../support/eventually.js';
+import { inRotation } from '../../support/rotation.js';
 import { SEED, seededRandom } from '../../support/seed.js';
 import { describeWithServers, type RedisSentinel, startRedisSentinel } from '../../support/servers/index.js';
 import { redisCommand } from '../../support/servers/redis-command.js';
@@ -30,7 +31,7 @@ const countsOf = (names: string[]) =>
     .map((name) => `${names.filter((one) => one === name).length} ${name}`)
     .join(', ');
 
-for (const records of ['redis', 'postgres'] as const)
+for (const records of inRotation(['redis', 'postgres'] as const))
   describeWithServers(
     [...new Set([records, 'postgres'] as const)],
     `three replicas with records on ${records}`,
