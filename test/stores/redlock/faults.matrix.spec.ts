@@ -104,6 +104,9 @@ describeWithServers(['redis'], 'Redlock on 5 servers, each behind its own networ
       } finally {
         for (let i = 0; i <= MINORITY; i += 1) await end(i);
       }
+      // An unanswered command drops its connection after a second, which could hit the release below. Once a later
+      // command has its response, no such timeout is pending.
+      await eventually(() => service.show(key));
       await held.release().catch(() => undefined); // it may have been given up meanwhile
       await (await service.acquire(key, { waitMs: LONG_WAIT_MS })).release();
     },
