@@ -1,5 +1,6 @@
-// Decides which specs of the full suite a CI run includes. ci-specs.mjs prints them for `.ci/run`.
+// Decides which specs of the matrix and the full suite a CI run includes. ci-specs.mjs prints them for `.ci/run`.
 import { createHash } from 'node:crypto';
+import { suiteOf } from './suites.cjs';
 
 /** The specs and folders of specs that every CI run includes, besides those that test the documented guarantees. */
 export const ALWAYS = [
@@ -38,6 +39,8 @@ export const TOO_LONG = [
 /** How many further specs a CI run samples. */
 export const ROTATED_SPECS = 4;
 export const ROTATED_MISTAKES = 8;
+/** The share of the matrix's further specs that a CI run samples. */
+const ROTATED_MATRIX_SHARE = 1 / 3;
 
 /** @typedef {{ text: string, tests: string[] }} Guarantee */
 
@@ -89,6 +92,21 @@ export function rotatedSpecs(commit, required, specs) {
   const excluded = new Set([...required, ...TOO_LONG.flatMap((name) => specsNamed(name, specs))]);
   const others = specs.filter((spec) => isFull(spec) && !excluded.has(spec));
   return sampleFor(commit, others, ROTATED_SPECS);
+}
+
+/**
+ * The specs of the matrix that a CI run includes: all that `ALWAYS` or a guarantee names, and a sample of the others.
+ *
+ * @param {string} commit
+ * @param {readonly Guarantee[]} guarantees
+ * @param {readonly string[]} specs the paths of all specs
+ */
+export function matrixSpecs(commit, guarantees, specs) {
+  const matrix = specs.filter((spec) => ['matrix', 'both'].includes(suiteOf(spec)));
+  const names = [...ALWAYS, ...guarantees.flatMap(({ tests }) => tests)];
+  const required = new Set(names.flatMap((name) => specsNamed(name, matrix)));
+  const others = matrix.filter((spec) => !required.has(spec));
+  return [...required, ...sampleFor(commit, others, Math.ceil(others.length * ROTATED_MATRIX_SHARE))].sort();
 }
 
 /**

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import {
   ALWAYS,
   guaranteesIn,
+  matrixSpecs,
   requiredSpecs,
   ROTATED_SPECS,
   rotatedSpecs,
@@ -14,6 +15,7 @@ import {
 import { pathsBelow, REPOSITORY } from './repository-files.js';
 
 const isFull = (spec: string) => spec.endsWith('.full.spec.ts');
+const isOfMatrix = (spec: string) => /\.(matrix|both)\.spec\.ts$/.test(spec);
 
 describe('the specs that CI runs', () => {
   const specs = ['libs', 'apps', 'test', 'simulation']
@@ -22,15 +24,20 @@ describe('the specs that CI runs', () => {
   const guarantees = guaranteesIn(readFileSync(join(REPOSITORY, 'docs/reference/guarantees.md'), 'utf8'));
 
   it('include a test of each documented guarantee', () => {
-    const required = requiredSpecs(guarantees, specs);
+    const required = [...requiredSpecs(guarantees, specs), ...matrixSpecs('0', guarantees, specs)];
     const runs = (name: string) =>
-      specsNamed(name, specs).some((spec) => !isFull(spec) || required.includes(spec));
+      specsNamed(name, specs).some((spec) => !(isFull(spec) || isOfMatrix(spec)) || required.includes(spec));
     expect(guarantees.length).toBeGreaterThanOrEqual(40);
     expect(guarantees.filter(({ tests }) => !tests.some(runs))).toEqual([]);
   });
 
   it('are chosen from lists that name existing specs', () => {
     expect([...ALWAYS, ...TOO_LONG].filter((name) => !specsNamed(name, specs).some(isFull))).toEqual([]);
+  });
+
+  it('reach every spec of the matrix over many commits', () => {
+    const samples = Array.from({ length: 60 }, (_, commit) => matrixSpecs(String(commit), guarantees, specs));
+    expect(new Set(samples.flat())).toEqual(new Set(specs.filter(isOfMatrix)));
   });
 
   it('reach every other full spec over many commits, except the long ones', () => {
