@@ -52,10 +52,11 @@ describe('the suites', () => {
     }
   });
 
-  it('all run in CI', () => {
+  it('all run in CI, the matrix as a sample for each commit and whole each night', () => {
     const script = readFileSync(join(REPOSITORY, '.ci/run'), 'utf8');
     expect(script).toMatch(/^PARTS=\(test matrix /m);
     expect(script).toMatch(/^part_test\(\) \{\n.* npm test$/m);
-    expect(script).toMatch(/^part_matrix\(\) \{\n.* npm run test:matrix$/m);
+    expect(script).toMatch(/^part_matrix\(\) \{[^}]*ci-specs\.mjs matrix[^}]* npm run test:matrix -- /m);
+    expect(script).toMatch(/^part_all-matrix\(\) \{\n.* env -u ROTATION npm run test:matrix$/m);
   });
 });
