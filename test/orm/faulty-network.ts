@@ -100,12 +100,12 @@ export class FaultyNetwork {
     if (fault === 'failure') this.breakConnections();
     else if (fault === 'freeze') this.#proxy.freeze();
     else if (fault === 'late response') queueMicrotask(() => this.#proxy.freeze());
-    else if (fault === 'silence') this.#proxy.dropReplies(1);
+    else if (fault === 'silence') this.#proxy.dropReplyToRequest();
     else void this.#loseResponse();
   }
 
   async #loseResponse(): Promise<void> {
-    this.#proxy.dropReplies(1);
+    this.#proxy.dropReplyToRequest();
     await until('the server responds', () => !this.#proxy.dropsReplies);
     await this.#proxy.heal();
   }

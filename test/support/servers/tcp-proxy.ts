@@ -20,6 +20,8 @@ export interface TcpProxy {
    * that lost one stays muted from then on (a stream has no holes) until the client ends it, or {@link heal} does.
    */
   dropReplies(count: number, passing?: number): void;
+  /** Like {@link dropReplies}, for the next response on the connection of the latest request. Call it in `onRequest`. */
+  dropReplyToRequest(): void;
   /** Closes the muted connections in an orderly way, where {@link heal} would reset them. */
   closeMuted(): void;
   /** False once all that were to be dropped have been. */
@@ -52,6 +54,9 @@ class Proxy implements TcpProxy {
   #repliesToDrop = 0;
   #repliesToPass = 0;
   #replyDelayMs = 0;
+  #latestSender: Link | undefined;
+  /** If set, only this connection loses a response. */
+  #dropsOnlyOn: Link | undefined;
 
   constructor(
     private targetPort: number,
@@ -90,6 +95,12 @@ class Proxy implements TcpProxy {
   dropReplies(count: number, passing = 0): void {
     this.#repliesToDrop = count;
     this.#repliesToPass = passing;
+    this.#dropsOnlyOn = undefined;
+  }
+
+  dropReplyToRequest(): void {
+    this.dropReplies(1);
+    this.#dropsOnlyOn = this.#latestSender;
   }
 
   closeMuted(): void {
@@ -121,20 +132,24 @@ class Proxy implements TcpProxy {
     await closed;
   }
 
-  #drops(): boolean {
+  #drops(link: Link): boolean {
+    if (this.#dropsOnlyOn && this.#dropsOnlyOn !== link) return false;
     if (this.#repliesToDrop === 0 || this.#repliesToPass-- > 0) return false;
     this.#repliesToDrop -= 1;
     return true;
   }
 
   #accept(client: Socket): void {
-    const link = new Link(
+    const link: Link = new Link(
       client,
       connect({ port: this.targetPort, host: '127.0.0.1', allowHalfOpen: true }),
       {
-        drops: () => this.#drops(),
+        drops: () => this.#drops(link),
         delayMs: () => this.#replyDelayMs,
-        requested: this.onRequest,
+        requested: (chunk) => {
+          this.#latestSender = link;
+          this.onRequest(chunk);
+        },
         ended: () => this.#links.delete(link),
       },
     );
