@@ -23,6 +23,7 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
   '0.9': [],
   '0.10': [],
   '1.0': [],
+  '1.1': [],
 };
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');

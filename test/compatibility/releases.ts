@@ -1,4 +1,4 @@
-import { execFileSync, fork, type ForkOptions } from 'node:child_process';
+import { execFileSync, fork, spawnSync, type ForkOptions } from 'node:child_process';
 import { once } from 'node:events';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join, posix } from 'node:path';
@@ -18,6 +18,7 @@ export const COMMITS = {
   '0.9': '761bbbe9',
   '0.10': 'c31fd394',
   '1.0': '9c590e83',
+  '1.1': '70dd2f4d',
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];
@@ -81,6 +82,10 @@ export class Replica<Commands extends Record<string, (...args: never[]) => unkno
 export function sourcesOf(release: Release) {
   const root = join(REPOSITORY, '.cache/releases', release);
   if (!existsSync(join(root, 'tsconfig.json'))) {
+    if (spawnSync('git', ['cat-file', '-e', COMMITS[release]], { cwd: REPOSITORY }).status !== 0)
+      throw new Error(
+        `Release ${release} is not in the git history. Use a full clone, or run git fetch --unshallow.`,
+      );
     mkdirSync(root, { recursive: true });
     const input = execFileSync(
       'git',
