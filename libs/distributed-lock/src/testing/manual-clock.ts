@@ -23,7 +23,8 @@ interface Scheduled {
 export class ManualClock implements Clock {
   #monotonicMs = 0;
   #wallMs: number;
-  readonly #scheduled = new Set<Scheduled>();
+  /** In the order in which they fire. */
+  readonly #scheduled: Scheduled[] = [];
 
   constructor(wallMs = 1_700_000_000_000) {
     this.#wallMs = wallMs;
@@ -38,22 +39,28 @@ export class ManualClock implements Clock {
   }
 
   schedule(delayMs: number, run: () => void): Timer {
-    const scheduled = { atMs: this.#monotonicMs + delayMs, run };
-    this.#scheduled.add(scheduled);
-    return { cancel: () => void this.#scheduled.delete(scheduled) };
+    const atMs = this.#monotonicMs + delayMs;
+    const scheduled = { atMs: Number.isNaN(atMs) ? Infinity : atMs, run }; // NaN would break the order
+    this.#scheduled.splice(this.#countDue(scheduled.atMs), 0, scheduled);
+    return {
+      cancel: () => {
+        const index = this.#scheduled.indexOf(scheduled);
+        if (index >= 0) this.#scheduled.splice(index, 1);
+      },
+    };
   }
 
   /** The number of pending timers. It is 0 once everything has ended. */
   get armed(): number {
-    return this.#scheduled.size;
+    return this.#scheduled.length;
   }
 
   /** Advances both clocks, and fires the timers that are due. Promises settle between timers. */
   async advance(ms: number): Promise<void> {
     const untilMs = this.#monotonicMs + ms;
     await settle();
-    for (let next = this.#next(untilMs); next; next = this.#next(untilMs)) {
-      this.#scheduled.delete(next);
+    while (this.#countDue(untilMs) > 0) {
+      const next = this.#scheduled.shift() as Scheduled;
       this.block(Math.max(0, next.atMs - this.#monotonicMs));
       next.run();
       await settle();
@@ -72,9 +79,14 @@ export class ManualClock implements Clock {
     this.#wallMs += ms;
   }
 
-  #next(untilMs: number): Scheduled | undefined {
-    const due = [...this.#scheduled].filter(({ atMs }) => atMs <= untilMs);
-    return due.sort((a, b) => a.atMs - b.atMs)[0];
+  #countDue(untilMs: number): number {
+    let [low, high] = [0, this.#scheduled.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if ((this.#scheduled[middle] as Scheduled).atMs <= untilMs) low = middle + 1;
+      else high = middle;
+    }
+    return low;
   }
 }
 
