@@ -167,11 +167,15 @@ export class Renewals {
   }
 }
 
-/** Splits the due leases into batches. Leases that are nearly due fill up the last batch, but never start a new one. */
+/**
+ * Splits the due leases into batches. Leases that are nearly due fill up the last batch, but never start a new one.
+ * Leases that are renewed singly all go together, so that they share one wake-up, and their store can batch them.
+ */
 function batchesOf(ready: Renewable[], nowMs: number, size: number): Renewable[][] {
   ready.sort((a, b) => a.renewalDueAtMs - b.renewalDueAtMs);
   const due = ready.filter((lease) => lease.renewalDueAtMs <= nowMs).length;
-  const count = Math.min(ready.length, Math.ceil(due / size) * size);
+  const groupSize = size === 1 ? ready.length : size;
+  const count = Math.min(ready.length, Math.ceil(due / groupSize) * groupSize);
   const batches: Renewable[][] = [];
   for (let i = 0; i < count; i += size) batches.push(ready.slice(i, Math.min(i + size, count)));
   return batches;

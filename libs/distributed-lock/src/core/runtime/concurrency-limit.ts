@@ -1,7 +1,7 @@
 // Limits concurrency inside this process: a FIFO semaphore, a limit on commands in flight, and a pacer for bursts. Lock
 // acquisition, fences and the claim queue use them.
 
-import type { Clock, Timer } from './clock.js';
+import { systemClock, type Clock, type Timer } from './clock.js';
 import { nextTurn } from './platform.js';
 import { TransientSet } from './transient-collections.js';
 import {
@@ -20,6 +20,8 @@ export class TurnQueue {
   #taken = 0;
   /** The callers that wait for a turn. The set is created only when the first caller has to wait. */
   #waiting: TransientSet<Pick<Wait, 'wake'>> | undefined;
+  /** These callers get their turn before all of `#waiting`. */
+  #urgent: TransientSet<Pick<Wait, 'wake'>> | undefined;
 
   constructor(private readonly turns = 1) {}
 
@@ -27,9 +29,13 @@ export class TurnQueue {
     return this.#taken === 0;
   }
 
+  get isFull(): boolean {
+    return this.#taken >= this.turns;
+  }
+
   /** Takes a slot of the semaphore without waiting. Returns false if none is free. */
   tryTake(): boolean {
-    if (this.#taken >= this.turns) return false;
+    if (this.isFull) return false;
     this.#taken += 1;
     return true;
   }
@@ -37,10 +43,12 @@ export class TurnQueue {
   /**
    * Waits for a slot of the semaphore. Resolves with `woken` if the caller got one; any other result means a timeout or
    * an abort.
+   *
+   * @param isUrgent true for a renewal, which must not wait behind the commands of new calls
    */
-  take(clock: Clock, limit: WaitLimit): Promise<WaitEnd> {
+  take(clock: Clock, limit: WaitLimit, isUrgent = false): Promise<WaitEnd> {
     if (this.tryTake()) return Promise.resolve('woken');
-    const waiting = (this.#waiting ??= new TransientSet());
+    const waiting = isUrgent ? (this.#urgent ??= new TransientSet()) : (this.#waiting ??= new TransientSet());
     return new Promise((resolve) => {
       const wait = new Wait(clock, limit, (end) => {
         if (end !== 'woken') queueMicrotask(() => waiting.delete(wait));
@@ -48,6 +56,22 @@ export class TurnQueue {
       });
       waiting.add(wait);
     });
+  }
+
+  /**
+   * Runs `work` in a slot of the semaphore.
+   *
+   * @throws the reason of a signal that aborts during the wait
+   */
+  async run<T>(signals: readonly AbortSignal[], isUrgent: boolean, work: () => Promise<T>): Promise<T> {
+    const limit = { timeoutMs: Infinity, signals };
+    if (!this.tryTake() && (await this.take(systemClock, limit, isUrgent)) !== 'woken')
+      throw signals.find(({ aborted }) => aborted)?.reason;
+    try {
+      return await work();
+    } finally {
+      this.pass();
+    }
   }
 
   /** Queues a caller that may wait several times without losing its position. */
@@ -58,8 +82,9 @@ export class TurnQueue {
     return ticket;
   }
 
-  /** Releases a slot of the semaphore. It goes directly to the longest waiter, so no caller can jump the queue. */
+  /** Releases a slot of the semaphore. It goes directly to the next waiter, so a new caller cannot take it first. */
   pass(): void {
+    while (this.#urgent?.size) if (this.#urgent.shift()?.wake()) return;
     while (this.#waiting?.size) if (this.#waiting.shift()?.wake()) return;
     this.#taken -= 1;
   }
@@ -152,8 +177,9 @@ export class ConcurrencyLimit {
     const stalled = new AbortController();
     let timer: Timer;
     const watchProgress = (): void => {
-      if (leftMs() <= 0) stalled.abort();
-      else timer = this.clock.schedule(leftMs(), watchProgress);
+      const delayMs = leftMs();
+      if (delayMs <= 0) stalled.abort();
+      else timer = this.clock.schedule(delayMs, watchProgress);
     };
     watchProgress();
     const end = await turns.take(this.clock, { timeoutMs: Infinity, signals: [stalled.signal, ...signals] });
