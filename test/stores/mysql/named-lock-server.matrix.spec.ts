@@ -74,6 +74,18 @@ describeOnMySqlKin('the named locks in', ({ kind, start }) => {
     expect(await holder()).toBeNull();
   });
 
+  it('end the connection of a holder without a row only after a whole idle second', async () => {
+    const [store, frozen] = [storeOn(), raw.createQueryRunner()];
+    await Promise.all([store.open?.(), frozen.connect()]);
+    // MySQL subtracts whole seconds, so it reports one idle second as soon as the clock's second changes.
+    await pause((1_700 - (Date.now() % 1_000)) % 1_000);
+    const sentAtMs = performance.now();
+    await frozen.query('SELECT GET_LOCK(?, 0)', [namedLock(claim.key)]);
+    await until('it is evicted', async () => (await store.tryAcquire(claim, TIMEOUT_MS)).kind === 'granted');
+    await frozen.release();
+    expect(performance.now() - sentAtMs).toBeGreaterThanOrEqual(1_000);
+  });
+
   it('are granted within the timeout of the call, although the setup of the connection is slow', async () => {
     let hasStalled = false;
     const proxy = await startProxy(server.port, (request) => {

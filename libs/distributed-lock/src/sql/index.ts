@@ -6,6 +6,9 @@ export {
   type Change,
   changesOf,
   Batcher,
+  RENEWALS_PER_BATCH,
+  BatchQueue,
+  type QueuedCall,
   derivedTable,
   type MysqlOperation,
   matchItems,
@@ -73,6 +76,7 @@ export {
   isTransient,
   retryTransient,
 } from './transient.js';
+export { runSqliteRetries } from './sqlite-retries.js';
 export {
   limitMysqlIdling,
   type MysqlConnection,

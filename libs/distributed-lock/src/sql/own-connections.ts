@@ -2,11 +2,13 @@
 
 import { NumberRule, Opening, systemClock, withinTime, onResponseTimeout } from '../core/index.js';
 import type { OwnSession, SqlDatabase, SqlPool, SqlSession } from './connection.js';
+import { ConnectionTurns, noFreeConnection, type Priority } from './connection-turns.js';
 import type { Dialect } from './dialect.js';
 import { prepareMysqlSession } from './drivers/index.js';
 import { cut, type ServerConnection } from './server-connection.js';
+import { pauseSqliteRetry } from './sqlite-retries.js';
 import { withResetAdvice } from './test-resets.js';
-import { countdown, driverCode, isReadOnly, NoTimeLeftError, retryTransient } from './transient.js';
+import { countdown, driverCode, isReadOnly, isTransient, retryTransient } from './transient.js';
 
 export interface OwnConnectionOptions {
   /** The maximum number of connections to a server. SQLite always has one. */
@@ -40,12 +42,21 @@ const CREATED_BY_OTHERS = /^(?:23505|42P07|42710|XX000|ER_TABLE_EXISTS_ERROR)$/;
  */
 export class OwnConnections {
   readonly #opening = new Opening(() => openOwnConnection(this.database, { poolSize: this.poolSize }));
+  readonly #turns: ConnectionTurns;
   #closed = false;
 
   constructor(
     private readonly database: SqlDatabase,
     readonly poolSize: number,
-  ) {}
+  ) {
+    // The driver of SQLite is synchronous, and all sessions share its connection.
+    this.#turns = new ConnectionTurns(database.dialect === 'sqlite' ? Infinity : poolSize);
+  }
+
+  /** True while a further statement would have to wait for a connection. */
+  get isFull(): boolean {
+    return this.#turns.isFull;
+  }
 
   /**
    * Runs `work` on one connection, and retries after transient errors. The timeout includes the wait for a connection.
@@ -54,13 +65,15 @@ export class OwnConnections {
   async run<T>(
     timeoutMs: number,
     work: (session: OwnSession, remainingMs: number) => Promise<T>,
+    priority: Priority = 'normal',
   ): Promise<T> {
     const remainingMs = countdown(timeoutMs);
     const opened = await this.open();
     const run = (session: OwnSession): Promise<T> => work(session, remainingMs());
     const runOnMysql: typeof run = (session) => prepareMysqlSession(session).then(() => run(session));
     const attempt = this.database.dialect === 'mysql' ? runOnMysql : run;
-    return retryTransient(remainingMs(), () => inOwnSession(opened, remainingMs(), attempt));
+    const inSession = (): Promise<T> => inOwnSession(opened, remainingMs(), attempt);
+    return retryOn(this.database, remainingMs(), () => this.#turns.run(priority, remainingMs, inSession));
   }
 
   /** Opens the pool, or tries again if that has failed. Once open, the pool replaces broken connections itself. */
@@ -82,13 +95,17 @@ export async function openOwnConnection(
   database: SqlDatabase,
   { poolSize, timeoutMs = OPEN_TIMEOUT_MS }: OwnConnectionOptions,
 ): Promise<SqlPool> {
-  const opening = retryTransient(OPEN_RETRY_MS, () => database.openPool(poolSize));
+  const opening = retryOn(database, OPEN_RETRY_MS, () => database.openPool(poolSize));
   try {
     return await withinTime(systemClock, timeoutMs, () => opening);
   } catch (error) {
     opening.then((late) => late.close()).catch(() => undefined); // the first error is the one to report
     throw error;
   }
+}
+
+function retryOn<T>({ dialect }: SqlDatabase, timeoutMs: number, attempt: () => Promise<T>): Promise<T> {
+  return retryTransient(timeoutMs, attempt, isTransient, dialect === 'sqlite' ? pauseSqliteRetry : undefined);
 }
 
 const usedConnections = new WeakSet<ServerConnection>();
@@ -113,8 +130,7 @@ async function inOwnSession<T>(
   usedConnections.add(connection);
   const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => cut(connection));
   try {
-    if (remainingMs() < 0)
-      throw new NoTimeLeftError('no time was left when there was a connection to the database');
+    if (remainingMs() < 0) throw noFreeConnection();
     return await work(session);
   } catch (error) {
     if (!isReadOnly(error)) throw withResetAdvice(error);

@@ -35,6 +35,10 @@ export { countdown, driverCode };
 /** An attempt sent nothing, because its time had run out. */
 export class NoTimeLeftError extends Error {}
 
+function pauseRetry(delayMs: number): Promise<void> {
+  return new Promise((resolve) => setTimeout(resolve, delayMs));
+}
+
 /**
  * Retries after transient errors until `timeoutMs` has passed, and then throws the last error of the database.
  *
@@ -47,6 +51,7 @@ export async function retryTransient<T>(
   timeoutMs: number,
   attempt: () => Promise<T>,
   isRetryable = isTransient,
+  pause = pauseRetry,
 ): Promise<T> {
   const remainingMs = countdown(timeoutMs);
   let lastError: unknown;
@@ -58,8 +63,7 @@ export async function retryTransient<T>(
       lastError = error;
       const pauseMs = backoffMs(RETRIES, retries);
       if (!isRetryable(error) || remainingMs() < pauseMs) throw error;
-      const delayMs = jittered(pauseMs);
-      await new Promise((resolve) => setTimeout(resolve, delayMs));
+      await pause(jittered(pauseMs));
       if (remainingMs() < 0) throw error; // the pause took longer than planned, and another attempt could only time out
     }
   }

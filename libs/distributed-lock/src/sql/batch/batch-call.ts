@@ -10,6 +10,8 @@ export interface Operation {
   /** The quoted name of the table. */
   readonly table: string;
   readonly keyColumn: string;
+  /** Renewals have batches of their own, which get the next free connection. */
+  readonly isRenewal?: boolean;
 }
 
 /** The input of an operation for one row. */

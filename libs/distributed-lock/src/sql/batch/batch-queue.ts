@@ -1,4 +1,5 @@
-// Collects calls into batches and decides when each batch is sent. `Batcher` has one queue for each lane.
+// Collects calls into batches and decides when each batch is sent. `Batcher` has one queue for each lane, and
+// `RecordReads` has one.
 
 import { setImmediate } from 'node:timers';
 
@@ -9,16 +10,27 @@ export const BATCH_SIZE = 128;
 /** After this long, the next batch starts on another connection. The first one may be half-open. */
 export const STALL_MS = 100;
 
+export interface QueuedCall {
+  /** The rows that it changes. */
+  readonly rows: readonly string[];
+  /** Set once it has been given a connection. */
+  wasSent: boolean;
+}
+
 /**
  * Group commit. The calls of one event-loop turn form a batch, and those that arrive while it is in flight form the next.
  * No call waits for a batch to fill.
  */
-export class BatchQueue<Call extends { readonly rows: readonly string[] }> {
+export class BatchQueue<Call extends QueuedCall> {
   #waiting: Call[] = [];
   #isBusy = false;
 
   /** @param send never rejects */
-  constructor(private readonly send: (calls: readonly Call[]) => Promise<void>) {}
+  constructor(
+    private readonly pool: { readonly isFull: boolean },
+    private readonly send: (calls: readonly Call[]) => Promise<void>,
+    private readonly batchSize = BATCH_SIZE,
+  ) {}
 
   add(call: Call): void {
     this.#waiting.push(call);
@@ -31,12 +43,16 @@ export class BatchQueue<Call extends { readonly rows: readonly string[] }> {
   }
 
   #flush(): void {
+    const batch = this.#take();
     let hasStalled = false;
-    const stall = setTimeout(() => {
-      hasStalled = true;
-      this.#schedule();
-    }, STALL_MS);
-    void this.send(this.#take()).then(() => {
+    const checkStall = (): void => {
+      // A further batch would only queue behind this one, and many small batches take longer than a large one.
+      hasStalled = !this.pool.isFull || batch.some(({ wasSent }) => wasSent);
+      if (hasStalled) this.#schedule();
+      else stall = setTimeout(checkStall, STALL_MS);
+    };
+    let stall = setTimeout(checkStall, STALL_MS);
+    void this.send(batch).then(() => {
       clearTimeout(stall);
       if (!hasStalled) this.#schedule();
     });
@@ -48,7 +64,7 @@ export class BatchQueue<Call extends { readonly rows: readonly string[] }> {
     const deferred: Call[] = [];
     const seen = new Set<string>();
     for (const call of this.#waiting) {
-      if (batch.length === BATCH_SIZE) break;
+      if (batch.length === this.batchSize) break;
       (call.rows.some((row) => seen.has(row)) ? deferred : batch).push(call);
       for (const row of call.rows) seen.add(row);
     }

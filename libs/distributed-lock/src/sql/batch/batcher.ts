@@ -1,8 +1,9 @@
 // Sends concurrent calls in one statement and one commit. The lease table, the idempotency table and the fence each
 // have a `Batcher`.
 
-import { markUnsent, systemClock, TurnQueue } from '../../core/index.js';
+import { markUnsent } from '../../core/index.js';
 import type { OwnSession } from '../connection.js';
+import { noFreeConnection } from '../connection-turns.js';
 import type { Dialect } from '../dialect.js';
 import type { OwnConnections } from '../own-connections.js';
 import { countdown, isReadOnly } from '../transient.js';
@@ -12,6 +13,8 @@ import { MysqlBatches } from './mysql-batches.js';
 import { PostgresBatches } from './postgres-batches.js';
 
 const CHAIN_PAUSE_MS = 30_000;
+/** Renewals are small, and thousands can be due at once. */
+export const RENEWALS_PER_BATCH = 500;
 
 interface TimedCall<Result> {
   readonly call: BatchCall<Result>;
@@ -38,8 +41,6 @@ export class Batcher {
   /** Undefined on SQLite, which has no round trips to save. */
   readonly #sender: BatchSender | undefined;
   readonly #queues = new Map<unknown, BatchQueue<Pending>>();
-  /** Calls that run alone may block, so they leave one connection to batches and renewals. */
-  readonly #aloneTurns: TurnQueue;
   /** Tables that may be locked, because a batch has stalled and failed. Their calls run alone until one succeeds. */
   readonly #suspended = new Set<string>();
   /**
@@ -52,10 +53,8 @@ export class Batcher {
     dialect: Dialect,
     private readonly pool: OwnConnections,
   ) {
-    const aloneAtOnce = Math.max(1, pool.poolSize - 1);
     if (dialect !== 'sqlite') this.#sender = dialect === 'mysql' ? new MysqlBatches() : new PostgresBatches();
-    this.#aloneTurns = new TurnQueue(this.#sender ? aloneAtOnce : Infinity);
-    this.callsAtOnce = this.#sender ? BATCH_SIZE : aloneAtOnce;
+    this.callsAtOnce = this.#sender ? BATCH_SIZE : Math.max(1, pool.poolSize - 1);
   }
 
   /** False on SQLite. */
@@ -72,7 +71,7 @@ export class Batcher {
     const operation = call.changes[0]?.operation;
     const remainingMs = countdown(timeoutMs);
     if (!sender || !operation) return home.#runAlone({ call, remainingMs, wasSent: false });
-    if (this.#suspended.has(operation.table))
+    if (this.#suspended.has(operation.table) && !operation.isRenewal)
       return home.#runAlone({ call, remainingMs, wasSent: false }).then((result) => {
         this.#suspended.delete(operation.table);
         return result;
@@ -93,24 +92,27 @@ export class Batcher {
   }
 
   #queueOf(sender: BatchSender, operation: Operation): BatchQueue<Pending> {
-    const lane = sender.laneOf(operation);
+    const lane = operation.isRenewal ? operation : sender.laneOf(operation);
+    const size = operation.isRenewal ? RENEWALS_PER_BATCH : BATCH_SIZE;
     let queue = this.#queues.get(lane);
-    if (!queue) this.#queues.set(lane, (queue = new BatchQueue((batch) => this.#send(sender, batch))));
+    if (!queue)
+      this.#queues.set(lane, (queue = new BatchQueue(this.pool, (batch) => this.#send(sender, batch), size)));
     return queue;
   }
 
   async #send(sender: BatchSender, batch: readonly Pending[]): Promise<void> {
     const changes = batch.reduce((sum, { call }) => sum + call.changes.length, 0);
-    if (!sender.accepts((batch[0] as Pending).operation, changes)) {
+    const first = (batch[0] as Pending).operation;
+    if (!sender.accepts(first, changes)) {
       await Promise.all(batch.map(async (pending) => this.#settle(pending, [], batch.length === 1)));
       return;
     }
-    const stallsInMs = countdown(STALL_MS);
     let sent = batch;
     const attempt = (session: OwnSession): Promise<readonly ChangeResults[]> => {
       sent = rejectExpired(sent);
       for (const pending of sent) pending.wasSent = true;
       if (sent.length === 0) return Promise.resolve([]);
+      const stallsInMs = countdown(STALL_MS);
       const chains = this.#chainsResumeInMs() <= 0;
       const calls = sent.map(({ call }) => (chains ? call.changes : call.changes.slice(0, 1)));
       return sender.send(session, calls).catch((error: unknown) => {
@@ -127,6 +129,7 @@ export class Batcher {
       const results = await this.pool.run(
         Math.max(...batch.map(({ remainingMs }) => remainingMs())),
         attempt,
+        first.isRenewal ? 'renewal' : 'normal',
       );
       sent.forEach((pending, index) => void this.#settle(pending, results[index] ?? []));
     } catch (error) {
@@ -150,19 +153,15 @@ export class Batcher {
   /** @param isLone the call takes the place of a batch, and so does not queue behind blocked calls */
   async #runAlone<Result>(timed: TimedCall<Result>, isLone = false): Promise<Result> {
     const { call, remainingMs } = timed;
-    const turns = this.#aloneTurns;
-    const limit = { timeoutMs: Math.max(0, remainingMs()), signals: [] };
-    if (!isLone && !turns.tryTake() && (await turns.take(systemClock, limit)) !== 'woken')
-      throw expired(timed);
+    const blocking = call.changes[0]?.operation.isRenewal ? 'blocking-renewal' : 'blocking';
+    const send = (session: OwnSession, limitMs: number): Promise<Result> => {
+      timed.wasSent = true;
+      return call.alone(session, limitMs);
+    };
     try {
-      return await this.pool.run(remainingMs(), (session, limitMs) => {
-        timed.wasSent = true;
-        return call.alone(session, limitMs);
-      });
+      return await this.pool.run(remainingMs(), send, isLone ? 'normal' : blocking);
     } catch (error) {
       throw failureOf(timed, error);
-    } finally {
-      if (!isLone) turns.pass();
     }
   }
 }
@@ -171,15 +170,11 @@ export class Batcher {
 function rejectExpired(batch: readonly Pending[]): readonly Pending[] {
   return batch.filter((pending) => {
     if (pending.remainingMs() >= 0) return true;
-    pending.reject(expired(pending));
+    pending.reject(failureOf(pending, noFreeConnection()));
     return false;
   });
 }
 
 function failureOf({ wasSent }: TimedCall<unknown>, error: unknown): unknown {
   return wasSent ? error : markUnsent(error);
-}
-
-function expired(timed: TimedCall<unknown>): unknown {
-  return failureOf(timed, new Error('the call timed out before a connection to the database was free'));
 }

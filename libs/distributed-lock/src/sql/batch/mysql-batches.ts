@@ -36,7 +36,8 @@ export class MysqlBatches implements BatchSender {
 
   accepts(operation: Operation, changes: number): boolean {
     if (this.#server === 'old') return false;
-    return changes > 1 || (this.#server !== 'mysql' && (operation as MysqlOperation).savesRead === true);
+    if (changes > 1 || operation.isRenewal) return true;
+    return this.#server !== 'mysql' && (operation as MysqlOperation).savesRead === true;
   }
 
   isRollback(error: unknown): boolean {
@@ -52,14 +53,19 @@ export class MysqlBatches implements BatchSender {
     const decided = new Map<string, BatchRow>();
     // A write cannot skip locked rows. It fails at once, so halving the batch finds them quickly.
     const run = async (items: readonly Item[]): Promise<void> => {
+      if (items.length === 0) return;
+      const batch = new MysqlBatch(session, server, operation, items);
       try {
-        const rows = await operation.run(new MysqlBatch(session, server, operation, items), items);
+        const rows = await operation.run(batch, items);
         for (const row of rows) decided.set(String(row['key']), row);
       } catch (error) {
         if (!this.isRollback(error)) throw error;
         const isLocked = isTransient(error) || driverCode(error) === 'ER_LOCK_NOWAIT';
         const hasWaited = server === 'mysql' && driverCode(error) === 'ER_LOCK_WAIT_TIMEOUT';
         if (!isLocked || hasWaited || items.length === 1) return;
+        // Halving takes too many round trips for a renewal. Its rows exist, so one read finds the locked ones.
+        const unlocked = operation.isRenewal ? await batch.unlocked() : items;
+        if (unlocked.length < items.length) return run(unlocked);
         await run(items.slice(0, items.length >> 1));
         await run(items.slice(items.length >> 1));
       }
@@ -80,7 +86,7 @@ class MysqlBatch {
     private readonly session: SqlSession,
     private readonly server: Server,
     { table, keyColumn }: Operation,
-    items: readonly Item[],
+    private readonly items: readonly Item[],
   ) {
     this.#keys = items.map(({ key }) => Buffer.from(key));
     this.#table = `${table} AS held FORCE INDEX (PRIMARY)`;
@@ -91,6 +97,18 @@ class MysqlBatch {
   async select(columns: string, locking = ''): Promise<readonly BatchRow[]> {
     const sql = `SELECT ${this.#key} AS \`key\`, ${columns} FROM ${this.#table} WHERE ${this.#key} IN (?) ${locking}`;
     return (await this.session.query(sql, [this.#keys])) as BatchRow[];
+  }
+
+  /** The items whose row exists and is not locked. MariaDB 10.5 cannot skip locked rows, and so gives all items. */
+  async unlocked(): Promise<readonly Item[]> {
+    try {
+      const rows = await this.select('1', 'FOR UPDATE SKIP LOCKED');
+      const keys = new Set(rows.map((row) => String(row['key'])));
+      return this.items.filter(({ key }) => keys.has(key));
+    } catch (error) {
+      if (driverCode(error) === 'ER_PARSE_ERROR' || isTransient(error)) return this.items;
+      throw error;
+    }
   }
 
   /** Runs an INSERT, and resolves with the rows of the batch as they are afterwards. */

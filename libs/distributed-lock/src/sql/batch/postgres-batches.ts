@@ -59,8 +59,8 @@ export class PostgresBatches implements BatchSender {
   }
 
   /** Planning a batch costs more than planning a single statement. */
-  accepts(_operation: Operation, changes: number): boolean {
-    return changes > 1 || this.#keepsPlans;
+  accepts({ isRenewal = false }: Operation, changes: number): boolean {
+    return changes > 1 || this.#keepsPlans || isRenewal;
   }
 
   isRollback(error: unknown): boolean {

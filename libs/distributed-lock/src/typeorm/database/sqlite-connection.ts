@@ -1,12 +1,16 @@
 // Schedules the statements of a SQLite DataSource, which has one connection for all calls. `RunnerGuard` sends each
 // statement through it, and `EntityManagers` reserves the connection ("takes a turn") for each transaction.
 
-import { AsyncLocalStorage } from 'node:async_hooks';
-
 import type { DataSource } from 'typeorm';
 
-import { TransientSet, whenSettled } from '../../core/index.js';
-import { type ClassifiedSql, driverCode, isTransient, retryTransient } from '../../sql/index.js';
+import { AsyncContext, TransientSet, whenSettled } from '../../core/index.js';
+import {
+  type ClassifiedSql,
+  driverCode,
+  isTransient,
+  retryTransient,
+  runSqliteRetries,
+} from '../../sql/index.js';
 import { settleStatements, type SqliteHandle } from '../../sql/drivers/index.js';
 
 /** The default busy timeout of better-sqlite3 and libsql. */
@@ -49,7 +53,8 @@ export class SqliteConnection {
   }
 
   /**
-   * Sends a statement once it may use the single connection, and retries it while another connection is writing.
+   * Sends a statement once it may use the single connection, and retries it while another connection is writing. A
+   * BEGIN first lets the fences and renewals write that the last transaction has blocked.
    *
    * @param isUrgent true for a read that other statements wait for. Such a read does not wait for earlier writes,
    * because that could deadlock
@@ -57,6 +62,10 @@ export class SqliteConnection {
   send<T>(sql: ClassifiedSql, statement: () => Promise<T>, isUrgent = false): Promise<T> {
     const sendWithRetries = (): Promise<T> =>
       retryTransient(this.#timeoutMs, () => this.#sendInOrder(sql, statement), isBusy);
+    if (sql.control(false) === 'begin')
+      return this.turns.takeForStatement(
+        () => runSqliteRetries()?.then(sendWithRetries) ?? sendWithRetries(),
+      );
     if (!sql.isQuery) return this.turns.takeForStatement(sendWithRetries);
     const earlier = isUrgent ? undefined : this.turns.earlierWritesSent();
     return earlier?.then(sendWithRetries) ?? sendWithRetries();
@@ -88,8 +97,11 @@ export interface Turns {
 export const noTurns: Turns = { take: (work) => work() };
 
 interface Turn {
-  open: boolean;
+  over: boolean;
 }
+
+/** One for all DataSources, because each storage slows down every promise before Node.js 24. */
+const heldTurns = new AsyncContext<Turn>();
 
 /**
  * A timeout while waiting for the single connection. Its code is the one that the driver would report if the caller had
@@ -111,9 +123,9 @@ class TurnTakenError extends Error {
  * that transaction, and a rollback would undo a write that has already been reported as saved.
  */
 class SingleConnectionTurns implements Turns {
-  readonly #turn = new AsyncLocalStorage<Turn>();
   readonly #waiting = new Set<() => void>();
   #taken = false;
+  #turn: Turn | undefined;
   /**
    * The number of transactions and `save()` calls that hold or wait for the connection. Single statements are not
    * counted.
@@ -157,17 +169,17 @@ class SingleConnectionTurns implements Turns {
   }
 
   #hasTurn(): boolean {
-    return this.#turn.getStore()?.open === true;
+    return this.#turn?.over === false && heldTurns.parts.includes(this.#turn);
   }
 
   async #runInTurn<T>(work: () => Promise<T>): Promise<T> {
     if (this.#taken) await this.#wait();
     this.#taken = true;
-    const turn = { open: true };
+    const turn: Turn = (this.#turn = { over: false });
     try {
-      return await this.#turn.run(turn, work);
+      return await heldTurns.run(turn, work);
     } finally {
-      turn.open = false;
+      turn.over = true;
       this.#pass();
     }
   }

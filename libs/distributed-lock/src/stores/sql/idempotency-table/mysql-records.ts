@@ -5,6 +5,7 @@ import {
   type FinalAnswer,
   type RecordClaim,
   type RecordEnding,
+  type RecordRenewal,
   sameRequest,
   uncountedAttempts,
 } from '../../../idempotency/index.js';
@@ -34,6 +35,8 @@ import {
 const NOW = NOW_MICROS.mysql;
 const EXPIRED = `expires_at_us <= ${NOW}`;
 const LIVE = `expires_at_us > ${NOW}`;
+const RUNNING = `state = 'running' AND ${LIVE}`;
+const RUNNING_OWNER = `IF(${RUNNING}, CAST(owner_id AS BINARY), NULL) AS owner_id`;
 /**
  * How long an expired row stays before it is purged. Fencing tokens come from the clock, so this delay gives a
  * recreated row a higher token than the purged one.
@@ -238,6 +241,7 @@ function batchedRecords(table: string): BatchedRecords {
       return changed === items.length ? items.map(({ key }) => ({ key, ok: true })) : [];
     },
   });
+  const renew = renewOperation(table);
   const undo = undoOperation(table);
   const completions = {
     done: completion('running', `state = 'done', leased_until_us = NULL, expires_at_us = ${NOW} + keep_us, `),
@@ -245,8 +249,37 @@ function batchedRecords(table: string): BatchedRecords {
   };
   return {
     claim: (wanted) => changesOf(claim, { ...wanted, key: wanted.id }),
+    renew: (renewal) => changesOf(renew, { ...renewal, key: renewal.id }),
+    async read(session, ids) {
+      const sql = `SELECT id, ${COLUMNS} FROM ${table}${BY_PRIMARY_KEY.mysql} WHERE id IN (?) AND ${LIVE}`;
+      const rows = await rowsOf<Record<string, unknown>>(session, sql, [ids.map((id) => Buffer.from(id))]);
+      return new Map(rows.map((row) => [String(row['id']), asRow(row)]));
+    },
     complete: (key, ownerId, ending) => changesOf(completions[ending.kind], { key, ownerId, ending }),
     undo: (key, ownerId, keepMs) => changesOf(undo, { key, ownerId, keepMs }),
+  };
+}
+
+function renewOperation(table: string): MysqlOperation<RecordRenewal & { key: string }> {
+  return {
+    table,
+    keyColumn: 'id',
+    isRenewal: true,
+    async run(batch, items) {
+      const changed = await batch.update(
+        items.map((item) => {
+          const [lease_us, keep_us] = times(item);
+          return { item_key: item.key, claimant: item.ownerId, lease_us, keep_us };
+        }),
+        `leased_until_us = ${NOW} + lease_us, expires_at_us = ${NOW} + keep_us`,
+        `owner_id = claimant AND ${RUNNING}`,
+      );
+      if (changed === items.length) return items.map(({ key }) => ({ key, ok: true }));
+      // The count does not say which records are lost. No owner regains a record, so one that it has now was renewed.
+      const rows = await batch.select(RUNNING_OWNER);
+      const owners = new Map(rows.map((row) => [String(row['key']), String(row['owner_id'])]));
+      return items.map(({ key, ownerId }) => ({ key, ok: owners.get(key) === ownerId }));
+    },
   };
 }
 
@@ -255,7 +288,6 @@ function batchedRecords(table: string): BatchedRecords {
  * undo, and an UPDATE does not say which rows it has changed.
  */
 function undoOperation(table: string): MysqlOperation<{ key: string; ownerId: string; keepMs: number }> {
-  const isRunning = `state = 'running' AND ${LIVE}`;
   // No assignment here reads a column that another one sets, because a multi-table UPDATE applies them in any order.
   const set =
     `attempt = attempts_left, state = IF(taken_over, state, 'absent'), fingerprint = IF(taken_over, fingerprint, ''), ` +
@@ -265,9 +297,7 @@ function undoOperation(table: string): MysqlOperation<{ key: string; ownerId: st
     table,
     keyColumn: 'id',
     async run(batch, items) {
-      const found = await batch.select(
-        `attempt, IF(${isRunning}, CAST(owner_id AS BINARY), NULL) AS owner_id`,
-      );
+      const found = await batch.select(`attempt, ${RUNNING_OWNER}`);
       const rows = new Map(found.map((row) => [String(row['key']), row]));
       const owned = items.filter(({ key, ownerId }) => String(rows.get(key)?.['owner_id']) === ownerId);
       const changes = owned.map(({ key, ownerId, keepMs }) => ({
@@ -277,7 +307,7 @@ function undoOperation(table: string): MysqlOperation<{ key: string; ownerId: st
         keep_us: micros(keepMs),
       }));
       const changed =
-        owned.length && (await batch.update(changes, set, `owner_id = claimant AND ${isRunning}`));
+        owned.length && (await batch.update(changes, set, `owner_id = claimant AND ${RUNNING}`));
       // If fewer rows changed than expected, a record was taken over since the read, but the count does not say which.
       // Then return no result for the records that we owned, so that each is undone again in its own statement.
       const decided = changed === owned.length ? items : items.filter((item) => !owned.includes(item));

@@ -57,6 +57,10 @@ export type Completion = Extract<RecordEnding | FinalAnswer, { readonly result: 
 /** The frequent statements as parts of a batch. Their result rows have a {@link RecordRow} in `record`, or else `ok`. */
 export interface BatchedRecords {
   claim(claim: RecordClaim): readonly Change[];
+  /** A result row with a false `ok` proves that the record is lost. */
+  renew(renewal: RecordRenewal): readonly Change[];
+  /** Reads the unexpired records among `ids`, and locks none. */
+  read(session: Session, ids: readonly string[]): Promise<ReadonlyMap<string, RecordRow>>;
   complete(id: string, ownerId: string, ending: Completion): readonly Change[];
   /** Frees the record of work that did not start. A result row with a false `ok` proves that the record has another owner, or none. */
   undo(id: string, ownerId: string, keepMs: number): readonly Change[];

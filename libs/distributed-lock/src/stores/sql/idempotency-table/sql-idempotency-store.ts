@@ -39,6 +39,7 @@ import {
 import { LeaseTableStore } from '../lease-table/index.js';
 import { JournalTable } from './journal-table.js';
 import { mysqlRecords } from './mysql-records.js';
+import { RecordReads } from './record-reads.js';
 import {
   claimResponseOf,
   LONGEST_BATCHED_BODY,
@@ -91,6 +92,7 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
   readonly claimsAtOnce: number | undefined;
   readonly journal: SqlJournal;
   readonly #batcher: Batcher;
+  readonly #reads: RecordReads | undefined;
 
   constructor(
     readonly kind: string,
@@ -102,6 +104,7 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     public transactions: RecordTransactions | undefined,
   ) {
     this.#batcher = new Batcher(database.dialect, pool);
+    this.#reads = statements.batched && new RecordReads(pool, statements.batched);
     const named = table === DEFAULT_IDEMPOTENCY_TABLE ? '' : `, recordTable: '${table}'`;
     const creator = `await createLockTables(runner, { only: 'journal'${named} })`;
     this.journal = new SqlJournal(database, journalTableOf(database, table), creator, pool, this.#batcher);
@@ -152,9 +155,12 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
   }
 
   renew(renewal: RecordRenewal, timeoutMs: number): Promise<'renewed' | 'lost'> {
-    return this.#runForOutcome(timeoutMs, 'renewed', 'lost', (session) =>
-      this.statements.renew(session, renewal),
-    );
+    const call: BatchCall<'renewed' | 'lost'> = {
+      changes: this.statements.batched?.renew(renewal) ?? [],
+      read: ([row]) => row && (row['ok'] ? 'renewed' : 'lost'),
+      alone: async (session) => ((await this.statements.renew(session, renewal)) ? 'renewed' : 'lost'),
+    };
+    return this.#batcher.run(call, timeoutMs);
   }
 
   settle(
@@ -166,7 +172,7 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     return this.#batcher.run(this.#settleCall(id, ownerId, ending), timeoutMs);
   }
 
-  resolve(
+  async resolve(
     id: string,
     result: StoredResult,
     keepMs: number,
@@ -174,7 +180,7 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
   ): Promise<'resolved' | 'refused'> {
     const resolve = (session: Session): Promise<boolean> =>
       this.statements.resolve(session, id, result, keepMs);
-    return this.#runForOutcome(timeoutMs, 'resolved', 'refused', resolve);
+    return (await this.pool.run(timeoutMs, resolve)) ? 'resolved' : 'refused';
   }
 
   forget(id: string, timeoutMs: number): Promise<'forgotten' | 'running' | 'absent'> {
@@ -182,6 +188,7 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
   }
 
   read(id: string, timeoutMs: number): Promise<StoredRecord | null> {
+    if (this.#reads) return this.#reads.read(id, timeoutMs);
     return this.pool.run(timeoutMs, (session) => this.statements.read(session, id));
   }
 
@@ -254,15 +261,6 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
           : 'refused';
       },
     };
-  }
-
-  async #runForOutcome<Yes, No>(
-    timeoutMs: number,
-    yes: Yes,
-    no: No,
-    work: (session: Session) => Promise<boolean>,
-  ): Promise<Yes | No> {
-    return (await this.pool.run(timeoutMs, work)) ? yes : no;
   }
 }
 

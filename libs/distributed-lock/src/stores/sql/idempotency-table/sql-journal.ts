@@ -51,8 +51,10 @@ export class SqlJournal implements JournalStore {
   }
 
   get(space: string, id: string, timeoutMs: number): Promise<JournalEntry | null> {
-    return this.pool.run(timeoutMs, (session) =>
-      this.#ifTableExists(session, () => this.#table.get(session, space, id)),
+    return this.pool.run(
+      timeoutMs,
+      (session) => this.#ifTableExists(session, () => this.#table.get(session, space, id)),
+      'read',
     );
   }
 
@@ -105,8 +107,10 @@ export class SqlJournal implements JournalStore {
     dueInMs: number,
     timeoutMs: number,
   ): Promise<void> {
-    await this.pool.run(timeoutMs, (session) =>
-      this.#postpone(session, space, position, dueInMs, 'IS NOT NULL'),
+    await this.pool.run(
+      timeoutMs,
+      (session) => this.#postpone(session, space, position, dueInMs, 'IS NOT NULL'),
+      'blocking',
     );
   }
 
@@ -141,7 +145,7 @@ export class SqlJournal implements JournalStore {
 
   async now(_space: string, timeoutMs: number): Promise<number> {
     const sql = `SELECT ${this.#table.now} AS now_us`;
-    const [row] = await this.pool.run(timeoutMs, (session) => this.#table.select(session, sql, []));
+    const [row] = await this.pool.run(timeoutMs, (session) => this.#table.select(session, sql, []), 'read');
     return Math.floor(Number(row?.['now_us']) / 1_000);
   }
 

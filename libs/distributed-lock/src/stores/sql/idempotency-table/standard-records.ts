@@ -7,6 +7,7 @@ import {
   type FinalAnswer,
   type RecordClaim,
   type RecordEnding,
+  type RecordRenewal,
   uncountedAttempts,
 } from '../../../idempotency/index.js';
 import {
@@ -130,6 +131,13 @@ function batchedRecords(table: string): BatchedRecords {
       `changed.state = 'running' AND changed.taken_over = 0 AS ok, ` +
       `coalesce(to_json(changed), (SELECT to_json(found) FROM (${found}) AS found)) AS record`,
   };
+  const renew: PostgresOperation = {
+    ...base,
+    isRenewal: true,
+    write: (items) => sqlFor(items).renew,
+    result: 'changed.key IS NOT NULL AS ok',
+  };
+  const select = `SELECT id, ${sql.columns} FROM ${table} WHERE id = ANY ($1::text[]) AND (expires_at > ${NOW}) IS TRUE`;
   const operations: Partial<Record<string, PostgresOperation>> = {};
   const settle = (id: string, ownerId: string, ending: RecordEnding | FinalAnswer): readonly Change[] => {
     // Cache one operation per `ending.kind` (how the attempt has ended). For the kinds that are batched, the SQL text
@@ -143,6 +151,11 @@ function batchedRecords(table: string): BatchedRecords {
   };
   return {
     claim: (wanted) => changesOf(claim, itemOf(claimParameters(wanted))),
+    renew: (renewal) => changesOf(renew, itemOf(renewalParameters(renewal))),
+    async read(session, ids) {
+      const rows = await rowsOf<RecordRow & { readonly id: string }>(session, select, [ids]);
+      return new Map(rows.map((row) => [row.id, row]));
+    },
     complete: settle,
     undo: (id, ownerId, keepMs) => settle(id, ownerId, { kind: 'freed', countsAttempt: false, keepMs }),
   };
@@ -224,10 +237,7 @@ function sharedStatements(sql: RecordSql, changed: (statement: string) => string
   const read = async (session: Session, id: string): Promise<RecordRow | undefined> =>
     (await rowsOf<RecordRow>(session, sql.select, [id]))[0];
   return {
-    async renew(session, { id, ownerId, leaseMs, keepMs }) {
-      const times = [Math.ceil(leaseMs), Math.ceil(leaseMs + keepMs)];
-      return (await count(session, sql.renew, [id, ownerId, ...times])) === 1;
-    },
+    renew: async (session, renewal) => (await count(session, sql.renew, renewalParameters(renewal))) === 1,
     async settle(session, id, ownerId, ending) {
       const statement = sql.settle(id, ownerId, ending);
       return (await count(session, statement.sql, statement.parameters)) === 1;
@@ -249,6 +259,10 @@ function sharedStatements(sql: RecordSql, changed: (statement: string) => string
 
 function newRecordParameters({ id, ownerId, fingerprint, leaseMs, keepMs, label }: RecordClaim): unknown[] {
   return [id, ownerId, fingerprint, Math.ceil(leaseMs), Math.ceil(leaseMs + keepMs), label];
+}
+
+function renewalParameters({ id, ownerId, leaseMs, keepMs }: RecordRenewal): unknown[] {
+  return [id, ownerId, Math.ceil(leaseMs), Math.ceil(leaseMs + keepMs)];
 }
 
 function claimParameters(claim: RecordClaim): unknown[] {

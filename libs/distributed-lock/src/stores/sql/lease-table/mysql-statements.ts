@@ -48,10 +48,14 @@ export function mysqlStatements(name: string): LeaseStatements {
     updateWaitQueue: (session, change) => updateWaitQueue(session, 'mysql', table, change),
     look: holderLookup('mysql', table, `(expires_at_us - ${NOW}) / ${MICROS_PER_MS}`),
     async renew(session, claims) {
-      await session.query(renewStatement(table, claims.length), claims.flatMap(parametersOf));
-      const owned = claims.map(() => '(`key` = ? AND owner_id = ?)').join(' OR ');
-      const sql = `SELECT \`key\`, owner_id FROM ${table} WHERE expires_at_us > ${NOW} AND (${owned})`;
-      const rows = await rowsOf(session, sql, claims.flatMap(namesOf));
+      const response = await session.query(
+        renewStatement(table, claims.length),
+        claims.flatMap(parametersOf),
+      );
+      if (affectedRows(response) === claims.length)
+        return new Set(claims.map(({ ownerId, key }) => grantName(ownerId, key)));
+      const sql = `SELECT \`key\`, owner_id FROM ${table} FORCE INDEX (PRIMARY) WHERE expires_at_us > ${NOW} AND \`key\` IN (?)`;
+      const rows = await rowsOf(session, sql, [claims.map(({ key }) => Buffer.from(key))]);
       return new Set(rows.map((row) => grantName(row['owner_id'], row['key'])));
     },
     async release(session, request) {
@@ -131,11 +135,12 @@ function acquireStatement(table: string, count: number): string {
       expires_at_us = IF(owner_id = VALUES(owner_id), VALUES(expires_at_us), expires_at_us)`;
 }
 
+/** The optimizer would scan a table that it takes for small, and so lock the rows of other keys. */
 function renewStatement(table: string, count: number): string {
   const claims = ['SELECT ? AS claimed_key, ? AS claimant, ? AS ttl_us'];
   for (let i = 1; i < count; i += 1) claims.push('SELECT ?, ?, ?');
   return `
-    UPDATE ${table} AS held JOIN (${claims.join(' UNION ALL ')}) AS claim
+    UPDATE (${claims.join(' UNION ALL ')}) AS claim STRAIGHT_JOIN ${table} AS held FORCE INDEX (PRIMARY)
       ON held.\`key\` = claim.claimed_key AND held.owner_id = claim.claimant
     SET held.expires_at_us = ${NOW} + claim.ttl_us WHERE held.expires_at_us > ${NOW}`;
 }

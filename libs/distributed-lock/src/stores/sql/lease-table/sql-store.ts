@@ -30,6 +30,7 @@ import {
   type Dialect,
   OwnConnections,
   quoteName,
+  RENEWALS_PER_BATCH,
   requireUsableTable,
   storedKey,
   tableIn,
@@ -72,6 +73,7 @@ export class LeaseTableStore implements LockStore {
   readonly minTtlMs = MIN_TTL_MS;
   readonly keepsReleasedKeys = true;
   readonly batchesAcquires = true;
+  readonly renewsTogether = RENEWALS_PER_BATCH;
   readonly batcher: Batcher;
   readonly triesAtOnce: number;
   /** Only PostgreSQL has release notifications. */
@@ -141,7 +143,11 @@ export class LeaseTableStore implements LockStore {
   async renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     if (claims.length === 0) return [];
     const stored = claims.map((claim) => ({ ...claim, key: storedKey(claim.key) }));
-    const renewed = await this.#pool.run(timeoutMs, (session) => this.#statements.renew(session, stored));
+    const renewed = await this.#pool.run(
+      timeoutMs,
+      (session) => this.#statements.renew(session, stored),
+      'renewal',
+    );
     return stored.map(({ ownerId, key }) => (renewed.has(grantName(ownerId, key)) ? 'renewed' : 'lost'));
   }
 
@@ -161,7 +167,7 @@ export class LeaseTableStore implements LockStore {
 
   updateWaitQueue(change: WaitQueueChange, timeoutMs: number): Promise<WaitQueueState> {
     const stored = { ...change, key: storedKey(change.key) };
-    return this.#pool.run(timeoutMs, (session) => this.#statements.updateWaitQueue(session, stored));
+    return this.#pool.run(timeoutMs, (session) => this.#statements.updateWaitQueue(session, stored), 'read');
   }
 
   async look(key: string, timeoutMs: number): Promise<Holder | null> {
@@ -170,7 +176,11 @@ export class LeaseTableStore implements LockStore {
   }
 
   lookAtSlots(keys: readonly string[], timeoutMs: number): Promise<readonly (Holder | null)[]> {
-    return this.#pool.run(timeoutMs, (session) => this.#statements.look(session, keys.map(storedKey)));
+    return this.#pool.run(
+      timeoutMs,
+      (session) => this.#statements.look(session, keys.map(storedKey)),
+      'read',
+    );
   }
 
   async close(): Promise<void> {

@@ -134,10 +134,14 @@ function lookStatement(table: string): string {
 
 const KEEP = 'SELECT IF(IS_USED_LOCK(?) = CONNECTION_ID(), 1, GET_LOCK(?, 0)) AS got';
 
-/** Without special privileges, a user can see and kill only its own connections. */
+/**
+ * Without special privileges, a user can see and kill only its own connections. MySQL computes TIME from whole seconds,
+ * so it can be 1 after a millisecond. MariaDB rounds the exact duration down.
+ */
 const IDLE_HOLDER = `
   SELECT ID AS id FROM information_schema.PROCESSLIST
-  WHERE ID = IS_USED_LOCK(?) AND COMMAND = 'Sleep' AND TIME >= ? AND USER = SUBSTRING_INDEX(USER(), '@', 1)`;
+  WHERE ID = IS_USED_LOCK(?) AND COMMAND = 'Sleep' AND USER = SUBSTRING_INDEX(USER(), '@', 1)
+    AND TIME >= ? + IF(VERSION() LIKE '%MariaDB%', 0, 1)`;
 
 /** NULL means that the server aborted GET_LOCK, so its outcome is unknown. */
 function gotOf(response: unknown): boolean | null {

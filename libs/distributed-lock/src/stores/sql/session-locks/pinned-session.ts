@@ -1,6 +1,6 @@
 // Manages the one connection that holds the advisory or named locks of this process, for `SessionLockStore`.
 
-import { type LockClaim, type KeyWatch, onResponseTimeout } from '../../../core/index.js';
+import { type LockClaim, type KeyWatch, onResponseTimeout, TurnQueue } from '../../../core/index.js';
 import {
   countdown,
   cut,
@@ -101,11 +101,12 @@ export class SessionPin {
   async run<T>(
     timeoutMs: number,
     work: (session: PinnedSession, remainingMs: () => number) => Promise<T>,
+    isRenewal = false,
   ): Promise<T> {
     const remainingMs = countdown(timeoutMs);
     const attempt = async (): Promise<T> => {
       const session = await this.#session(remainingMs);
-      return session.inTurn(remainingMs, () => work(session, remainingMs));
+      return session.inTurn(remainingMs, () => work(session, remainingMs), isRenewal);
     };
     return attempt().catch((error: unknown) => {
       if (CONNECTION_TERMINATED.test(driverCode(error)) || isReadOnly(error)) return attempt();
@@ -176,7 +177,7 @@ const MIN_TIMEOUT_MS = 1_000;
 /** A connection and the locks that it holds. Both end together. */
 export class PinnedSession implements LockSession {
   readonly held: HeldLocks;
-  #lastTurn: Promise<unknown> = Promise.resolve();
+  readonly #turns = new TurnQueue();
   #ended: Promise<void> | undefined;
 
   private constructor(
@@ -206,12 +207,11 @@ export class PinnedSession implements LockSession {
   /**
    * Runs `work` after all earlier operations on this connection, unless it has timed out by then. If an operation fails
    * or gets no response in time, it is unknown which locks this connection holds, so the connection is destroyed.
+   *
+   * @param isRenewal it then waits only for the operation in progress, and for other renewals
    */
-  inTurn<T>(remainingMs: () => number, work: () => Promise<T>): Promise<T> {
-    const turn = this.#lastTurn.then(() => this.#step(remainingMs(), work));
-    // The caller gets the error through `turn`. Ignore it here, so that it does not fail the next queued operation.
-    this.#lastTurn = turn.catch(() => undefined);
-    return turn;
+  inTurn<T>(remainingMs: () => number, work: () => Promise<T>, isRenewal = false): Promise<T> {
+    return this.#turns.run([], isRenewal, () => this.#step(remainingMs(), work));
   }
 
   /** Destroys the connection. It never rejects, and a second call does nothing. */

@@ -15,7 +15,13 @@ import type {
   WaitQueueChange,
   WaitQueueState,
 } from '../../../core/index.js';
-import { OwnConnections, retryTransient, storedKey, type SqlDatabase } from '../../../sql/index.js';
+import {
+  OwnConnections,
+  RENEWALS_PER_BATCH,
+  retryTransient,
+  storedKey,
+  type SqlDatabase,
+} from '../../../sql/index.js';
 import {
   busyFor,
   grantName,
@@ -59,6 +65,9 @@ export class SessionLockStore implements LockStore {
   readonly tokenOrder = 'time';
   readonly minTtlMs = MIN_TTL_MS;
   readonly keepsReleasedKeys = true;
+  /** All operations share one connection, so each attempt waits for the others within its timeout. */
+  readonly triesAtOnce = 2;
+  readonly renewsTogether = RENEWALS_PER_BATCH;
   readonly #pin: SessionPin;
   readonly #leases: LeaseStatements;
   readonly #locks: SessionLocks;
@@ -109,7 +118,10 @@ export class SessionLockStore implements LockStore {
     if (claims.length === 0) return [];
     const stored = claims.map((claim) => ({ ...claim, key: storedKey(claim.key) }));
     const names = claims.map(({ key }) => this.#locks.nameOf(key));
-    return this.#pin.run(timeoutMs, async (session, remainingMs) => {
+    const renew = async (
+      session: PinnedSession,
+      remainingMs: () => number,
+    ): Promise<readonly RenewalAnswer[]> => {
       const renewed = await retryTransient(remainingMs(), () => this.#leases.renew(session, stored));
       const alive = stored.map(({ ownerId, key }) => renewed.has(grantName(ownerId, key)));
       const locked = await this.#locks.keep(
@@ -117,7 +129,8 @@ export class SessionLockStore implements LockStore {
         names.filter((_, i) => alive[i]),
       );
       return this.#settle(session, stored, names, (i) => alive[i] === true && locked.has(names[i] as string));
-    });
+    };
+    return this.#pin.run(timeoutMs, renew, true);
   }
 
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {
