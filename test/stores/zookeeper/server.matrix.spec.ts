@@ -57,6 +57,21 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
     },
   );
 
+  it('opens although the session that finds the shortest timeout expires before it is closed', async () => {
+    /** A connect request has the session timeout after its length, protocol version and last zxid. */
+    const asksForShortest = (request: Buffer) => request.length >= 20 && request.readInt32BE(16) === 1;
+    let probes = 0;
+    const proxy = await startProxy(server.port, (request) => {
+      const isFirstProbe = asksForShortest(request) && (probes += 1) === 1;
+      proxy.delayReplies(isFirstProbe ? 1_500 : 0);
+    });
+    opened.server(proxy);
+    const slow = storeAt({ hosts: `127.0.0.1:${proxy.port}` });
+    await slow.open?.();
+    expect(slow.minTtlMs).toBe(500);
+    expect(probes).toBeGreaterThan(0);
+  });
+
   it('wakes at every release, whoever took the key in between', async () => {
     await expectWokenAtEveryRelease(store, storeAt(), claim);
   });

@@ -11,7 +11,7 @@ import {
 import { Agent as HttpsAgent, request as httpsRequest } from 'node:https';
 import type { ConnectionOptions } from 'node:tls';
 
-import { systemClock, TurnQueue } from '../core/index.js';
+import { TurnQueue } from '../core/index.js';
 
 /** PEM contents, in the format of `node:tls`. */
 export interface TlsFiles {
@@ -47,6 +47,14 @@ const TCP_KEEP_ALIVE_MS = 10_000;
 /** Far larger than any response that a lock needs. */
 const MAX_RESPONSE_BYTES = 4 * 1024 * 1024;
 
+const renewalSignals = new WeakSet<AbortSignal>();
+
+/** Gives each request with this signal the next free connection. Returns `signal`. */
+export function forRenewal(signal: AbortSignal): AbortSignal {
+  renewalSignals.add(signal);
+  return signal;
+}
+
 /**
  * Sends JSON over HTTP. It never retries: the caller decides that.
  *
@@ -76,45 +84,30 @@ export class HttpClient {
    * the wait for a connection.
    */
   async send(request: HttpRequest, signal: AbortSignal, responseSignal = signal): Promise<HttpResponse> {
-    await this.#freeConnection(signal);
-    try {
+    const signals = [this.#closed.signal, signal];
+    for (const each of signals) each.throwIfAborted();
+    return this.#turns.run(signals, renewalSignals.has(signal), async () => {
       const response = await this.#dispatch(request, responseSignal, {
         agent: request.url.protocol === 'https:' ? this.#https : this.#http,
       });
       const { statusCode: status = 0, headers } = response;
       return { status, headers, body: await textOf(response) };
-    } finally {
-      this.#turns.pass();
-    }
+    });
   }
 
   /**
    * Opens a streaming response, and resolves when its headers arrive. Its connection does not count toward the limit.
    */
   async stream(request: HttpRequest, signal: AbortSignal): Promise<IncomingMessage> {
-    this.#requireOpen();
+    this.#closed.signal.throwIfAborted();
     return this.#dispatch(request, signal, { agent: false, ...this.tls });
   }
 
   /** Closes all connections. Queued requests are never sent. */
   close(): void {
-    this.#closed.abort();
+    this.#closed.abort(new Error('this store is closed'));
     this.#http.destroy();
     this.#https.destroy();
-  }
-
-  #requireOpen(): void {
-    if (this.#closed.signal.aborted) throw new Error('this store is closed');
-  }
-
-  async #freeConnection(signal: AbortSignal): Promise<void> {
-    this.#requireOpen();
-    signal.throwIfAborted();
-    const signals = [signal, this.#closed.signal];
-    const end = await this.#turns.take(systemClock, { timeoutMs: Infinity, signals });
-    if (end === 'woken') return;
-    signal.throwIfAborted();
-    this.#requireOpen();
   }
 
   #dispatch(

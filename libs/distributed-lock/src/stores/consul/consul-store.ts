@@ -26,7 +26,7 @@ import {
   type ReleaseRequest,
   type RenewalAnswer,
 } from '../../core/index.js';
-import { securedUrl, type TlsOptions } from '../../http-client/index.js';
+import { forRenewal, securedUrl, type TlsOptions } from '../../http-client/index.js';
 import {
   ConsulClient,
   ConsulError,
@@ -146,6 +146,7 @@ class ConsulStore implements LockStore {
   readonly kind = 'consul';
   readonly tokenOrder = 'log';
   readonly keepsReleasedKeys = false;
+  readonly triesAtOnce: number;
   readonly #client: ConsulClient;
   readonly #commands: ConsulCommands;
   readonly #sessions: HoldSessions;
@@ -158,6 +159,7 @@ class ConsulStore implements LockStore {
 
   constructor(private readonly settings: ConsulSettings) {
     this.#client = new ConsulClient(settings.client);
+    this.triesAtOnce = settings.client.maxConnections - this.#client.maxWaiting;
     this.#commands = new ConsulCommands(this.#client);
     this.#sessions = new HoldSessions(this.#commands, settings.lockDelayMs);
     this.#tokens = new NativeTokens('index of Consul', settings.tokenOffset);
@@ -185,7 +187,7 @@ class ConsulStore implements LockStore {
   }
 
   renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
-    return withDeadline(timeoutMs, (signal) => this.#renew(claims, signal));
+    return withDeadline(timeoutMs, (signal) => this.#renew(claims, forRenewal(signal)));
   }
 
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {

@@ -24,9 +24,16 @@ import {
   type ReleaseRequest,
   type RenewalAnswer,
 } from '../../core/index.js';
-import { securedUrl, type TlsOptions } from '../../http-client/index.js';
+import { forRenewal, securedUrl, type TlsOptions } from '../../http-client/index.js';
 import { EtcdCommands, leaseOf, type KeyRecord } from './etcd-commands.js';
-import { EtcdError, Gateway, isForbidden, isLoginWrong, type EtcdCredentials } from './gateway.js';
+import {
+  EtcdError,
+  Gateway,
+  isForbidden,
+  isLoginWrong,
+  MAX_CONNECTIONS,
+  type EtcdCredentials,
+} from './gateway.js';
 import { ReleaseWatch } from './release-watch.js';
 
 /** Options of {@link etcdStore}. */
@@ -92,6 +99,7 @@ class EtcdStore implements LockStore {
   readonly kind = 'etcd';
   readonly tokenOrder = 'log';
   readonly keepsReleasedKeys = false;
+  readonly triesAtOnce = MAX_CONNECTIONS;
   readonly #commands: EtcdCommands;
   readonly #tokens: NativeTokens;
   readonly #watch: ReleaseWatch;
@@ -124,7 +132,7 @@ class EtcdStore implements LockStore {
   }
 
   renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
-    return withDeadline(timeoutMs, (signal) => this.#renew(claims, signal));
+    return withDeadline(timeoutMs, (signal) => this.#renew(claims, forRenewal(signal)));
   }
 
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {

@@ -37,7 +37,7 @@ export class EtcdError extends Error {
 }
 
 /** A server that hangs must not cost a connection for each command. */
-const MAX_CONNECTIONS = 32;
+export const MAX_CONNECTIONS = 32;
 
 /**
  * etcd's JSON gateway: one POST for one command.

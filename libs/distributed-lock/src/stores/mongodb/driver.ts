@@ -15,6 +15,8 @@ export interface DriverDb {
 
 export interface DriverClient {
   readonly options?: {
+    /** 0 means no limit. */
+    readonly maxPoolSize?: number;
     readonly credentials?: { readonly source: string };
     readonly metadata?: { readonly driver?: { readonly version: string } };
   };

@@ -19,6 +19,7 @@ import {
 import type { Fields } from './driver.js';
 import { MONGO_CODES, mongoCodeOf } from './errors.js';
 import { firstOf, inMs, is, isAhead, literal, msSince, msUntil, nextToken, not, NOW } from './expressions.js';
+import { MongoRenewals } from './renewals.js';
 import { BOOT_TIMEOUT_MS, COMMANDS_AT_ONCE, type MongoServer } from './server.js';
 
 const LEASES = 'lock_lease';
@@ -40,9 +41,11 @@ export class MongoLockStore implements LockStore {
   readonly keepsReleasedKeys = true;
   readonly triesAtOnce = COMMANDS_AT_ONCE;
   readonly board: ProcessRegistry;
+  readonly #renewals: MongoRenewals;
 
   constructor(private readonly server: MongoServer) {
     this.board = processRegistry(server);
+    this.#renewals = new MongoRenewals(server, { name: LEASES, isHeld: IS_TAKEN, splitsSlowBatches: false });
   }
 
   open(): Promise<void> {
@@ -71,17 +74,12 @@ export class MongoLockStore implements LockStore {
     return { kind: 'busy', retryAfterMs: lease.remainingMs };
   }
 
-  async renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
-    if (claims.length === 0) return [];
-    const updates = claims.map((claim) => ({
-      q: heldBy(claim),
-      u: [{ $set: { expiresAt: inMs(claim.ttlMs) } }],
-    }));
-    const renewed = await this.server.write({ update: LEASES, updates }, timeoutMs);
-    if (renewed === 0 || renewed === claims.length)
-      return claims.map(() => (renewed > 0 ? 'renewed' : 'lost'));
-    // The response has only a count, so each lease has to be asked.
-    return (await Promise.all(claims.map((claim) => this.renew([claim], timeoutMs)))).flat();
+  renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
+    return Promise.all(
+      claims.map(({ key, ownerId, ttlMs }) =>
+        this.#renewals.renew(key, ownerId, { expiresAt: inMs(ttlMs) }, timeoutMs),
+      ),
+    );
   }
 
   async release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {

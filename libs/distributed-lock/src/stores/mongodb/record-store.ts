@@ -27,6 +27,7 @@ import {
   NOW,
 } from './expressions.js';
 import { JOURNAL, MongoJournal } from './journal.js';
+import { MongoRenewals } from './renewals.js';
 import { COMMANDS_AT_ONCE, type MongoServer } from './server.js';
 
 const RECORDS = 'idempotency_record';
@@ -61,9 +62,15 @@ export class MongoRecordStore implements IdempotencyStore {
   readonly purgesItself = true;
   readonly claimsAtOnce = COMMANDS_AT_ONCE;
   readonly journal: MongoJournal;
+  readonly #renewals: MongoRenewals;
 
   constructor(private readonly server: MongoServer) {
     this.journal = new MongoJournal(server);
+    this.#renewals = new MongoRenewals(server, {
+      name: RECORDS,
+      isHeld: all(EXISTS, is('$state', 'running')),
+      splitsSlowBatches: true,
+    });
   }
 
   open(): Promise<void> {
@@ -87,9 +94,8 @@ export class MongoRecordStore implements IdempotencyStore {
     return result ? { kind: 'done', result } : { kind: 'running', retryAfterMs: record.leaseRemainingMs };
   }
 
-  async renew(renewal: RecordRenewal, timeoutMs: number): Promise<'renewed' | 'lost'> {
-    const cases: Case[] = [[ownedBy(renewal.ownerId), leased(renewal)]];
-    return (await this.#change(renewal.id, cases, timeoutMs)) ? 'renewed' : 'lost';
+  renew(renewal: RecordRenewal, timeoutMs: number): Promise<'renewed' | 'lost'> {
+    return this.#renewals.renew(renewal.id, renewal.ownerId, leased(renewal), timeoutMs);
   }
 
   async settle(

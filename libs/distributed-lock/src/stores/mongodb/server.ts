@@ -13,6 +13,7 @@ import {
   ResponseTimeoutError,
   runOutside,
   systemClock,
+  TurnQueue,
   withinTime,
 } from '../../core/index.js';
 import {
@@ -30,7 +31,7 @@ import { closeClient, openClient } from './own-client.js';
 
 export const MAJORITY = { w: 'majority', j: true } as const;
 export const BOOT_TIMEOUT_MS = 10_000;
-/** Each command takes a connection of the pool, which has 100 by default. The limit leaves some for renewals. */
+/** Each command takes a connection of the pool, which has 100 by default. */
 export const COMMANDS_AT_ONCE = 32;
 const MAX_INT32 = 2 ** 31 - 1;
 /** A document is deleted this long after it has expired. Tokens rise unless the server's clock falls back by more. */
@@ -54,6 +55,8 @@ interface SendOptions {
   readonly session?: DriverSession;
   /** When the server gives the command up, or null for a command that takes no such limit. Default: at the timeout. */
   readonly serverLimitMs?: number | null;
+  /** The command then gets the next free connection. */
+  readonly isRenewal?: boolean;
 }
 
 interface Batch<Found> {
@@ -104,12 +107,11 @@ export class MongoServer {
   async send<Result>(
     command: Fields,
     timeoutMs: number,
-    { admin, session, serverLimitMs }: SendOptions = {},
+    { admin, session, serverLimitMs, isRenewal = false }: SendOptions = {},
   ): Promise<Result> {
     const remainingMs = countdown(timeoutMs);
     const cancellation = new AbortController();
-    const sendNow = async (): Promise<Reply> => {
-      const db = await this.db();
+    const sendNow = async (db: DriverDb): Promise<Reply> => {
       const leftMs = Math.min(Math.ceil(remainingMs()), MAX_INT32);
       if (leftMs <= 0) throw new ResponseTimeoutError(timeoutMs);
       const limit = serverLimitMs !== null && {
@@ -121,7 +123,14 @@ export class MongoServer {
       const options = { signal: cancellation.signal, timeoutMS, session, readPreference: 'primary' };
       return (await (admin ? db.client.db('admin') : db).command({ ...command, ...limit }, options)) as Reply;
     };
-    const reply = await withinTime(systemClock, timeoutMs, sendNow).catch((error: unknown) => {
+    const sendInTurn = async (): Promise<Reply> => {
+      const db = await this.db();
+      const signals = [cancellation.signal];
+      const connect = (): Promise<Reply> => turnsOf(db.client).run(signals, isRenewal, () => sendNow(db));
+      const { find } = command;
+      return typeof find === 'string' ? turnsOf(db.client, find).run(signals, false, connect) : connect();
+    };
+    const reply = await withinTime(systemClock, timeoutMs, sendInTurn).catch((error: unknown) => {
       if (error instanceof ResponseTimeoutError) cancellation.abort(error);
       throw error;
     });
@@ -131,8 +140,8 @@ export class MongoServer {
   }
 
   /** Resolves with the number of matched documents, once a majority has the change. */
-  async write(command: Fields, timeoutMs: number): Promise<number> {
-    return (await this.send<{ n: number }>({ ...command, writeConcern: MAJORITY }, timeoutMs)).n;
+  async write(command: Fields, timeoutMs: number, options?: SendOptions): Promise<number> {
+    return (await this.send<{ n: number }>({ ...command, writeConcern: MAJORITY }, timeoutMs, options)).n;
   }
 
   /** True if a document matched. */
@@ -240,6 +249,23 @@ export class MongoServer {
   get #secrets(): readonly string[] {
     return typeof this.#source === 'string' ? secretsOfMongoUrl(this.#source) : [];
   }
+}
+
+const turnsByClient = new WeakMap<DriverClient, Map<string | undefined, TurnQueue>>();
+
+/**
+ * Our commands wait here for a connection. In the driver's queue, a renewal would wait behind all others.
+ *
+ * @param readCollection selects the queue for its reads. They have no limit on their number, so they get half of the pool
+ */
+function turnsOf(client: DriverClient, readCollection?: string): TurnQueue {
+  const queues = turnsByClient.get(client) ?? new Map<string | undefined, TurnQueue>();
+  const known = queues.get(readCollection);
+  if (known) return known;
+  const poolSize = client.options?.maxPoolSize || Infinity;
+  const turns = new TurnQueue(readCollection ? Math.ceil(poolSize / 2) : poolSize);
+  turnsByClient.set(client, queues.set(readCollection, turns));
+  return turns;
 }
 
 function requireConnection(source: MongoConnection | undefined): MongoConnection {

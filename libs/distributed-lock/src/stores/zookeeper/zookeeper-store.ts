@@ -15,6 +15,7 @@ import {
   TextRule,
   TOKEN_OFFSET_RULE,
   tryEachMember,
+  TurnQueue,
   withDeadline,
   type Busy,
   type LockClaim,
@@ -129,9 +130,12 @@ class ZooKeeperStore implements LockStore {
   readonly kind = 'zookeeper';
   readonly tokenOrder = 'log';
   readonly keepsReleasedKeys = false;
+  readonly triesAtOnce: number;
   readonly #reader: NodeReader;
   readonly #tokens: NativeTokens;
   readonly #slots: ConnectionSlots;
+  /** Operations wait here for a connection, renewals first. In `#slots`, a long wait would count as a broken connection. */
+  readonly #turns: TurnQueue;
   /** The sessions of the locks that this process holds or is acquiring. */
   readonly #sessions = new ByOwner<HoldSession>(({ outlived }) => outlived);
   #limits = UNKNOWN_LIMITS;
@@ -139,6 +143,8 @@ class ZooKeeperStore implements LockStore {
   #closed = false;
 
   constructor(private readonly settings: ZooKeeperSettings) {
+    this.triesAtOnce = settings.maxConnections;
+    this.#turns = new TurnQueue(settings.maxConnections);
     this.#slots = new ConnectionSlots(settings.maxConnections);
     this.#tokens = new NativeTokens('czxid of ZooKeeper', settings.tokenOffset);
     this.#reader = new NodeReader((signal) => this.#connect(NO_TICKET, READER_TIMEOUT_MS, signal));
@@ -171,7 +177,8 @@ class ZooKeeperStore implements LockStore {
     this.#limits = await withDeadline(BOOT_TIMEOUT_MS, async (signal) => {
       await this.#makeRoot(signal);
       return {
-        minMs: await grantedTimeoutMs(this.#connect, 1, signal),
+        // The shortest session can expire during a short stall, and the server then closes its connection.
+        minMs: await withReconnect(signal, () => grantedTimeoutMs(this.#connect, 1, signal)),
         maxMs: await grantedTimeoutMs(this.#connect, LONGEST_MS, signal),
       };
     });
@@ -181,7 +188,8 @@ class ZooKeeperStore implements LockStore {
   tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     return withDeadline(timeoutMs, async (signal) => {
       const node = await this.#reader.read(this.#pathOf(claim), signal);
-      return node ? this.#onExisting(claim, node, signal) : this.#create(claim, signal);
+      if (node) return this.#onExisting(claim, node, signal);
+      return this.#turns.run([signal], false, () => this.#create(claim, signal));
     });
   }
 
@@ -192,19 +200,23 @@ class ZooKeeperStore implements LockStore {
   }
 
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {
-    return withDeadline(timeoutMs, async (signal) => {
-      const session = await this.#sessionOf(request, signal);
-      if (!session) return 'not-owner';
-      const owned = await this.#owns(session, request, undefined, signal);
-      // If the session has already ended, either we closed it and the response was lost, or it has just expired.
-      await withReconnect(signal, (attemptSignal) =>
-        session.use(undefined, attemptSignal, (each) => endSession(each, attemptSignal)),
-      ).catch((error: unknown) => {
-        if (!isSessionEnded(error)) throw error;
-      });
-      this.#forget(request);
-      return owned ? 'released' : 'not-owner';
+    return withDeadline(timeoutMs, (signal) =>
+      this.#turns.run([signal], false, () => this.#release(request, signal)),
+    );
+  }
+
+  async #release(request: ReleaseRequest, signal: AbortSignal): Promise<ReleaseAnswer> {
+    const session = await this.#sessionOf(request, signal);
+    if (!session) return 'not-owner';
+    const owned = await this.#owns(session, request, undefined, signal);
+    // If the session has already ended, either we closed it and the response was lost, or it has just expired.
+    await withReconnect(signal, (attemptSignal) =>
+      session.use(undefined, attemptSignal, (each) => endSession(each, attemptSignal)),
+    ).catch((error: unknown) => {
+      if (!isSessionEnded(error)) throw error;
     });
+    this.#forget(request);
+    return owned ? 'released' : 'not-owner';
   }
 
   look(key: string, timeoutMs: number): Promise<Holder | null> {
@@ -300,7 +312,8 @@ class ZooKeeperStore implements LockStore {
   async #renew(claim: LockClaim, signal: AbortSignal): Promise<RenewalAnswer> {
     const session = await this.#sessionOf(claim, signal);
     if (!session) return 'lost';
-    return (await this.#owns(session, claim, timeoutOf(claim), signal)) ? 'renewed' : 'lost';
+    const owns = (): Promise<boolean> => this.#owns(session, claim, timeoutOf(claim), signal);
+    return (await this.#turns.run([signal], true, owns)) ? 'renewed' : 'lost';
   }
 
   /** Whether the session owns the lock's node. The request also renews the session. */
