@@ -45,7 +45,12 @@ export function logOutages(locks: LockService, idempotency: IdempotencyService |
   const { storeKind, calls } = idempotency;
   const title = `The idempotency store (${storeKind})`;
   const ofRecords = new StoreWatch(storeKind, title, () => calls.readRecord(UNUSED_RECORD_ID), closing);
-  idempotency.subscribe((event) => event.type === 'store-unanswered' && ofRecords.noteFailure(event.cause));
+  idempotency.subscribe((event) => {
+    if (event.type !== 'store-unanswered') return;
+    // A renewal also times out on a healthy database, while a transaction locks its record.
+    if (event.step === 'renew') ofRecords.noteUnlessAvailable(event.cause);
+    else ofRecords.noteFailure(event.cause);
+  });
 }
 
 interface Outage {
@@ -59,6 +64,7 @@ interface Outage {
 class StoreWatch {
   #outage: Outage | undefined;
   #timer: Timer | undefined;
+  #pendingProbe: Promise<unknown> | undefined;
 
   /** @param store as the errors name it */
   constructor(
@@ -84,6 +90,13 @@ class StoreWatch {
     failing.add(this);
     if (outage.failures >= FAILURES_OF_OUTAGE) this.#log(outage);
     if (isNew) this.#planProbe(outage);
+  }
+
+  /** Counts the failure only if other commands are failing, or a probe fails too. */
+  noteUnlessAvailable(cause: unknown): void {
+    if (this.#outage || this.closing.aborted) return this.noteFailure(cause);
+    this.#pendingProbe ??= this.probe().finally(() => (this.#pendingProbe = undefined));
+    this.#pendingProbe.catch(() => this.noteFailure(cause));
   }
 
   noteFailedRequest(): void {
