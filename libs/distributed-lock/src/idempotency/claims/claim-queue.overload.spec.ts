@@ -24,7 +24,7 @@ function setUp(claimsAtOnce?: number) {
   const undos = () => settle.mock.calls.filter(([, , { kind }]) => kind === 'freed');
   const delayClaims = (delayMs: number) =>
     claim.mockImplementation((...args) => after(clock, delayMs, () => forward(...args)));
-  return { clock, service, claim, forward, pay, payMany, undos, delayClaims };
+  return { clock, store, service, claim, forward, pay, payMany, undos, delayClaims };
 }
 
 describe('more claims than the store takes at once', () => {
@@ -57,6 +57,16 @@ describe('more claims than the store takes at once', () => {
     await clock.advance(LEASE_MS / 3 + 1);
     expect(await duplicates).toEqual(Array(10).fill('STORE_UNAVAILABLE'));
     expect(claim).toHaveBeenCalledTimes(2);
+  });
+
+  it('poll with half of that limit while they wait as duplicates', async () => {
+    const { clock, store, claim, payMany } = setUp(4);
+    claim.mockResolvedValue({ kind: 'running', retryAfterMs: LEASE_MS });
+    const read = jest.spyOn(store, 'read').mockImplementation(hang);
+    const results = payMany(20, 500);
+    await clock.advance(LEASE_MS);
+    expect(await results).toEqual(Array(20).fill('IDEMPOTENCY_IN_PROGRESS'));
+    expect(read).toHaveBeenCalledTimes(2);
   });
 
   it('leave the queue when the grace period of a shutdown ends', async () => {

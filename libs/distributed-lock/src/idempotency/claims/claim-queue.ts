@@ -8,6 +8,13 @@ import {
   type Clock,
   type CommandOptions,
 } from '../../core/index.js';
+import type { IdempotencyStore } from '../store/idempotency-store.js';
+import { ClaimBursts } from './claim-bursts.js';
+
+interface ClaimTerms<Response> extends Required<Pick<CommandOptions<Response>, 'signals' | 'recover'>> {
+  /** The lock that the call takes next, if it is known. */
+  readonly lockKey?: string | undefined;
+}
 
 /**
  * Queues claims before they are sent to the store. A claim may wait in the queue for as long as the store keeps
@@ -15,6 +22,8 @@ import {
  * reached the store.
  */
 export class ClaimQueue {
+  /** The store in memory cannot time out, and tests with fake timers expect it to need no turn of the event loop. */
+  readonly #bursts: ClaimBursts | undefined;
   readonly #limit: ConcurrencyLimit | undefined;
   /**
    * The most recently queued command for each record id. The next command for the same record waits for it, so that a
@@ -22,24 +31,44 @@ export class ClaimQueue {
    */
   readonly #lastByRecord = new TransientMap<Promise<unknown>>();
 
-  /** @param claimsAtOnce undefined: each command is sent at once */
   constructor(
     private readonly clock: Clock,
-    claimsAtOnce: number | undefined,
+    { kind, claimsAtOnce }: IdempotencyStore,
   ) {
+    if (kind !== 'memory') this.#bursts = new ClaimBursts();
     if (claimsAtOnce !== undefined) this.#limit = new ConcurrencyLimit(clock, claimsAtOnce);
   }
 
-  /** @param options `signals` end only the wait for a slot */
+  /** @param terms `signals` end only the wait before the claim is sent */
   run<Response>(
     id: string,
     timeoutMs: number,
     command: () => Promise<Response>,
-    { signals, recover }: Required<Pick<CommandOptions<Response>, 'signals' | 'recover'>>,
+    { signals, recover, lockKey }: ClaimTerms<Response>,
   ): Promise<Response> {
-    const limit = this.#limit;
-    if (!limit) return withinTime(this.clock, timeoutMs, command, { recover });
-    const send = (): Promise<Response> => limit.run(timeoutMs, command, { signals });
+    const [bursts, limit] = [this.#bursts, this.#limit];
+    const admission = bursts?.admit();
+    const wasAborted = signals.some(({ aborted }) => aborted);
+    const unlessAborted = (): Promise<Response> => {
+      if (!wasAborted) for (const signal of signals) signal.throwIfAborted();
+      return command();
+    };
+    const sendNow = (): Promise<Response> =>
+      limit
+        ? limit.run(timeoutMs, unlessAborted, { signals })
+        : withinTime(this.clock, timeoutMs, unlessAborted, { recover });
+    const send = (): Promise<Response> => admission?.then(sendNow) ?? sendNow();
+    // Duplicates are sent one after the other, so other calls for their lock must not wait for them.
+    const keepsOrder = lockKey !== undefined && !this.#lastByRecord.has(id);
+    const response = limit ? this.#afterDuplicates(id, send, recover) : send();
+    return bursts && keepsOrder ? bursts.inOrder(lockKey, response) : response;
+  }
+
+  #afterDuplicates<Response>(
+    id: string,
+    send: () => Promise<Response>,
+    recover: (cause: unknown) => Response,
+  ): Promise<Response> {
     // If the previous command for this record timed out, fail the commands queued behind it too. Otherwise each would
     // wait a whole timeout for a stalled store, one after the other.
     const unlessStalled = (cause: unknown): Promise<Response> =>

@@ -74,6 +74,7 @@ export class Claiming {
     return leases.claimQueue.run(claim.id, local.responseWaitMs(timeoutMs), command, {
       signals: [graceOver],
       recover,
+      lockKey: pairedLock?.keyBeforeClaim,
     });
   }
 
@@ -204,14 +205,21 @@ async function endsWithin(call: RunOnceCall, waitMs: number): Promise<boolean> {
   try {
     const backoff = new Backoff(CLAIM_BACKOFF);
     while (await pauseIfTimeRemains(untilMs, backoff.nextMs(), call))
-      if (!(await isRunning(call))) return true;
+      if (!(await isRunning(call, untilMs))) return true;
     return false;
   } finally {
     duplicates.waiting -= 1;
   }
 }
 
-async function isRunning(call: RunOnceCall): Promise<boolean> {
+/** Also true if the call's wait ends before it may poll. */
+async function isRunning(call: RunOnceCall, untilMs: number): Promise<boolean> {
+  const {
+    clock,
+    leases: { polls },
+  } = call;
+  const limit = { timeoutMs: Math.max(0, untilMs - clock.monotonicMs()), signals: signalsOf(call) };
+  if (!polls.tryTake() && (await polls.take(clock, limit)) !== 'woken') return true;
   try {
     const record = await readRecord(call);
     call.local.availableAtMs = call.clock.monotonicMs();
@@ -219,6 +227,8 @@ async function isRunning(call: RunOnceCall): Promise<boolean> {
   } catch {
     // The state is unknown. With `outageWaitMs`, a new claim waits for the store. Otherwise poll until the wait ends.
     return call.options.outageWaitMs === 0;
+  } finally {
+    polls.pass();
   }
 }
 

@@ -8,6 +8,7 @@ import {
   Releases,
   Renewals,
   runOutside,
+  TurnQueue,
   warn,
   withinTime,
   type LockClaim,
@@ -201,6 +202,8 @@ const CLOSE_MS = 1_000;
 export class RecordLeases {
   renewals: Renewals;
   readonly claimQueue: ClaimQueue;
+  /** The polls of waiting duplicates. In a store with few connections, they would otherwise crowd out new calls. */
+  readonly polls: TurnQueue;
   readonly outageWaiters = new OutageWaiters();
   readonly #lateClaims: LateClaims;
   /** The commands that store an attempt's outcome, and that the store has not confirmed yet. */
@@ -221,7 +224,8 @@ export class RecordLeases {
         store.settle(id, ownerId, ending, timeoutMs),
     };
     this.renewals = new Renewals(this.#store, clock);
-    this.claimQueue = new ClaimQueue(clock, store.claimsAtOnce);
+    this.claimQueue = new ClaimQueue(clock, store);
+    this.polls = new TurnQueue(Math.ceil((store.claimsAtOnce ?? Infinity) / 2));
     this.#lateClaims = new LateClaims(clock);
     this.#pendingEndings = new Releases(clock);
   }

@@ -2,6 +2,7 @@
 // `PairedLock` for it, and `Claiming` and `ClaimedWork` send their commands through that.
 
 import {
+  isLockKey,
   nextTurn,
   types,
   type KeyInput,
@@ -48,6 +49,13 @@ export class PairedLock {
     readonly key: KeyInput,
     private readonly options: LockOptions,
   ) {}
+
+  /** The text of the key, until the call has sent its first claim. */
+  get keyBeforeClaim(): string | undefined {
+    const { key } = this;
+    if (this.#hasSentClaim) return undefined;
+    return typeof key === 'string' ? key : isLockKey(key) ? key.template.text : key.key;
+  }
 
   /**
    * Sends the claim. Only a call's first claim also acquires the lock. A repeated claim, after a concurrent duplicate
