@@ -1,7 +1,7 @@
 // Terminates the PostgreSQL sessions of stale owners that block their successor. The fence and the TypeORM guard call
 // it.
 
-import { type LockEventHub, runOutside } from '../../core/index.js';
+import { countdown, type LockEventHub, runOutside } from '../../core/index.js';
 import {
   OwnConnections,
   storedKey,
@@ -50,12 +50,24 @@ SELECT pid, application_name AS name, extract(epoch FROM xact_start)::text AS be
     WHERE application_name LIKE '%+' AND held.pid = activity.pid AND locktype = 'advisory' AND objsubid = 2) AS advisory${columns}
 FROM pg_stat_activity AS activity WHERE usename = session_user AND datname = current_database()`;
 
+interface IdleSession extends Session {
+  /** The pids of all sessions that wait for a lock, separated by commas. */
+  readonly waiters: string | null;
+}
+
+/** The sessions that have waited for their client for `idleMs`, inside a transaction. */
+const idleSessions = (idleMs: number): string =>
+  asLoginUser(`${sessions(", (SELECT string_agg(pid::text, ',') FROM pg_locks WHERE NOT granted) AS waiters")}
+    AND xact_start IS NOT NULL AND ${isIdleFor(String(idleMs))}`);
+
+const isIdleFor = (ms: string): string =>
+  `wait_event_type = 'Client' AND greatest(state_change, query_start) < clock_timestamp() - ${ms} * interval '1 millisecond'`;
+
 /** The sessions that block session `$1`, directly or through others, and have waited for their client for `$2` ms. */
 const blockers = (columns = ''): string => `
 WITH RECURSIVE blocking(pid) AS (SELECT unnest(pg_blocking_pids($1)) UNION SELECT unnest(pg_blocking_pids(pid)) FROM blocking)
 ${sessions(columns)} AND pid IN (SELECT pid FROM blocking)
-  AND ($2::float8 = 0 OR wait_event_type = 'Client'
-    AND greatest(state_change, query_start) < clock_timestamp() - $2 * interval '1 millisecond')`;
+  AND ($2::float8 = 0 OR ${isIdleFor('$2')})`;
 
 /**
  * Only guarded writes and pins take a share lock on a fence row, so that lock is a mark too. Sessions of earlier
@@ -94,6 +106,8 @@ export class StaleSessions {
   readonly #slow = new SlowStatements(POLL_MS);
   readonly #fenceTable: string;
   readonly #isPostgres: boolean;
+  /** The latest query for idle sessions, and how much longer it is shared. */
+  #idle: { readonly sessions: Promise<unknown>; remainingMs: () => number } | undefined;
 
   constructor(
     database: SqlDatabase,
@@ -117,9 +131,13 @@ export class StaleSessions {
     statement: () => Promise<T>,
   ): Promise<T> {
     const idleMs = this.idleLimits.limitMs || STALE_GRACE_MS;
-    return this.#poll(runner, statement, (pid) =>
-      this.#terminate(owners(), (own) => findSessions(own, blockers(), [pid, idleMs])),
-    );
+    return this.#poll(runner, statement, async (pid) => {
+      const successors = owners();
+      const isStale = (session: Session): boolean =>
+        successors.some((owner) => (markedToken(session, owner) ?? Infinity) < owner.token);
+      if ((await this.#possibleBlockers(pid)).some(isStale))
+        await this.#terminate(successors, (own) => findSessions(own, blockers(), [pid, idleMs]));
+    });
   }
 
   /** Like {@link unblock}, for the statement that raises the fence. With `idleMs` 0, busy sessions are terminated too. */
@@ -137,7 +155,10 @@ export class StaleSessions {
       )) as readonly { readonly token: string; readonly tableoid: number }[];
       return findSessions(own, blockers(FENCE_TOKEN), [pid, idleMs, fence?.token, fence?.tableoid]);
     };
-    return this.#poll(runner, statement, (pid) => this.#terminate([owner], (own) => search(own, pid)));
+    return this.#poll(runner, statement, async (pid) => {
+      if (idleMs === 0 || (await this.#possibleBlockers(pid)).length > 0)
+        await this.#terminate([owner], (own) => search(own, pid));
+    });
   }
 
   /** Terminates the sessions that are marked with exactly the token of `holder`, whether they block or not. */
@@ -171,6 +192,26 @@ export class StaleSessions {
 
   close(): Promise<void> {
     return this.#own.close();
+  }
+
+  /**
+   * The idle transactions, if session `pid` waits for a lock. In an overloaded database all statements are slow, so they
+   * share this query. Its result may be old, so it only decides whether an exact search follows.
+   */
+  async #possibleBlockers(pid: number): Promise<readonly Session[]> {
+    if (!this.#idle || this.#idle.remainingMs() <= 0) {
+      // It includes the sessions that reach their limit while the result is shared.
+      const limitMs = Math.min(this.idleLimits.limitMs || Infinity, STALE_GRACE_MS);
+      const sql = idleSessions(Math.max(limitMs - POLL_MS, 0));
+      const query = runOutside(() => this.#own.run(QUERY_TIMEOUT_MS, (own) => own.query(sql)));
+      const shared = {
+        sessions: query.finally((): void => void (shared.remainingMs = countdown(POLL_MS / 2))),
+        remainingMs: (): number => Infinity,
+      };
+      this.#idle = shared;
+    }
+    const idle = (await this.#idle.sessions) as readonly IdleSession[];
+    return idle[0]?.waiters?.split(',').includes(String(pid)) ? idle : [];
   }
 
   #poll<T>(
