@@ -9,6 +9,7 @@ import {
   startRedis,
   type TestServer,
 } from '../../support/servers/index.js';
+import { redisCommand } from '../../support/servers/redis-command.js';
 import { databaseAt } from '../../support/store-places.js';
 
 const SLOW_MS = 240_000;
@@ -60,6 +61,22 @@ describeWithServers(['postgres', 'pgbouncer'], 'The doctor, at PostgreSQL', () =
 });
 
 describeWithServers(['redis'], 'The doctor, at Redis', () => {
+  it('notes nearly full memory without failing, until maxmemory is raised', async () => {
+    const { url, port } = await running(startRedis({ appendOnly: true }));
+    await redisCommand(port, 'SETRANGE', 'filler', '20000000', 'x');
+    const usedBytes = Number(
+      /used_memory:(\d+)/.exec(String(await redisCommand(port, 'INFO', 'memory')))?.[1],
+    );
+    const diagnose = async (maxBytes: number) => {
+      await redisCommand(port, 'CONFIG', 'SET', 'maxmemory', String(Math.round(maxBytes)));
+      const { code, said } = await runCommand(['doctor', '--store', url]);
+      return { code, isNoted: /^Note: .* uses 9\d% of its maxmemory/m.test(said) };
+    };
+    expect(await diagnose(usedBytes / 0.94)).toEqual({ code: 0, isNoted: true });
+    for (const maxBytes of [2 * usedBytes, 0])
+      expect(await diagnose(maxBytes)).toEqual({ code: 0, isNoted: false });
+  });
+
   it(
     'finds replicas that locks do not wait for, and fewer of them than they wait for',
     async () => {

@@ -15,6 +15,7 @@ import {
 } from './server/index.js';
 
 const QUERY_TIMEOUT_MS = 5_000;
+const NEARLY_FULL_PERCENT = 90;
 
 /**
  * Looks for what makes locks unsafe on a server, or on the masters of a cluster, beyond what `open()` of the store rejects.
@@ -64,7 +65,25 @@ async function inspectMaster(
   const unchecked = unreportedSettings(info, address);
   if (aheadMs === undefined)
     unchecked.push(`The clock of Redis at ${address} could not be checked, because TIME failed.`);
-  return { address, findings, clockAheadMs: aheadMs ?? 0, ...(unchecked.length > 0 && { unchecked }) };
+  const note = memoryNote(info, address);
+  return {
+    address,
+    findings,
+    clockAheadMs: aheadMs ?? 0,
+    ...(note && { notes: [note] }),
+    ...(unchecked.length > 0 && { unchecked }),
+  };
+}
+
+function memoryNote(info: ServerInfo, address: string): string | undefined {
+  // Redis does not count the buffers of its replicas and its append-only file against the limit.
+  const usedBytes = Number(info['used_memory'] ?? 0) - Number(info['mem_not_counted_for_evict'] ?? 0);
+  const percent = Math.floor((100 * usedBytes) / (Number(info['maxmemory']) || Infinity));
+  if (percent < NEARLY_FULL_PERCENT) return undefined;
+  return (
+    `Redis at ${address} uses ${percent}% of its maxmemory. Once it is full, new locked and idempotent calls fail. ` +
+    'Raise maxmemory. A shorter retentionMs frees no existing record.'
+  );
 }
 
 function unreportedSettings(info: ServerInfo, address: string): string[] {
