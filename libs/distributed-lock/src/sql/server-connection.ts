@@ -7,6 +7,7 @@ export const QUERY_TIMEOUT_MS = 10_000;
 const CLOSE_TIMEOUT_MS = 500;
 
 interface Stream {
+  readonly writable?: boolean;
   destroy(error?: Error): void;
   once(event: 'finish', listener: () => void): unknown;
   /** A tunnel that the application supplies as `extra.stream` may lack it. */
@@ -43,6 +44,7 @@ export function supervise(connection: ServerConnection): void {
 /** Closes a supervised connection without waiting for the server. It leaves its pool, and its running statement rejects. */
 export function cut(connection: ServerConnection): void {
   if (connection.destroy) {
+    if (connection.stream?.writable) quitIfIdle(connection);
     // After its own `destroy()` alone, `mysql2` leaves a running statement pending forever.
     connection.stream?.destroy(new Error('the connection was closed before the database responded'));
     connection.destroy();
@@ -50,6 +52,18 @@ export function cut(connection: ServerConnection): void {
     connection.end?.(() => undefined);
     connection.connection?.stream?.destroy();
   }
+}
+
+/**
+ * Sends COM_QUIT, without which the server logs an aborted connection. Behind a running statement, it is never sent.
+ *
+ * A pooled connection of `mysql2` overrides `end()` to release itself, so this calls the method of its base class.
+ */
+function quitIfIdle(connection: ServerConnection): void {
+  let base = connection;
+  for (let link: object | null = base; link && 'end' in link; link = Reflect.getPrototypeOf(link))
+    base = link as ServerConnection;
+  base.end?.call(connection, () => undefined);
 }
 
 /**

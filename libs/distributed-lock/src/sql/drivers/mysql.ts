@@ -2,7 +2,7 @@
 
 import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connection.js';
 import { type ServerConnection, supervise } from '../server-connection.js';
-import { driverCode } from '../transient.js';
+import { tryOpenWithTls } from './mysql-tls.js';
 
 /** The options of `createPool()`. */
 export interface MysqlSettings {
@@ -32,8 +32,6 @@ export interface MysqlDriver {
   createPool(settings: MysqlSettings): MysqlPool;
 }
 
-const NO_TLS = /^HANDSHAKE_(?:NO_SSL_SUPPORT|SSL_ERROR)$/;
-
 /** @param prefersTls `ssl-mode=PREFERRED`, which the driver lacks: TLS if the server offers it */
 export async function openMysql(
   driver: MysqlDriver,
@@ -43,11 +41,10 @@ export async function openMysql(
 ): Promise<SqlPool> {
   const own = { ...settings, ...connectionOverrides(settings), ...poolOverrides(size) };
   if (prefersTls && (settings['ssl'] ?? settings['uri']) === undefined) {
-    try {
-      return await adopt(driver.createPool({ ...own, ssl: { rejectUnauthorized: false } }));
-    } catch (error) {
-      if (!NO_TLS.test(driverCode(error))) throw error;
-    }
+    const encrypted = await tryOpenWithTls(settings, () =>
+      adopt(driver.createPool({ ...own, ssl: { rejectUnauthorized: false } })),
+    );
+    if (encrypted) return encrypted;
   }
   return adopt(driver.createPool(own));
 }
