@@ -83,11 +83,16 @@ export function loadBundle<T>(code: string, more: Readonly<Record<string, unknow
   return make(...Object.values(given));
 }
 
+/** Lets each slash of the pattern match a backslash too, which esbuild's paths have on Windows. */
+export function pathFilter({ source }: RegExp): RegExp {
+  return new RegExp(source.replaceAll('\\/', '[\\\\/]'));
+}
+
 const otherPlatform: Plugin = {
   name: 'the platform of the simulated world',
   setup(bundle) {
     bundle.onResolve({ filter: /\/platform\.js$/ }, ({ importer }) =>
-      importer.startsWith(SOURCES) ? { path: `${WORLD}/platform.ts` } : undefined,
+      importer.startsWith(SOURCES) ? { path: resolve(WORLD, 'platform.ts') } : undefined,
     );
   },
 };
@@ -96,10 +101,10 @@ export function changed(changes: readonly SourceChange[]): Plugin {
   return {
     name: 'mistakes on purpose',
     setup(bundle) {
-      bundle.onLoad({ filter: /distributed-lock\/src\/.*\.ts$/ }, async ({ path }) => {
+      bundle.onLoad({ filter: pathFilter(/distributed-lock\/src\/.*\.ts$/) }, async ({ path }) => {
         let contents = await readFile(path, 'utf8');
         for (const { file, instead, write } of changes) {
-          if (path !== `${SOURCES}/${file}`) continue;
+          if (path !== resolve(SOURCES, file)) continue;
           if (contents.split(instead).length !== 2)
             throw new Error(`${file} does not have this exactly once any more: ${instead}`);
           contents = contents.replace(instead, () => write);

@@ -128,6 +128,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   DATABASE_UNPROTECTED: 'Observing mode found a setting that defeats the guard',
   ENTITY_CHANGE_NOT_SAVED:
     'A change to an entity of MikroORM was not saved, because another entity manager has it',
+  FENCE_CREATED_LATE: "A fence was created under one of its locks, so that call's earlier reads may be stale",
   GUARD_MISSING: 'A fenced entity has no guard, so its stale writes are not rejected',
   IDLE_LIMIT_UNAVAILABLE: 'The idle limit cannot be set, so a frozen owner can block the next ones',
   MYSQL_TLS_IGNORED: 'A MySQL URL asks for TLS, but TypeORM connects without it',

@@ -1,6 +1,7 @@
 import { readFile } from 'node:fs/promises';
 import { parse, type AnyNode } from 'acorn';
 import type { Plugin } from 'esbuild';
+import { pathFilter } from '../load-world.js';
 
 /*
  * The page has to load quickly. So its world has only what its minutes need. They go exactly as they do with everything: a test compares
@@ -13,7 +14,7 @@ import type { Plugin } from 'esbuild';
  * jobs, the dashboard and metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|outage-wait|is-error|open-store|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|namespace-watch|wait-queue|slot-search|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|outage-wait|is-error|open-store|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|transaction-tracker|ambient-transactions|namespace-watch|wait-queue|slot-search|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
@@ -23,29 +24,29 @@ export const withoutUnused: Plugin = {
   setup(bundler) {
     // Stub out option validation and conversion. The page's options are valid, and none is a string from the
     // environment.
-    bundler.onLoad({ filter: /validation\/read-options\.ts$/ }, async ({ path }) => ({
+    bundler.onLoad({ filter: pathFilter(/validation\/read-options\.ts$/) }, async ({ path }) => ({
       contents: `${(await readFile(path, 'utf8')).replace(/export function (readOptions|convertOptions)\b/g, 'function unused$1')}
         export const readOptions = (_, given) => given, convertOptions = (given) => given;`,
       loader: 'ts',
     }));
     // The page shows no error's name, and restoring the names would keep every error class in the bundle.
-    bundler.onLoad({ filter: /core\/errors\/errors\.ts$/ }, async ({ path }) => ({
+    bundler.onLoad({ filter: pathFilter(/core\/errors\/errors\.ts$/) }, async ({ path }) => ({
       contents: (await readFile(path, 'utf8')).replace(/^keepNames\(\{[^}]*\}\);/m, ''),
       loader: 'ts',
     }));
     // No error of the page comes from another service.
-    bundler.onLoad({ filter: /errors\/remote-errors\.ts$/ }, async ({ path }) => ({
+    bundler.onLoad({ filter: pathFilter(/errors\/remote-errors\.ts$/) }, async ({ path }) => ({
       contents: `${(await readFile(path, 'utf8')).replace('export function errorFieldsOf', 'function unused')}
         export const errorFieldsOf = (error) => error ?? {};`,
       loader: 'ts',
     }));
     // The page has no permits.
-    bundler.onLoad({ filter: /store\/permit-slots\.ts$/ }, async ({ path }) => ({
+    bundler.onLoad({ filter: pathFilter(/store\/permit-slots\.ts$/) }, async ({ path }) => ({
       contents: `${(await readFile(path, 'utf8')).replace(/export (?:async )?function (lookAtKey|watchKey|hasSlots)\b/g, 'async function unused$1')}
         export const lookAtKey = async (store, key) => store.look(key), watchKey = () => undefined, hasSlots = watchKey;`,
       loader: 'ts',
     }));
-    bundler.onLoad({ filter: UNUSED }, async ({ path }) => {
+    bundler.onLoad({ filter: pathFilter(UNUSED) }, async ({ path }) => {
       const exported = /^export (?:async )?(?:class|function|const) (\w+)/gm;
       const names = [...(await readFile(path, 'utf8')).matchAll(exported)].map(([, name]) => name);
       return {
@@ -74,7 +75,6 @@ const PROSE =
  */
 const UNUSED_METHODS: Readonly<Record<string, string>> = {
   AcquirePolicy: 'help timedOut unavailable waited raiseDelayMs end',
-  AmbientTransactions: 'add track requireOutside onRelease untrackedOf watchRecord report isInTransaction',
   Attempts: 'leaveToNext responseWithin',
   Bank: 'requireFence',
   BaseHold: 'extend knownLoss abandon requestStop terminate',
@@ -83,8 +83,8 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   Execution: 'unlessTerminated onTerminate terminate afterFirstTtl',
   Fences:
     'guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks ' +
-    'probe outerTransaction resetForTest observedBy beforeClaim requireOutside isInTransaction',
-  Hold: 'resume',
+    'probe outerTransaction resetForTest observedBy beforeClaim requireOutside isInTransaction warnIfLate',
+  Hold: 'resume fences',
   KeySpace: 'withinVerbatim qualify owns hasTenants tenantOf',
   Lease: 'extend storeId join resume tokenOf isInside release run toJSON',
   LeaseMonitor: 'extend stopRenewing',
@@ -107,9 +107,9 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   StoreLocks:
     'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn raiseDelayMs keyForPermit ' +
     'waitToRetry reportFailure localKey lastAttempt holds busy',
+  TenantSet: 'all delete sharedAnd',
   Terminations: 'terminateIfForced',
-  TransactionTrackers: 'runIdempotent outerTransaction contextFor isInTransaction resumeRules',
-  TurnQueue: 'take join',
+  TurnQueue: 'take join run',
   TurnTicket: 'wait wake leave',
   Waiters: 'watch wakeAll',
   Witness: 'judge isCalm hasNoFaults expectPatience',
@@ -124,6 +124,10 @@ export const INTERNAL_NAMES = new RegExp(
     '^(?:dependencies|lifecycle|execution|qualifiedKey|attemptTimeoutMs|monotonicMs|remainingMs|graceOver|concurrency)$',
     '^(?:requestedAtMs|forgetAtMs|longestTtlMs|maxHoldMs|minHoldMs|sendInBackground|versionOf|dropIfIdle|tryAcquire)$',
     '^(?:stateChanged|createLease|userEnded|workEnded|lossError|retainedBy|resumption|assertHeld|rejectionAdvice)$',
+    '^(?:addFor|ofKey|keyChecks|removeTracker|rulesForRequest|runIdempotent|raiseAtUse|evictWithin|resetForTest|retainedLocks)$',
+    '^(?:acceptToken|acquireAhead|acquireFree|afterGrace|checkOptions|closeWhenDrained|leaveToNext|lookUpHolder|renewAfresh)$',
+    '^(?:runFetched|stopRenewing|storeNamed|subscribeToRare|tolerateFailure|withinVerbatim|isBlockedByItself|hasSuccessor)$',
+    '^(?:expectPatience|observedBy|guardedBy|hasTenants|nearestInUse|onStateChange|shutdownSignal|closingAdvice|lastAttempts)$',
   ].join('|'),
 );
 

@@ -67,10 +67,10 @@ export class AdapterFence extends DatabaseFence {
     this.staleSessions = staleSessions;
     this.sessions = new SessionWatch(locks.events);
     this.tracker = {
-      runIdempotent: (key, work) => nesting.runIdempotent(key, work),
-      outerTransactions: () => nesting.outerOfCall(),
-      isInTransaction: () => nesting.enclosing().some((scope) => !scope.isClosed),
-      noteUnfenced: (lease) => nesting.noteUnfenced(lease),
+      ...nesting.tracker,
+      noteAcquired: (lease) => {
+        if (nesting.hasTransactionLibrary && !this.concerns(lease)) nesting.noteUnfenced(lease);
+      },
       resumeRules: nesting,
     };
     this.#tenantKeys = tenantKeys;

@@ -183,7 +183,8 @@ export function retainedElsewhere({ key, store }: Lease): OutsideTransactionErro
   return new OutsideTransactionError(
     `A statement under "${key}" was rejected, because it bypasses the open transaction that retains this lock, and cannot see its ` +
       'uncommitted writes. Use the tx of that transaction. If the call is unrelated work, such as an event listener, start it after ' +
-      `COMMIT. ${KEEP_CONTEXT_ADVICE}`,
+      'COMMIT. For an independent transaction, take the lock before the outer transaction, and pass its lease to the locked ' +
+      `method. ${KEEP_CONTEXT_ADVICE}`,
     { key, store },
   );
 }

@@ -8,18 +8,20 @@ import {
   Lease,
   LockInsideTransactionError,
   type LockRequest,
-  type OuterTransaction,
+  type LockService,
   OutsideTransactionError,
   type PendingCall,
   type ResumeRules,
   type RetainedLocks,
   type Strictness,
+  type TransactionTracker,
   warn,
   WarnOnce,
   warningOf,
 } from '../core/index.js';
 import type { IsolationLevel } from '../idempotency/index.js';
-import { IdempotentCall, markTracked, type PinOwner, requireLevel } from '../transaction/index.js';
+import { type IdempotentCall, markTracked, type PinOwner, requireLevel } from '../transaction/index.js';
+import { FencedCalls } from './fenced-calls.js';
 import type { TransactionScope } from './transaction-scope.js';
 
 interface Enclosing<Tx> {
@@ -51,19 +53,35 @@ const MOST_WARNINGS = 100;
 export class Nesting<Tx> implements ResumeRules {
   /** True if a library such as nestjs-cls gives each call the transaction of its async context. */
   hasTransactionLibrary = false;
+  /** True if any call may change a document that its caller saves. */
+  hasDocuments = false;
+  readonly strict: Strictness;
   /** Keyed by their part of the async context. */
   readonly #transactions = new WeakMap<object, Enclosing<Tx>>();
   /** Each scope has two keys: its `tx`, and its retained locks. */
   readonly #scopes = new WeakMap<object, TransactionScope>();
   readonly #inheritedLocks = new WeakMap<TransactionScope, RetainedLocks>();
-  readonly #calls = new WeakSet<object>();
+  readonly #calls: FencedCalls;
   readonly #warned = new WarnOnce(MOST_WARNINGS);
+  #onBegin: (() => () => void) | undefined;
 
   /** @param joinAdvice what else a nested call can do if it may not join */
   constructor(
-    readonly strict: Strictness,
+    locks: LockService,
     private readonly joinAdvice = OR_JOIN,
-  ) {}
+  ) {
+    this.strict = locks.strict;
+    this.#calls = FencedCalls.of(locks);
+  }
+
+  /** The members that the trackers of SQL and MongoDB have in common. */
+  get tracker(): TransactionTracker {
+    return {
+      calls: this.#calls,
+      watch: (onBegin) => void (this.#onBegin = onBegin),
+      isInTransaction: () => this.enclosing().some((scope) => !scope.isClosed),
+    };
+  }
 
   run<T>(transaction: Enclosing<Tx>, work: () => T): T {
     const { scope } = transaction;
@@ -76,20 +94,19 @@ export class Nesting<Tx> implements ResumeRules {
     };
     if (scope.unitOfWork) this.hasTransactionLibrary = true;
     this.#transactions.set(part, transaction);
+    this.#calls.databases.set(part, this);
+    if (this.#onBegin && !scope.over) scope.end.cleanups.push(this.#onBegin());
     markTracked(transaction.tx);
     this.#scopes.set(Object(transaction.tx) as object, scope).set(scope.end.locks, scope);
     this.#inheritedLocks.set(scope, transaction.inheritedLocks);
     return contextChain.run(part, work);
   }
 
-  runIdempotent<T>(key: string, work: () => Promise<T>): Promise<T> {
-    return new IdempotentCall(key).run((call) => {
-      this.#calls.add(call);
-      // The call may change entities without a statement, so its record must wait for their flush and COMMIT.
-      const deferring = this.#deferring();
-      if (deferring) call.join(deferring, false);
-      return contextChain.run(call, work);
-    });
+  /** An idempotent call may change entities or documents without a statement, so its record must wait for their COMMIT. */
+  awaitedByCalls(): readonly TransactionScope[] {
+    if (this.hasDocuments) return this.enclosing().filter((scope) => !scope.isClosed);
+    const deferring = this.#deferring();
+    return deferring ? [deferring] : [];
   }
 
   /**
@@ -120,7 +137,7 @@ export class Nesting<Tx> implements ResumeRules {
 
   /** The idempotent calls that this code runs in, and that began after `scope`. Innermost first. */
   callsInside({ begunAt }: TransactionScope): readonly IdempotentCall[] {
-    return this.#openCalls().filter((call) => call.begunAt > begunAt);
+    return this.#calls.open().filter((call) => call.begunAt > begunAt);
   }
 
   /** The locks that this code runs under, and that were acquired or resumed after `scope` began. */
@@ -134,11 +151,6 @@ export class Nesting<Tx> implements ResumeRules {
       part instanceof Lease ? part.each : [],
     );
     return leases.filter(({ hold }) => !hold.resumption || inside.some((lease) => lease.hold === hold));
-  }
-
-  /** The transactions that began before the innermost idempotent call, and in which that call may have written. */
-  outerOfCall(): readonly OuterTransaction[] {
-    return this.#openCalls()[0]?.outerTransactions ?? [];
   }
 
   /** The transactions that this code runs in. */
@@ -216,10 +228,6 @@ export class Nesting<Tx> implements ResumeRules {
   #deferring(): TransactionScope | undefined {
     const scope = this.hasTransactionLibrary ? this.#innermost()?.scope : undefined;
     return scope?.unitOfWork && !scope.isClosed ? scope : undefined;
-  }
-
-  #openCalls(): readonly IdempotentCall[] {
-    return contextChain.parts.filter((part): part is IdempotentCall => this.#calls.has(part) && !part.over);
   }
 
   #innermost(): Enclosing<Tx> | undefined {

@@ -55,8 +55,7 @@ describe('the allowed delay of a fence raise', () => {
     locks.fences.add({
       raise: () => Promise.resolve(),
       tracker: {
-        runIdempotent: (_key, run) => run(),
-        outerTransactions: () => [],
+        calls: { runIdempotent: (_key, run) => run(), outerTransactions: () => [] },
         isInTransaction: () => true,
       },
     });

@@ -3,11 +3,15 @@
 // releases.
 
 import { AmbientTransactions } from '../context/ambient-transactions.js';
+import { type Tenant, TenantSet } from '../keys/tenant-set.js';
+import { contextLeases } from '../leases/context.js';
 import type { Lease } from '../leases/lease.js';
 import type { StoreName } from '../options/options.js';
+import { isLive } from '../renewal/lease-monitor.js';
 import type { Clock } from '../runtime/clock.js';
 import { ConcurrencyLimit } from '../runtime/concurrency-limit.js';
 import { warnDeprecated } from '../warnings/deprecation.js';
+import { warn } from '../warnings/index.js';
 import { hasCode, isLockError, StoreUnavailableError } from '../errors/errors.js';
 import { commandTimeoutMs, type WaitLimit, withinTime } from '../runtime/wait.js';
 import type { LockClaim, LockStore } from '../store/store.js';
@@ -107,7 +111,7 @@ export interface Fence {
    * observing mode.
    */
   observes?(lock: Pick<Lease, 'key' | 'qualifiedKey'>): readonly string[];
-  /** @internal For programs of 0.3. See {@link TransactionTracker.outerTransactions}. */
+  /** @internal For programs of 0.3. See `CallTracker.outerTransactions()`. */
   outerTransactions?(): readonly OuterTransaction[];
   /** @internal For programs of 0.3. The library does not call it. */
   retainedLocks?(hint: unknown): readonly RetainedLocks[];
@@ -152,6 +156,11 @@ const PREPARE_TIMEOUT_MS = 15_000;
  */
 const FENCE_SHARE = 0.9;
 
+interface Registration {
+  readonly raises: ConcurrencyLimit;
+  readonly removeTracker: () => void;
+}
+
 /** All fences of one lock service. Only {@link add} is for applications. */
 export class Fences {
   /** @internal */
@@ -161,20 +170,34 @@ export class Fences {
   /**
    * @internal Validators that run on each lock key before anything is sent to the store. They reject a key by throwing.
    */
-  readonly keyChecks = new Set<(key: string) => void>();
-  readonly #fences = new Map<Fence, ConcurrencyLimit>();
+  readonly keyChecks = new TenantSet<(key: string) => void>();
+  readonly #fences = new TenantSet<Fence>();
+  readonly #registrations = new Map<Fence, Registration>();
+  #hasWarned = false;
 
   constructor(private readonly clock: Clock) {}
 
   /** Registers a fence, which is then raised on every acquisition. Returns a function that removes it. */
   add(fence: Fence): () => void {
+    return this.addFor(undefined, fence);
+  }
+
+  /** @internal As {@link add}. With a tenant, the fence is asked only about that tenant's keys. */
+  addFor(tenant: Tenant, fence: Fence): () => void {
     if (fence.beforeAcquire) warnDeprecated('Fence.beforeAcquire()', 'Check in raise().');
     if (fence.requireOutside) warnDeprecated('Fence.requireOutside()', 'Use barOpenTransactions().');
-    this.#fences.set(fence, new ConcurrencyLimit(this.clock, fence.raisesAtOnce));
-    this.transactions.set(fence, fence.tracker ?? trackerOfMembers(fence));
+    const earlier = this.#registrations.get(fence);
+    if (!earlier && !this.#hasWarned) this.#warnIfLate(fence);
+    this.#registrations.set(fence, {
+      raises: new ConcurrencyLimit(this.clock, fence.raisesAtOnce),
+      removeTracker:
+        earlier?.removeTracker ?? this.transactions.add(fence.tracker ?? trackerOfMembers(fence), tenant),
+    });
+    this.#fences.add(fence, tenant);
     return () => {
+      this.#registrations.get(fence)?.removeTracker();
+      this.#registrations.delete(fence);
       this.#fences.delete(fence);
-      this.transactions.delete(fence);
     };
   }
 
@@ -182,21 +205,26 @@ export class Fences {
     return this.#fences.size > 0;
   }
 
+  /** @internal The tenants that have a fence of their own. */
+  get tenants(): readonly string[] {
+    return this.#fences.tenants;
+  }
+
   /** @internal */
-  checkKey(key: string): void {
-    for (const check of this.keyChecks) check(key);
+  checkKey(key: string, tenant: Tenant): void {
+    for (const check of this.keyChecks.of(tenant)) check(key);
   }
 
   beforeAcquire(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>): void {
-    for (const fence of this.#fences.keys()) fence.beforeAcquire?.(lock);
+    for (const fence of this.#fences.ofKey(lock)) fence.beforeAcquire?.(lock);
   }
 
   beforeClaim(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>, claim: LockClaim): void {
-    for (const fence of this.#fences.keys()) fence.beforeClaim?.(lock, claim);
+    for (const fence of this.#fences.ofKey(lock)) fence.beforeClaim?.(lock, claim);
   }
 
   requireOutside(key: string): void {
-    for (const fence of this.#fences.keys()) fence.requireOutside?.(key);
+    for (const fence of this.#fences.of(null)) fence.requireOutside?.(key);
   }
 
   /** @internal Whether the async context shows an open transaction, in any database or transaction library. */
@@ -209,13 +237,13 @@ export class Fences {
    * lock would fail.
    */
   async probe(timeoutMs: number): Promise<void> {
-    const required = [...this.#fences.keys()].filter((fence) => !fence.tolerateFailure);
+    const required = [...this.#fences.of(null)].filter((fence) => !fence.tolerateFailure);
     await Promise.all(required.flatMap((fence) => fence.probe?.(timeoutMs) ?? []));
   }
 
   /** @internal Runs `empty` without guards, and then resets each fence. */
   async resetForTest(empty: () => unknown = () => undefined): Promise<void> {
-    const fences = [...this.#fences.keys()];
+    const fences = this.#fences.all;
     await fences.reduce(
       (work, fence) => () => (fence.runUnguarded ? fence.runUnguarded(work) : work()),
       empty,
@@ -225,12 +253,12 @@ export class Fences {
 
   /** @internal See {@link Fence.observes}. */
   observedBy(lock: Pick<Lease, 'key' | 'qualifiedKey'>): readonly string[] {
-    return [...this.#fences.keys()].flatMap((fence) => fence.observes?.(lock) ?? []);
+    return [...this.#fences.ofKey(lock)].flatMap((fence) => fence.observes?.(lock) ?? []);
   }
 
   /** The names of the data that the fences protect under this lock, such as `Invoice`. See {@link Fence.guards}. */
   guardedBy(lock: Pick<Lease, 'key' | 'qualifiedKey'>): readonly string[] {
-    return [...this.#fences.keys()].flatMap((fence) => fence.guards?.(lock) ?? []);
+    return [...this.#fences.ofKey(lock)].flatMap((fence) => fence.guards?.(lock) ?? []);
   }
 
   /**
@@ -255,9 +283,9 @@ export class Fences {
    * `hint` is the call's `transaction` option, or the arguments of a locked method.
    */
   retainedLocks(hint: unknown): readonly RetainedLocks[] | undefined {
-    return this.transactions.resumeRules?.flatMap((rules) =>
-      rules.candidates(hint, 'library').map(({ locks }) => locks),
-    );
+    return this.transactions
+      .rulesForRequest()
+      ?.flatMap((rules) => rules.candidates(hint, 'library').map(({ locks }) => locks));
   }
 
   /**
@@ -272,11 +300,9 @@ export class Fences {
     signals: readonly AbortSignal[],
     allowedDelayMs = (): number => 0,
   ): Promise<void> {
-    for (const fence of this.#fences.keys()) {
-      if (!(fence.concerns?.(lease) ?? true)) {
-        fence.tracker?.noteUnfenced?.(lease);
-        continue;
-      }
+    this.transactions.noteAcquired(lease);
+    for (const fence of this.#fences.ofKey(lease)) {
+      if (!(fence.concerns?.(lease) ?? true)) continue;
       try {
         const preparing = fence.prepare?.(lease);
         if (preparing) await withinTime(this.clock, PREPARE_TIMEOUT_MS, () => preparing, { signals });
@@ -303,7 +329,7 @@ export class Fences {
 
   /** @throws {StoreUnavailableError} a fence failed or timed out, so the token may be stale */
   async accept(token: TokenCheck): Promise<void> {
-    for (const fence of this.#fences.keys())
+    for (const fence of this.#fences.ofKey(token))
       await this.#checkToken(token, async () => fence.accept?.(token, ACCEPT_TIMEOUT_MS));
   }
 
@@ -314,7 +340,7 @@ export class Fences {
    */
   async evict(token: TokenCheck): Promise<boolean> {
     let isFenced = true;
-    for (const fence of this.#fences.keys()) {
+    for (const fence of this.#fences.ofKey(token)) {
       const method = fence.evict ? 'evict' : 'accept';
       const result = await this.#checkToken(token, async () => fence[method]?.(token, ACCEPT_TIMEOUT_MS));
       if (result === 'blocked') isFenced = false;
@@ -338,6 +364,18 @@ export class Fences {
     );
   }
 
+  #warnIfLate(fence: Fence): void {
+    const held = contextLeases().filter(
+      ({ over, state, hold }) => !over && isLive(state) && hold.fences === this,
+    );
+    try {
+      this.#hasWarned = held.some((lease) => fence.concerns?.(lease) ?? true);
+    } catch {
+      // A custom fence that adds itself in its constructor may not be ready. A warning must not fail it.
+    }
+    if (this.#hasWarned) warn('FENCE_CREATED_LATE');
+  }
+
   #raiseInTurn(
     fence: Fence,
     { hold }: Lease,
@@ -345,7 +383,7 @@ export class Fences {
     signals: readonly AbortSignal[],
   ): Promise<void> {
     const timeoutMs = commandTimeoutMs(hold.claim.ttlMs);
-    const raises = this.#fences.get(fence) ?? new ConcurrencyLimit(this.clock, undefined);
+    const raises = this.#registrations.get(fence)?.raises ?? new ConcurrencyLimit(this.clock, undefined);
     return raises.run(timeoutMs, () => raise(timeoutMs * FENCE_SHARE), { signals });
   }
 
@@ -369,8 +407,11 @@ export class Fences {
  */
 function trackerOfMembers(fence: Fence): TransactionTracker {
   return {
-    runIdempotent: (key, work) => (fence.barOpenTransactions ? fence.barOpenTransactions(key, work) : work()),
-    outerTransactions: () => fence.outerTransactions?.() ?? [],
+    calls: {
+      runIdempotent: (key, work) =>
+        fence.barOpenTransactions ? fence.barOpenTransactions(key, work) : work(),
+      outerTransactions: () => fence.outerTransactions?.() ?? [],
+    },
   };
 }
 

@@ -36,19 +36,19 @@ export class AsyncContext<Part extends { readonly over: boolean }> {
     return parts;
   }
 
-  /** Runs `work` with `part` added to the current chain. */
-  run<T>(part: Part, work: () => T): T {
-    return this.runFrom(this.current, part, work);
+  /** Runs `work` with `part` added to the current chain. Ended parts are dropped, except those that `keeps` selects. */
+  run<T>(part: Part, work: () => T, keeps?: Keeps<Part>): T {
+    return this.runFrom(this.current, part, work, keeps);
   }
 
   /** As {@link run}, but adds `part` to another chain, whose {@link current} frame was saved earlier. */
-  runFrom<T>(outer: Frame<Part> | undefined, part: Part, work: () => T): T {
-    return this.#storage.run({ part, outer: withoutEnded(outer) }, work);
+  runFrom<T>(outer: Frame<Part> | undefined, part: Part, work: () => T, keeps?: Keeps<Part>): T {
+    return this.#storage.run({ part, outer: withoutEnded(outer, keeps) }, work);
   }
 
   /** Adds `part` for the rest of the current async flow. For scopes without a callback, such as BEGIN to COMMIT. */
-  enter(part: Part): void {
-    this.#storage.enterWith({ part, outer: withoutEnded(this.current) });
+  enter(part: Part, keeps?: Keeps<Part>): void {
+    this.#storage.enterWith({ part, outer: withoutEnded(this.current, keeps) });
   }
 
   /** Disables the storage. While it is enabled, it slows down every promise of the process. */
@@ -62,6 +62,8 @@ export class AsyncContext<Part extends { readonly over: boolean }> {
   }
 }
 
+type Keeps<Part> = (ended: Part) => boolean;
+
 /** One link of the chain. `outer` is the enclosing frame. */
 export interface Frame<Part> {
   readonly part: Part;
@@ -73,10 +75,11 @@ export interface Frame<Part> {
  */
 function withoutEnded<Part extends { readonly over: boolean }>(
   frame: Frame<Part> | undefined,
+  keeps: Keeps<Part> | undefined,
 ): Frame<Part> | undefined {
   if (!frame) return undefined;
-  const outer = withoutEnded(frame.outer);
-  if (frame.part.over) return outer;
+  const outer = withoutEnded(frame.outer, keeps);
+  if (frame.part.over && !keeps?.(frame.part)) return outer;
   return outer === frame.outer ? frame : { part: frame.part, outer };
 }
 

@@ -168,6 +168,11 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     return this.dependencies.renewals.clock;
   }
 
+  /** The fences of the lock service that has acquired this lock. */
+  get fences(): object {
+    return this.dependencies.fences;
+  }
+
   /** The `LockStore` object that granted this lock. The property `store` is only its name. */
   get lockStore(): LockStore {
     return this.dependencies.store;

@@ -253,19 +253,19 @@ export class LockService {
    *
    * @throws as {@link withLock}
    */
-  async acquire(key: KeysInput, written: AcquireOptions = NO_OPTIONS): Promise<Lease> {
-    const given = convertOptions(written, ACQUIRE_RULES, 'acquire()');
+  async acquire(key: KeysInput, options: AcquireOptions = NO_OPTIONS): Promise<Lease> {
+    const given = convertOptions(options, ACQUIRE_RULES, 'acquire()');
     const runInContext = this.#contextFor(key, given);
-    if (runInContext) return runInContext(() => this.acquire(key, written));
+    if (runInContext) return runInContext(() => this.acquire(key, options));
     const onError = beginCall();
     try {
       const delay = this.lifecycle.delay(given.signal, given.waitMs !== 0, given.waitMs);
       if (delay) await delay;
       if (isList(key)) return await leaseForAll(await this.#takeAll(key, given, 'caller'));
       const backlog = this.#pace.step(queueKeyOf(key));
-      const options = backlog ? { ...given } : given;
+      const snapshot = backlog ? { ...given } : given;
       if (backlog) await backlog;
-      const hold = await this.#take(this.#requestFor(key, options, 'caller'), options);
+      const hold = await this.#take(this.#requestFor(key, snapshot, 'caller'), snapshot);
       return hold.resumption ? await leaseFor(hold) : hold.lease;
     } catch (error) {
       onError?.(error);
@@ -476,8 +476,8 @@ export class LockService {
     const timing = resolveTiming(options, this.#defaults, locks.store, this.strict);
     const { key, template } = labelledKey(keyInput);
     checkNumbersIn(key, template, this.strict);
-    this.fences.checkKey(key);
     const tenant = this.#keys.tenantOf(key, namedTenant(options));
+    this.fences.checkKey(key, tenant);
     const qualifiedKey = this.#keys.within(tenant, key);
     return {
       key,
@@ -515,7 +515,9 @@ export class LockService {
     const locks = this.#locksOf(request.store);
     this.#beforeAcquire(request);
     const advice = this.#warnings.beforeTaking(request, locks.store);
-    const rules = request.mode.isFenced ? this.fences.transactions.resumeRules : undefined;
+    const rules = request.mode.isFenced
+      ? this.fences.transactions.rulesForRequest(request.tenant)
+      : undefined;
     if (!rules) return locks.acquire(request, advice);
     return acquireOrResume(rules, {
       clock: this.clock,
@@ -573,9 +575,9 @@ export class LockService {
     if (
       !locks.store.batchesAcquires ||
       !lockModeOf({ permits }).isExclusive ||
-      this.fences.transactions.resumeRules?.some(
-        (rules) => rules.candidates(transaction, 'library').length > 0,
-      )
+      this.fences.transactions
+        .rulesForRequest()
+        ?.some((rules) => rules.candidates(transaction, 'library').length > 0)
     )
       return undefined;
     return (batch) => {

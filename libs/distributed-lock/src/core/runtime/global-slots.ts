@@ -26,6 +26,8 @@ const SYMBOLS = {
   controllerScans: Symbol.for('nestjs-distributed-lock/controller-scans'),
   /** The function with which each application looks for writes of an unguarded DataSource. */
   writeListeners: Symbol.for('nestjs-distributed-lock/write-listeners'),
+  /** The key templates of all declared fenced entities, for the audit. */
+  fencedTemplates: Symbol.for('nestjs-distributed-lock/fenced-templates'),
 } as const;
 
 export type GlobalSlotName = keyof typeof SYMBOLS;

@@ -116,7 +116,7 @@ function read(
   if (identity.shared?.withholdsResult) throw new TypeError('it was stored without its user');
   if (outcome === 'omitted') throw new TypeError('the result was not stored');
   const parse = (text: string): unknown =>
-    fromTypedJson(text, classes, knownClassesOf({ lifecycle, fences }));
+    fromTypedJson(text, classes, knownClassesOf({ lifecycle, fences }).forTenant(identity.tenant));
   if (codec === PLAIN) return parse(body);
   if (codec !== ENCRYPTED)
     throw new TypeError(`it was written as "${codec}", which this version cannot read`);

@@ -1,6 +1,7 @@
 // Names the entity classes of an application's DataSources, for known-classes.ts. It reads TypeORM's metadata without
 // importing TypeORM.
 
+import { sha256 } from '../../core/index.js';
 import { hasPrivateFields } from './hidden-state.js';
 import type { KnownClass } from './known-class.js';
 
@@ -73,6 +74,20 @@ export class EntityClasses {
   named(name: string): KnownClass | undefined {
     return this.#byName.get(name);
   }
+}
+
+const classIds = new WeakMap<object, number>();
+let lastClassId = 0;
+
+/** Equal for DataSources that map the same classes to the same names. */
+export function layoutOf(sources: readonly NamedSource[]): string {
+  const mappings = sources.flatMap(mappingsOf);
+  for (const { type } of mappings) if (!classIds.has(type)) classIds.set(type, (lastClassId += 1));
+  return sha256(
+    JSON.stringify(
+      mappings.map(({ type, names, hasLazyRelations }) => [classIds.get(type), names, hasLazyRelations]),
+    ),
+  );
 }
 
 function mappingsOf({ dataSource, name: sourceName = 'default' }: NamedSource): Mapping[] {

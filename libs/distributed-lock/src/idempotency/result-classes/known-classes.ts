@@ -1,12 +1,12 @@
 // The classes that a result may contain without registration. The Nest module and the TypeORM guard add DataSources,
 // and results.ts passes the classes to the serializer.
 
-import { globalSlot } from '../../core/index.js';
+import { globalSlot, type Tenant, TenantSet } from '../../core/index.js';
 import { bsonClassNamed, bsonClassOf } from './bson-values.js';
 import { decimalClassNamed, decimalClassOf } from './decimals.js';
-import { EntityClasses, type NamedSource } from './entities.js';
+import { EntityClasses, layoutOf, type NamedSource } from './entities.js';
 import { intervalClassNamed, intervalClassOf } from './intervals.js';
-import type { KnownClass } from './known-class.js';
+import type { ClassFinder, KnownClass } from './known-class.js';
 
 type ErrorClass = (abstract new (...args: never[]) => unknown) & { readonly prototype: unknown };
 
@@ -16,6 +16,8 @@ export interface EntityProvider {
    * DataSource may be initialised late.
    */
   readonly dataSources: () => readonly NamedSource[];
+  /** The tenant that owns the DataSources. They must be initialised, and must not change. */
+  readonly tenant?: string | undefined;
   /** The framework's error classes. A stored transaction error of such a class keeps its class in a rerun. */
   readonly errors?: readonly ErrorClass[];
   /** Called with each class instance in a replayed result, including instances of registered classes. */
@@ -27,16 +29,22 @@ export class KnownClasses {
   readonly caughtErrors = new Map<string, ErrorClass>();
   /** Stands in for the DataSources while the application has none. Only `LockTesting` sets it. */
   fallbackSources: () => readonly NamedSource[] = () => [];
-  readonly #providers = new Set<EntityProvider>();
+  readonly #providers = new TenantSet<EntityProvider>();
+  /** The providers of tenants with the same entities form one group. Every other provider is its own. */
+  readonly #groups = new Map<EntityProvider | string, Set<EntityProvider>>();
   #entities: EntityClasses | undefined;
   /** The DataSource names and entity lists from which {@link #entities} was built, to detect a change. */
   #inputs: readonly unknown[] = [];
 
   /** Adds a source of entity and error classes. Returns a function that removes it again. */
   add(provider: EntityProvider): () => void {
-    this.#providers.add(provider);
+    const key = provider.tenant === undefined ? provider : layoutOf(provider.dataSources());
+    const group = this.#groups.get(key) ?? new Set();
+    this.#groups.set(key, group.add(provider));
+    this.#providers.add(provider, provider.tenant);
     this.#entities = undefined;
     return () => {
+      if (group.delete(provider) && group.size === 0) this.#groups.delete(key);
       this.#providers.delete(provider);
       this.#entities = undefined;
       this.#inputs = [];
@@ -44,7 +52,7 @@ export class KnownClasses {
   }
 
   get errors(): ErrorClass[] {
-    return [...this.#providers].flatMap(({ errors = [] }) => errors);
+    return this.#representatives().flatMap(({ errors = [] }) => errors);
   }
 
   classOf(value: object): KnownClass | undefined {
@@ -67,8 +75,27 @@ export class KnownClasses {
     );
   }
 
-  noteReplayed(instance: object): void {
-    for (const { onReplay } of this.#providers) onReplay?.(instance);
+  /** The result of a call without a tenant may come from any tenant's database. */
+  noteReplayed(instance: object, tenant?: Tenant): void {
+    for (const { onReplay } of tenant ? this.#providers.of(tenant) : this.#providers.all)
+      onReplay?.(instance);
+  }
+
+  /** The same classes, but the DataSources of other tenants are not told of a replay. */
+  forTenant(tenant: Tenant): ClassFinder {
+    if (!tenant) return this;
+    return {
+      classOf: (value) => this.classOf(value),
+      named: (name) => this.named(name),
+      noteReplayed: (instance) => this.noteReplayed(instance, tenant),
+    };
+  }
+
+  /** Two of each group, because `EntityClasses` must see whether a class has several DataSources. */
+  #representatives(): EntityProvider[] {
+    return [...this.#groups.values()].flatMap(([first, second]) =>
+      [first, second].filter((one) => one !== undefined),
+    );
   }
 
   /**
@@ -76,7 +103,7 @@ export class KnownClasses {
    * identity of `entityMetadatas`, because each initialization of a DataSource creates a new array.
    */
   #readEntities(): EntityClasses {
-    const real = [...this.#providers].flatMap(({ dataSources }) => dataSources());
+    const real = this.#representatives().flatMap(({ dataSources }) => dataSources());
     const sources = real.length > 0 ? real : this.fallbackSources();
     const inputs = sources.flatMap(({ name, dataSource: { entityMetadatas } }) => [
       name,

@@ -292,7 +292,7 @@ export class CaughtErrors {
    */
   get #frameworkClasses(): ErrorClass[] {
     const { call } = this.progress;
-    const ofOrms = markerDatabasesOf(call.fences).all.flatMap(({ errors = [] }) => errors);
+    const ofOrms = markerDatabasesOf(call.fences).errors;
     return [...BUILT_IN, ...knownClassesOf(call).errors, ...ofOrms];
   }
 }

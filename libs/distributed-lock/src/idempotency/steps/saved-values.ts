@@ -1,7 +1,7 @@
 // Converts the results of steps and transactions to text, and back for a rerun.
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import type { KnownClasses } from '../result-classes/known-classes.js';
+import type { ClassFinder } from '../result-classes/known-class.js';
 import { fromPartialCopy, toPartialCopy } from '../serialization/partial-copy.js';
 import {
   fromTypedJson,
@@ -13,7 +13,7 @@ import {
 export class SavedValues {
   constructor(
     private readonly classes: ResultClasses,
-    private readonly known: KnownClasses,
+    private readonly known: ClassFinder,
   ) {}
 
   /** @throws {TypeError | RangeError} an equal value could not be replayed, or the text is too long */
@@ -52,7 +52,7 @@ export class SavedValues {
     return fromPartialCopy(text, this.classes, this.known, onMissing);
   }
 
-  #within(maxBytes: number): MarkingOptions & { readonly known: KnownClasses } {
+  #within(maxBytes: number): MarkingOptions & { readonly known: ClassFinder } {
     const { classes, known } = this;
     return { classes, known, maxLength: Math.max(0, maxBytes), limitedBy: 'maxResultBytes' };
   }

@@ -57,7 +57,10 @@ export class Steps implements AttemptSteps {
     record: OwnedRecord,
   ) {
     this.progress = new CallProgress(call, record);
-    this.#values = new SavedValues(call.options.classes ?? {}, knownClassesOf(call));
+    this.#values = new SavedValues(
+      call.options.classes ?? {},
+      knownClassesOf(call).forTenant(call.identity.tenant),
+    );
     this.#transactions = new AttemptTransactions(this.progress, this.#values);
     this.#path = new PathCheck(this.progress, this.#transactions);
     this.#errors = new CaughtErrors(this.progress, this.#path);

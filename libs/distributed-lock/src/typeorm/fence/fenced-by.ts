@@ -82,7 +82,7 @@ export function FencedBy(key: string | LockKey, given: FencedByOptions = {}): Cl
         `${target.name} has two @FencedBy: one lock protects a row, so keep one of them.`,
       );
     }
-    announceWrites();
+    announceWrites(template);
     note(target, FENCED_BY, { ...options, template });
   };
 }
@@ -125,7 +125,7 @@ export function lockTokenColumn(
 ): EntitySchemaColumnOptions {
   const { template } = typeof key === 'string' ? lockKey(key) : key;
   const transformer = { ...TOKENS };
-  announceWrites();
+  announceWrites(template);
   note(transformer, FENCED_BY, { ...options, template });
   return { ...TOKEN_COLUMN, transformer };
 }

@@ -4,7 +4,7 @@
 
 import * as typeorm from 'typeorm';
 
-import { globalSlot } from '../../core/index.js';
+import { globalSlot, type KeyTemplate } from '../../core/index.js';
 
 interface WriteBuilder {
   readonly connection: object;
@@ -14,10 +14,12 @@ interface WriteBuilder {
 }
 
 const listeners = globalSlot<Set<(dataSource: object, entity: object) => void>>('writeListeners');
+const templates = globalSlot<Map<string, KeyTemplate>>('fencedTemplates');
 let isInstalled = false;
 
-/** Call it when a fenced entity is declared. Later calls do nothing. */
-export function announceWrites(): void {
+/** Call it when a fenced entity is declared. Only the first call installs the hook. */
+export function announceWrites(template: KeyTemplate): void {
+  (templates.value ??= new Map()).set(template.text, template);
   if (isInstalled) return;
   isInstalled = true;
   // A unit test may have mocked TypeORM.

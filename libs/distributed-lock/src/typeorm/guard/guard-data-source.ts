@@ -79,6 +79,7 @@ import { WriteTokens } from './policy/write-tokens.js';
 import type { EarlyReadRule } from './reads/early-reads.js';
 import { type ReadBeforeLock, ReadTracker } from './reads/read-tracker.js';
 import { IdleLimits } from './transactions/idle-transactions.js';
+import { TransactionContext } from './transactions/transaction-context.js';
 import { Transactions } from './transactions/transactions.js';
 import { BuilderGuards } from './writes/builder-guards.js';
 import { EntityManagers } from './writes/entity-managers.js';
@@ -270,6 +271,7 @@ export interface DataSourceGuard extends TransactionGuard {
 const guards = new WeakMap<DataSource, DataSourceGuard>();
 /** The guarded DataSources that have not been destroyed. */
 const guardedNow = new Set<DataSource>();
+let guardedList: readonly DataSource[] | undefined;
 const guardsByLease = new WeakMap<Lease, DataSourceGuard[]>();
 
 /**
@@ -319,17 +321,20 @@ function settingsOf(options: GuardOptions, strict: Strictness): GuardSettings {
 }
 
 function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options: GuardSettings): void {
+  const { tenant } = options;
   const guard = install(dataSource, locks, options);
   guards.set(dataSource, guard);
   noteGuarded(dataSource);
   guardedNow.add(dataSource);
-  const removeFence = locks.fences.add(guard.fence);
-  locks.fences.keyChecks.add(guard.checkKey);
+  guardedList = undefined;
+  const removeFence = locks.fences.addFor(tenant, guard.fence);
+  locks.fences.keyChecks.add(guard.checkKey, tenant);
   const removeEntities = knownClassesOf(locks).add({
     dataSources: () => [{ dataSource }],
+    tenant,
     onReplay: guard.noteReplayed,
   });
-  const removeMarkers = markerDatabasesOf(locks.fences).add(markersOf(guard, options.tenant));
+  const removeMarkers = markerDatabasesOf(locks.fences).add(markersOf(guard, tenant));
   const stopTracking = trackHttpRequests();
   const destroy = dataSource.destroy.bind(dataSource);
   override(dataSource, 'destroy', async () => {
@@ -339,6 +344,7 @@ function guardUntilDestroyed(dataSource: DataSource, locks: LockService, options
     removeMarkers();
     stopTracking();
     guardedNow.delete(dataSource);
+    guardedList = undefined;
     await guard.fence.close();
     await destroy();
   });
@@ -353,8 +359,9 @@ export function guardsOfLease(lease: Lease): readonly DataSourceGuard[] {
   return guardsByLease.get(lease)?.flatMap(({ dataSource }) => guards.get(dataSource) ?? []) ?? [];
 }
 
+/** Returns the same list until a DataSource is guarded or destroyed. */
 export function guardedDataSources(): readonly DataSource[] {
-  return [...guardedNow];
+  return (guardedList ??= [...guardedNow]);
 }
 
 function install(
@@ -392,7 +399,7 @@ function install(
   const entityByMetadata = new Map(entities.map((entity) => [entity.metadata, entity]));
   const table = fenceTable(placeOf(dataSource));
   const sqlite = dialect === 'sqlite' ? new SqliteConnection(dataSource) : undefined;
-  const transactions = new Transactions(sqlite !== undefined, policy);
+  const transactions = new Transactions(sqlite !== undefined, policy, TransactionContext.for(locks, tenant));
   const idleLimits = new IdleLimits(dialect, transactions, idleLimitMs, new SessionWatch(locks.events));
   const staleSessions = new StaleSessions(databaseOf(dataSource), idleLimits, locks.events);
   const tenantKeys = new TenantKeys(locks, tenant);

@@ -51,8 +51,17 @@ export function onlyDataSource(
   );
 }
 
+/** The DataSource of each entity, so that a call does not search those of all tenants. */
+const choices = new WeakMap<readonly DataSource[], WeakMap<object, DataSource>>();
+
 function dataSourceWith(entity: EntityTarget<ObjectLiteral>, caller: string): DataSource {
-  return onlyDataSource(caller, (dataSource) => dataSource.hasMetadata(entity));
+  const search = (): DataSource => onlyDataSource(caller, (dataSource) => dataSource.hasMetadata(entity));
+  if (typeof entity === 'string') return search();
+  const guarded = guardedDataSources();
+  const chosen = choices.get(guarded) ?? new WeakMap<object, DataSource>();
+  const dataSource = chosen.get(entity) ?? search();
+  choices.set(guarded, chosen.set(entity, dataSource));
+  return dataSource;
 }
 
 function isRepository<E extends ObjectLiteral>(rows: RowsOf<E>): rows is Repository<E> {

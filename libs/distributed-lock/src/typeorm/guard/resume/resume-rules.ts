@@ -31,7 +31,6 @@ import {
 import { dialectOf } from '../../database/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { ResumeGuesses } from '../../resume-guesses/index.js';
-import { noteNewWork } from '../calls/request-reads.js';
 import { CallSite } from '../../../transaction/index.js';
 import { ContextSlot } from '../hooks/context-slot.js';
 import type { Transaction, Transactions } from '../transactions/transactions.js';
@@ -96,7 +95,6 @@ export class DataSourceResumeRules implements ResumeRules {
 
   /** @throws {LockConfigInvalidError} `currentManager` has thrown, or returned a promise */
   candidates(hint: unknown, releasedBy: LockRequest['releasedBy']): readonly Candidate[] {
-    noteNewWork();
     const passed = this.transactions.passedIn(hint);
     if (passed) passed.isPassed = true;
     const current = passed ? undefined : this.#currentTransaction();

@@ -4,14 +4,12 @@
 import type { QueryRunner } from 'typeorm';
 
 import {
-  AsyncContext,
   contextLeases,
   FencedOutError,
   type Lease,
   markOutcomeUnknown,
   nextSequenceNumber,
   oncePerList,
-  type OuterTransaction,
   OutsideTransactionError,
   type TransactionOutcome,
   warnOnce,
@@ -28,6 +26,7 @@ import { GuardedTransaction as Transaction, type Isolation } from '../connection
 import type { WriteToken } from '../expression/guard-expression.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
 import { assertWritable, neededWith, noteMultiKeyWrite, SPLIT_TRANSFER } from '../policy/multi-key-writes.js';
+import type { TransactionContext } from './transaction-context.js';
 
 export type { Isolation, Transaction };
 
@@ -38,15 +37,18 @@ type WithState = QueryRunner & Record<symbol, ConnectionState | undefined>;
  * started this code, so it mostly serves to choose between several errors.
  */
 export class Transactions {
+  /** See `TransactionTracker.watch()`. */
+  onBegin: (() => () => void) | undefined;
   /**
    * The property under which a runner stores its state. A `WeakMap` would make each runner survive young-generation
    * garbage collections.
    */
   readonly #stateKey = Symbol('ConnectionState');
-  /** The transactions and idempotent calls that this code runs in. */
-  readonly #around = new AsyncContext<Transaction | IdempotentCall>();
-  /** See {@link origin}. `#around` cannot serve, because it drops the transactions that have ended. */
-  readonly #origin = new AsyncContext<Transaction>();
+  /** It may also have the transactions of other tenants' DataSources. */
+  readonly #around: TransactionContext['around'];
+  /** Another tenant's guard still needs its failed transaction in the context, for {@link comesLate}. */
+  readonly #keeps = (ended: Transaction | IdempotentCall): boolean =>
+    !isCall(ended) && isLate(ended) && !this.#isOwn(ended);
   /** The pipelines in use while {@link pipelined} runs. */
   #pipelines: Pipelines | undefined;
 
@@ -54,15 +56,17 @@ export class Transactions {
   constructor(
     private readonly oneConnectionForAll: boolean,
     readonly policy: GuardPolicy,
+    readonly context: TransactionContext,
   ) {
+    this.#around = context.around;
+    context.attach(this.#stateKey);
     // Node propagates a storage only from its first use on. Without this, unrelated code would see the first
     // transaction.
     this.runApart(() => undefined);
   }
 
   close(): void {
-    this.#around.close();
-    this.#origin.close();
+    this.context.detach(this.#stateKey);
   }
 
   connectionOf(runner: QueryRunner): ConnectionState {
@@ -111,7 +115,7 @@ export class Transactions {
   enclosing(): readonly Transaction[] {
     const enclosing: Transaction[] = [];
     for (let frame = this.#around.current; frame; frame = frame.outer)
-      if (!isCall(frame.part) && !frame.part.over) enclosing.push(frame.part);
+      if (!frame.part.over && this.#isOwn(frame.part)) enclosing.push(frame.part);
     return enclosing;
   }
 
@@ -258,7 +262,7 @@ export class Transactions {
 
   /** `runner` begins a transaction, and the rest of this call chain runs in it. */
   enter(runner: QueryRunner, isolation?: Isolation): void {
-    this.#around.enter(this.#begin(runner, isolation));
+    this.#around.enter(this.#begin(runner, isolation), this.#keeps);
   }
 
   /** The transaction that `begin` starts synchronously is pipelined. It must be the library's own, not the application's. */
@@ -287,7 +291,7 @@ export class Transactions {
 
   /** Runs `work` in the transaction that `runner` has open. */
   runInside<T>(runner: QueryRunner, work: () => T): T {
-    return this.#around.run(this.#begin(runner), work);
+    return this.#around.run(this.#begin(runner), work, this.#keeps);
   }
 
   /** `result` is that of the work of the open transaction. If the session ends, the caller does not wait for it. */
@@ -300,7 +304,7 @@ export class Transactions {
    * Runs `begin`, which may begin a transaction, without leaving that transaction in the async context of the caller.
    */
   runApart<T>(begin: () => T): T {
-    return this.#around.run(NOWHERE, begin);
+    return this.#around.run(NOWHERE, begin, this.#keeps);
   }
 
   /** Marks the transaction of `runner` as begun for a single write, so other writes are not expected to join it. */
@@ -377,24 +381,14 @@ export class Transactions {
 
   // Idempotent calls: all that a call writes goes into its own transaction, which also completes its record
 
-  /** Runs an idempotent call, and tracks its writes in transactions that are open already. */
-  barOpen<T>(key: string, work: () => Promise<T>): Promise<T> {
-    return new IdempotentCall(key).run((call) => this.#around.run(call, work));
-  }
-
   /** The sequence number at which the enclosing idempotent call began; 0 if there is none. */
   get callBegunAt(): number {
-    return this.#openCalls()[0]?.begunAt ?? 0;
+    return this.context.openCalls()[0]?.begunAt ?? 0;
   }
 
   /** The idempotent calls that this code runs in, and that began after `transaction`. Innermost first. */
   callsInside(transaction: Transaction): readonly IdempotentCall[] {
-    return this.#openCalls().filter(({ begunAt }) => begunAt > transaction.begunAt);
-  }
-
-  /** The transactions that began before the innermost idempotent call, and in which that call may have written. */
-  outerOfCall(): readonly OuterTransaction[] {
-    return this.#openCalls()[0]?.outerTransactions ?? [];
+    return this.context.openCalls().filter(({ begunAt }) => begunAt > transaction.begunAt);
   }
 
   /** The transaction of `runner` is that of the idempotent call. From now on, writes of the call that go elsewhere are rejected. */
@@ -408,7 +402,7 @@ export class Transactions {
 
   /** Runs the work of an idempotent call, with its transaction as the {@link origin}. */
   runWork<T>(transaction: Transaction | undefined, work: () => T): T {
-    return transaction ? this.#origin.run(transaction, work) : work();
+    return transaction ? this.context.origins.run(transaction, work) : work();
   }
 
   /**
@@ -416,7 +410,7 @@ export class Transactions {
    * keep it for ever, so it proves nothing.
    */
   get origin(): Transaction | undefined {
-    return this.#origin.current?.part;
+    return this.context.origins.parts.find((part) => this.#isOwn(part));
   }
 
   /** The idempotent call is done, so its transaction may be ended. */
@@ -431,7 +425,7 @@ export class Transactions {
       const { part } = frame;
       if (part.over) continue;
       if (isCall(part)) break;
-      if (part.recordStage) return part;
+      if (part.recordStage && this.#isOwn(part)) return part;
     }
     return undefined;
   }
@@ -461,7 +455,7 @@ export class Transactions {
   /** True when this statement was meant for the transaction of an idempotent call, and that is ending or was rolled back. */
   comesLate(runner: QueryRunner): boolean {
     if (!this.oneConnectionForAll) return isLate(this.connectionOf(runner).lastIdempotent);
-    return this.#around.parts.some((part) => !isCall(part) && isLate(part));
+    return this.#around.parts.some((part) => this.#isOwn(part) && isLate(part));
   }
 
   #begin(runner: QueryRunner, isolation?: Isolation): Transaction {
@@ -473,15 +467,12 @@ export class Transactions {
     transaction.oneSnapshot = connection.nextHasOneSnapshot;
     connection.nextHasOneSnapshot = undefined;
     connection.transaction = transaction;
+    if (this.onBegin) transaction.end.cleanups.push(this.onBegin());
     return transaction;
   }
 
-  /** The idempotent calls that this code runs in, the innermost first. */
-  #openCalls(): readonly IdempotentCall[] {
-    const calls: IdempotentCall[] = [];
-    for (let frame = this.#around.current; frame; frame = frame.outer)
-      if (isCall(frame.part) && !frame.part.over) calls.push(frame.part);
-    return calls;
+  #isOwn(part: Transaction | IdempotentCall): part is Transaction {
+    return !isCall(part) && this.#stateKey in part.runner;
   }
 }
 
