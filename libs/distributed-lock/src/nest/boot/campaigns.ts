@@ -17,6 +17,7 @@ import {
 } from '../../core/index.js';
 import { EscapingLogger } from '../framework/loggers.js';
 import { providersOf, type NestProvider } from '../framework/nest-internals.js';
+import { prototypeOf } from '../framework/unless-it-throws.js';
 import { leadingMethodsOf } from '../locked/leading.js';
 import { chainOf } from '../methods/method-source.js';
 import { instanceIdOf } from '../methods/provider-identity.js';
@@ -46,9 +47,7 @@ export class Campaigns implements OnApplicationBootstrap {
     for (const provider of providersOf(this.modules)) {
       const instance: unknown = provider.instance;
       if (typeof instance !== 'object' || instance === null) continue;
-      const owners = chainOf(Object.getPrototypeOf(instance)).filter(
-        (one) => leadingMethodsOf(one).length > 0,
-      );
+      const owners = chainOf(prototypeOf(instance)).filter((one) => leadingMethodsOf(one).length > 0);
       if (owners.length === 0 || begun.has(instanceIdOf(instance))) continue;
       begun.add(instanceIdOf(instance));
       this.#begin(provider, instance, owners);

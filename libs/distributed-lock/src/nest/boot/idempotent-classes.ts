@@ -3,6 +3,7 @@
 import type { ModulesContainer } from '@nestjs/core';
 
 import { providersOf } from '../framework/nest-internals.js';
+import { classPrototypeOf } from '../framework/unless-it-throws.js';
 import { chainOf, isOwn } from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
@@ -10,7 +11,7 @@ import { isIdempotent } from '../requests/idempotent-method.js';
 /** Whether a provider or controller has `@Idempotent`. It cannot know what a factory will return. */
 export function hasIdempotentClass(modules: ModulesContainer): boolean {
   return providersOf(modules)
-    .flatMap(({ metatype }): unknown[] => [metatype, (metatype as { prototype?: unknown } | null)?.prototype])
+    .flatMap(({ metatype }): unknown[] => [metatype, classPrototypeOf(metatype)])
     .filter(isOwn)
     .flatMap((type) => chainOf(type))
     .some((owner) => decoratedMethodsOf(owner).some(isIdempotent));

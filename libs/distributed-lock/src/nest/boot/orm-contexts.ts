@@ -4,7 +4,7 @@
 import type { ModulesContainer } from '@nestjs/core';
 
 import { providersOf } from '../framework/nest-internals.js';
-import { unlessItThrows } from '../framework/unless-it-throws.js';
+import { hasMembers, ownValueOf, prototypeOf, unlessItThrows } from '../framework/unless-it-throws.js';
 import { alreadyLoaded } from './transaction-libraries.js';
 
 /** Set by `Sequelize.useCLS()`. */
@@ -27,21 +27,22 @@ interface MikroOrmPackage {
  */
 export function ormContextsOf(modules: ModulesContainer): readonly (() => unknown)[] {
   const instances = providersOf(modules).map(({ instance }): unknown => instance);
-  const withMembers = (...names: string[]): object[] => instances.filter((one) => hasMembers(one, names));
+  const withMembers = (...names: string[]): unknown[] =>
+    instances.filter((one) => hasMembers(prototypeOf(one), ...names));
   // The global EntityManager stands for that of the current context. A fork may belong to another caller.
   const managers = [
-    ...withMembers('discoverEntity', 'isConnected').map((orm) => fieldOf(orm, 'em')),
-    ...withMembers('isInTransaction', 'getUnitOfWork').filter((em) => fieldOf(em, 'global') === true),
+    ...withMembers('discoverEntity', 'isConnected').map((orm) => ownValueOf(orm, 'em')),
+    ...withMembers('isInTransaction', 'getUnitOfWork').filter((em) => ownValueOf(em, 'global') === true),
   ];
   const mikroOrms = managers.length > 0 ? [] : [alreadyLoaded('@mikro-orm/core')];
   const sequelizes = [
-    ...withMembers('authenticate', 'getQueryInterface').map(
-      (one) => (Object.getPrototypeOf(one) as object).constructor,
+    ...withMembers('authenticate', 'getQueryInterface').map((one) =>
+      unlessItThrows(() => prototypeOf(one)?.constructor),
     ),
     alreadyLoaded('sequelize'),
   ];
   const mongooses = [
-    ...withMembers('openUri', 'startSession').map((connection) => fieldOf(connection, 'base')),
+    ...withMembers('openUri', 'startSession').map((connection) => ownValueOf(connection, 'base')),
     ...withMembers('createConnection', 'startSession'),
     alreadyLoaded('mongoose'),
   ];
@@ -55,14 +56,4 @@ export function ormContextsOf(modules: ModulesContainer): readonly (() => unknow
 
 function readersOf(hosts: readonly unknown[], read: (host: unknown) => unknown): (() => unknown)[] {
   return [...new Set(hosts)].filter(Boolean).map((host) => () => unlessItThrows(() => read(host)));
-}
-
-/** Inspects the prototype, because a proxy provider may throw when a property is read outside its request. */
-function hasMembers(instance: unknown, names: readonly string[]): instance is object {
-  const prototype = Object(Object.getPrototypeOf(Object(instance))) as object;
-  return names.every((name) => name in prototype);
-}
-
-function fieldOf(instance: object, name: string): unknown {
-  return Object.getOwnPropertyDescriptor(instance, name)?.value;
 }

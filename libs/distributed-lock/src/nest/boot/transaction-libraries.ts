@@ -10,6 +10,7 @@ import type { AmbientSource } from '../../core/index.js';
 import { dataSourcesOf } from '../diagnostics/data-sources.js';
 import { hasGuard } from '../diagnostics/unguarded-entities.js';
 import { providersOf } from '../framework/nest-internals.js';
+import { prototypeOf, unlessItThrows } from '../framework/unless-it-throws.js';
 
 interface TransactionHost {
   readonly tx: object;
@@ -63,9 +64,9 @@ function typeOrmTransactional(modules: ModulesContainer): readonly AmbientSource
 
 /** Inspects the prototype, because a proxy provider may throw when a property is read outside its request. */
 function isTransactionHost(instance: unknown): instance is TransactionHost {
-  const prototype = Object(Object.getPrototypeOf(Object(instance))) as object;
+  const prototype = prototypeOf(instance) ?? {};
   return ['tx', 'isTransactionActive', 'withTransaction', 'withoutTransaction'].every((name) =>
-    Object.hasOwn(prototype, name),
+    unlessItThrows(() => Object.hasOwn(prototype, name)),
   );
 }
 

@@ -5,6 +5,7 @@ import type { ModulesContainer } from '@nestjs/core';
 
 import type { EntitySource, NamedSource } from '../../idempotency/index.js';
 import { providersOf, type NestProvider } from '../framework/nest-internals.js';
+import { ownValueOf } from '../framework/unless-it-throws.js';
 
 /** TypeORM marks its objects, so that they are recognised across copies of the package. */
 const DATA_SOURCE = Symbol.for('DataSource');
@@ -51,6 +52,5 @@ function dataSourcesAmong(providers: readonly NestProvider[]): NamedSource[] {
 }
 
 export function isDataSource(instance: unknown): instance is EntitySource {
-  // Reads the descriptor, because a proxy provider may throw when a property is read outside its request.
-  return Object.getOwnPropertyDescriptor(Object(instance), '@instanceof')?.value === DATA_SOURCE;
+  return ownValueOf(instance, '@instanceof') === DATA_SOURCE;
 }

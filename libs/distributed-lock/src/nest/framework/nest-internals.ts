@@ -6,6 +6,8 @@ import 'reflect-metadata';
 import { HttpStatus, RequestMethod, type ExecutionContext } from '@nestjs/common';
 import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
+import { classPrototypeOf, hasMembers, ownValueOf, unlessItThrows } from './unless-it-throws.js';
+
 /* The metadata keys that Nest's decorators set on a class or a method. */
 
 /** The metadata key of a route's path, set by `@Get()`, `@Post()` and so on. */
@@ -96,8 +98,10 @@ interface Place {
  * one.
  */
 function metadataAt({ owner, name }: Place, key: string): unknown {
-  const method: unknown = Object.getOwnPropertyDescriptor(owner, name)?.value;
-  return typeof method === 'function' ? Reflect.getMetadata(key, method) : undefined;
+  const method = ownValueOf(owner, name);
+  return typeof method === 'function'
+    ? unlessItThrows((): unknown => Reflect.getMetadata(key, method))
+    : undefined;
 }
 
 export function isHttpHandler(place: Place): boolean {
@@ -169,7 +173,7 @@ interface FieldResolver {
 
 /** The `@ResolveField()` methods of a prototype. */
 export function fieldResolversOf(owner: object): FieldResolver[] {
-  return Object.getOwnPropertyNames(owner)
+  return (unlessItThrows(() => Object.getOwnPropertyNames(owner)) ?? [])
     .filter((name) => metadataAt({ owner, name }, GRAPHQL_FIELD))
     .map((name) => ({
       type: owner.constructor,
@@ -182,7 +186,7 @@ export function fieldResolversOf(owner: object): FieldResolver[] {
 /** The schemas that have been built. The public getter of `GraphQLSchemaHost` throws if there is none. */
 export function graphQlSchemas(modules: ModulesContainer): unknown[] {
   return providersOf(modules)
-    .filter(({ metatype, inject }) => !inject && 'schema' in Object(metatype?.prototype))
+    .filter(({ metatype, inject }) => !inject && hasMembers(classPrototypeOf(metatype), 'schema'))
     .map(({ instance }) => (instance as { readonly _schema?: unknown } | undefined)?._schema)
     .filter((schema) => 'getTypeMap' in Object(schema));
 }
@@ -196,7 +200,7 @@ interface GraphQlObjectType {
 export function graphQlObjectTypes(modules: ModulesContainer): readonly GraphQlObjectType[] {
   type Storage = { getAllObjectTypeDefinitions(): GraphQlObjectType[] };
   return providersOf(modules)
-    .filter(({ metatype }) => 'getAllObjectTypeDefinitions' in Object(metatype?.prototype))
+    .filter(({ metatype }) => hasMembers(classPrototypeOf(metatype), 'getAllObjectTypeDefinitions'))
     .flatMap(({ instance }) => (instance as Storage).getAllObjectTypeDefinitions());
 }
 
@@ -268,10 +272,9 @@ function hasScheduleModule(modules: ModulesContainer): boolean {
 }
 
 function explorersOf(modules: ModulesContainer): NestProvider[] {
-  return providersOf(modules).filter(({ metatype }) => {
-    const prototype = metatype?.prototype as object | undefined;
-    return prototype && FIND_SCHEDULED in prototype && MAKE_SCHEDULED in prototype;
-  });
+  return providersOf(modules).filter(({ metatype }) =>
+    hasMembers(classPrototypeOf(metatype), FIND_SCHEDULED, MAKE_SCHEDULED),
+  );
 }
 
 interface SchedulerRegistry {
@@ -279,12 +282,9 @@ interface SchedulerRegistry {
 }
 
 function registriesOf(modules: ModulesContainer): SchedulerRegistry[] {
-  return providersOf(modules).flatMap(({ metatype, instance }) => {
-    const prototype = metatype?.prototype as object | undefined;
-    return prototype && 'getCronJobs' in prototype && 'doesExist' in prototype
-      ? [instance as SchedulerRegistry]
-      : [];
-  });
+  return providersOf(modules).flatMap(({ metatype, instance }) =>
+    hasMembers(classPrototypeOf(metatype), 'getCronJobs', 'doesExist') ? [instance as SchedulerRegistry] : [],
+  );
 }
 
 /** The jobs in the `SchedulerRegistry`, each with its callback. Undefined if the application has no such registry. */
@@ -493,7 +493,7 @@ function isNodeMessage(value: unknown): boolean {
 }
 
 export function isGateway(type: object): boolean {
-  return Reflect.hasMetadata(GATEWAY, type);
+  return unlessItThrows(() => Reflect.hasMetadata(GATEWAY, type)) ?? false;
 }
 
 export function isMessageHandler(place: Place): boolean {
@@ -508,7 +508,7 @@ export function isEventHandler(handler: object): boolean {
 /** The handler methods of a prototype: HTTP routes, message and socket handlers, and GraphQL resolvers. */
 export function handlersOf(owner: object): object[] {
   const marks = [HTTP_METHOD, MESSAGE_PATTERN, SOCKET_MESSAGE, ...GRAPHQL_METHODS];
-  return Reflect.ownKeys(owner)
+  return (unlessItThrows(() => Reflect.ownKeys(owner)) ?? [])
     .map((name) => ({ owner, name }))
     .filter((place) => place.name !== 'constructor')
     .filter((place) => marks.some((mark) => metadataAt(place, mark) !== undefined))

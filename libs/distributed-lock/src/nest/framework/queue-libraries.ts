@@ -6,6 +6,7 @@ import { EventEmitter } from 'node:events';
 import type { ModulesContainer } from '@nestjs/core';
 
 import { providersOf } from './nest-internals.js';
+import { unlessItThrows } from './unless-it-throws.js';
 
 /**
  * The metadata key of `@Processor()` in `@nestjs/bullmq`. The next constant names the property in which a `WorkerHost`
@@ -99,8 +100,11 @@ function bullMqHostsOf(modules: ModulesContainer): object[] {
     .filter(
       (host): host is object =>
         typeof host === 'object' &&
-        typeof host?.constructor === 'function' &&
-        Reflect.hasMetadata(BULLMQ_PROCESSOR, host.constructor),
+        unlessItThrows(
+          () =>
+            typeof host?.constructor === 'function' &&
+            Reflect.hasMetadata(BULLMQ_PROCESSOR, host.constructor),
+        ) === true,
     );
 }
 

@@ -9,6 +9,7 @@ import {
   type Recovery,
 } from '../../idempotency/index.js';
 import { isGraphQlMethod, isHttpHandler, type NestProvider } from '../framework/nest-internals.js';
+import { prototypeOf } from '../framework/unless-it-throws.js';
 import { idempotencyOf, locksFor, standaloneLocks, type AppIdempotency } from '../methods/app-services.js';
 import { positionsOf } from '../methods/filled-parameters.js';
 import { chainOf, type Method } from '../methods/method-source.js';
@@ -101,9 +102,7 @@ export async function startRecovery(providers: Iterable<NestProvider>, locks: Lo
 
 function idempotentMethodsOf({ instance, metatype, inject }: NestProvider): [IdempotentMethod, unknown][] {
   const isObject = typeof instance === 'object' && instance !== null;
-  const selves: [owner: unknown, self: unknown][] = isObject
-    ? [[Object.getPrototypeOf(instance), instance]]
-    : [];
+  const selves: [owner: unknown, self: unknown][] = isObject ? [[prototypeOf(instance), instance]] : [];
   if (typeof metatype === 'function' && !inject) selves.push([metatype, metatype]);
   return selves.flatMap(([owner, self]) =>
     chainOf(owner)

@@ -9,6 +9,7 @@ import { filterFor } from '../filters/application-filters.js';
 import { adaptCatchAllFilters } from '../filters/catch-all-filters.js';
 import { isHttpHandler, isUnderTest, providersOf } from '../framework/nest-internals.js';
 import { addGlobalProviders } from '../framework/nest-patches.js';
+import { classPrototypeOf } from '../framework/unless-it-throws.js';
 import { LOCKS, standaloneLocks } from '../methods/app-services.js';
 import { chainOf } from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
@@ -42,7 +43,7 @@ function handlerSupport(modules: ModulesContainer): Provider {
       adapterHost: HttpAdapterHost,
       config: ApplicationConfig,
     ) => {
-      const owners = providersOf(modules).flatMap(({ metatype }) => chainOf(metatype?.prototype));
+      const owners = providersOf(modules).flatMap(({ metatype }) => chainOf(classPrototypeOf(metatype)));
       const methods = owners.flatMap((owner) => decoratedMethodsOf(owner));
       if (methods.length === 0) return null;
       wrapHandlers(contexts);

@@ -12,6 +12,7 @@ import {
 } from 'acorn';
 
 import { LockConfigInvalidError } from '../../core/index.js';
+import { prototypeOf } from '../framework/unless-it-throws.js';
 
 /** A method, and the prototype or class that declares it. */
 export interface MethodPlace {
@@ -147,7 +148,7 @@ export function classOf(owner: object): ClassConstructor {
 /** An object or class and its prototype chain, without `Object.prototype` and `Function.prototype`. */
 export function chainOf(start: unknown): object[] {
   const chain: object[] = [];
-  for (let link = start; isOwn(link); link = Object.getPrototypeOf(link)) chain.push(link);
+  for (let link = start; isOwn(link); link = prototypeOf(link)) chain.push(link);
   return chain;
 }
 
