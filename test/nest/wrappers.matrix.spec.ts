@@ -35,6 +35,7 @@ import {
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 import { defer, lastValueFrom, Observable, of } from 'rxjs';
 
+import { useTimeWithoutStalls } from '../support/clocks.js';
 import { deferred } from '../support/deferred.js';
 import { eventually } from '../support/eventually.js';
 import { instanceDecorator, PassThrough, TimeLimit } from '../support/wrappers.js';
@@ -86,6 +87,9 @@ afterEach(async () => {
   for (const app of apps.splice(0)) await app.close();
   jest.restoreAllMocks();
 });
+
+// A skipped tick would be logged as missed.
+useTimeWithoutStalls();
 
 describe.each(PLACEMENTS)('with %s', (_, placement) => {
   const { above: Above = Nothing, between: Between = Nothing, below: Below = Nothing } = placement;

@@ -1,9 +1,12 @@
 import { Test } from '@nestjs/testing';
 import type { PoolConnection } from 'mysql2/promise';
 import {
+  CurrentLease,
   CurrentManager,
   DistributedLockModule,
   Idempotent,
+  type Lease,
+  Locked,
   LockService,
   IdempotencyService,
   memoryIdempotencyStore,
@@ -21,6 +24,7 @@ import { sqlDatabase } from 'nestjs-distributed-lock/sql';
 import { withExpectedLockToken } from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
 
+import { bindLocks } from '../../libs/distributed-lock/test/setup-internals.js';
 import { describeOnDatabases } from '../support/databases.js';
 import { eventually, until } from '../support/eventually.js';
 import { Bank, deposit, gate } from './bank.js';
@@ -43,6 +47,44 @@ describeOnDatabases(['mariadb'], 'a connection of mysql2', () => {
     expect(await balance()).toBe(0);
   });
 });
+
+describeOnDatabases(
+  ['postgres', 'mariadb'],
+  'an import that locks first and passes its lease',
+  (_start, _dialect, kind) => {
+    const bank = new Bank(kind, driver);
+
+    it.each([{}, { requireLock: false }])(
+      'has an independent transaction for each row, inside one with %j',
+      async (options) => {
+        const [{ locks, db, client }, account, audit] = [
+          await bank.replica(),
+          await bank.account(),
+          await bank.account(),
+        ];
+        class Books {
+          @Locked('account:<id>')
+          async book(id: number, tx: unknown, @CurrentLease() _lease?: Lease) {
+            await deposit(client, tx, id, 1);
+            await db.transaction((own) => deposit(client, own, audit.id, 1), { independent: true });
+          }
+        }
+        const books = new Books();
+        bindLocks(books, locks, 'Books');
+        const importRows = (fails: boolean) =>
+          locks.withLock(account.key, (lease) =>
+            db.transaction(async (tx) => {
+              for (let row = 0; row < 3; row++) await books.book(account.id, tx, lease);
+              if (fails) throw new Error('declined');
+            }, options),
+          );
+        await importRows(false);
+        await expect(importRows(true)).rejects.toThrow('declined');
+        expect([await account.balance(), await audit.balance()]).toEqual([3, 6]);
+      },
+    );
+  },
+);
 
 describeOnDatabases(['postgres'], 'FencedDatabase', () => {
   const bank = new Bank('postgres', driver);

@@ -55,6 +55,7 @@ export function innerCalls(bank: Bank): void {
       locks.withLock(key, () => db.transaction((own) => client.read(own, id), { independent: true }));
     await expect(db.transaction((tx) => pay(tx).then(bypass), OUTER)).rejects.toMatchObject({
       code: 'OUTSIDE_TRANSACTION',
+      message: expect.stringMatching(/independent.*pass its lease/),
     });
     expect(await balance()).toBe(2);
   });

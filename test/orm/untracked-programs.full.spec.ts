@@ -67,7 +67,7 @@ function model({ order, handle, body, branches }: Program, row: Row, strict: unk
     body !== 'reads, with the option';
   const isReported = isChecked && handle === 'open';
   if (isReported && row.isProven && strict === '0.8')
-    return { errors: Array<string>(branches).fill(REJECTION.code), runs: 0, added: 0, warnings: 0 };
+    return { errors: Array<string>(branches).fill(REJECTION.code), runs: 0, added: 0, warnings: 1 };
   const runs = hasLock ? branches : 1;
   const isEndHidden = isChecked && handle === 'finished' && row.hidesEnd;
   // Another branch may have borrowed the finished client.

@@ -134,6 +134,26 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'A statement beside a tran
     });
   });
 
+  it('names preload(), whose advised replacement keeps the writes of the call', async () => {
+    const { service, key, sum } = await setUp();
+    const change = { id: 'old' };
+    const book = (name: string, load: (manager: EntityManager) => Promise<object | undefined>) =>
+      service.runOnce(`${key}:${name}`, { transactional: true }, async (attempt) => {
+        const manager = managerOf(attempt);
+        await manager.increment(Note, change, 'n', 1);
+        await manager.save(Note, (await load(manager))!);
+      });
+    await book('advised', async (manager) =>
+      manager.merge(Note, (await manager.findOneBy(Note, change))!, change),
+    );
+    expect([await sum(), warnings()]).toEqual([1, []]);
+    await book('erased', (manager) => manager.preload(Note, change));
+    expect([await sum(), warningsIn(emitted, 'READ_BYPASSED_TRANSACTION')]).toEqual([
+      1,
+      [expect.stringMatching(/preload\(\).*findOneBy\(\) and merge\(\)/)],
+    ]);
+  });
+
   it('is silent inside unfenced()', async () => {
     const { service, root, key, sum } = await setUp();
     let [hasEnded, late] = [false, undefined as unknown];

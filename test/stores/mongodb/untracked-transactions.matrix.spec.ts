@@ -72,7 +72,10 @@ describeWithServers(['mongodb'], 'a call inside a transaction of Mongoose', () =
         withConflict((session) => accounts.once(1, pass(session), addOrder)),
       ).rejects.toMatchObject(REJECTION);
       await withConflict((session) => accounts.locked(pass(session), addOrder));
-      expect([await orders(), warnings()]).toEqual([1, [expect.stringContaining('Move @Locked')]]);
+      expect([await orders(), warnings()]).toEqual([
+        1,
+        [expect.stringMatching(/did not start.*Move @Idempotent/), expect.stringContaining('Move @Locked')],
+      ]);
     });
   });
 
@@ -86,6 +89,7 @@ describeWithServers(['mongodb'], 'a call inside a transaction of Mongoose', () =
     const older = await start({ strict: '0.7' });
     await withConflict(() => older.idempotency.runOnce('order:1', {}, nothing));
     expect(warnings()).toEqual([
+      expect.stringContaining('rejects TRANSACTION_UNTRACKED'),
       expect.stringContaining('Put withLock() around'),
       expect.stringContaining('Put runOnce() around'),
     ]);

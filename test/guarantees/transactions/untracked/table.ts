@@ -132,7 +132,7 @@ function testLibrary(row: Row, bank: ReturnType<typeof useAccount>): void {
         outcomes.push(await accounts.once(1, pass(tx), () => add(tx)).catch((error: unknown) => error));
       });
       expect(outcomes).toMatchObject(row.isProven ? [REJECTION, REJECTION] : [undefined, undefined]);
-      expect([await bank.balance(), warnings().length]).toEqual(row.isProven ? [0, 0] : [2, 2]);
+      expect([await bank.balance(), warnings().length]).toEqual(row.isProven ? [0, 2] : [2, 2]);
     });
   });
 

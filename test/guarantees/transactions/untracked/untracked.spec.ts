@@ -200,7 +200,10 @@ describeOnDatabases(['postgres'], 'an unguarded TypeORM transaction', (start) =>
       const rejecting = await startWith(order, '0.8');
       for (const id of [1, 1]) await expect(rejecting(id)).rejects.toMatchObject(REJECTION);
       await eightTimes(await startWith(order, '0.7'));
-      expect(warnings()).toEqual([expect.stringContaining(subject)]);
+      expect(warnings()).toEqual([
+        expect.stringContaining('the work did not start'),
+        expect.stringContaining(subject),
+      ]);
     });
 
     it('gets the advice to put that decorator below ours, if it drops arguments', async () => {

@@ -49,12 +49,7 @@ export class UntrackedTransactions {
     if (!first || this.fences.ambient.isInTransaction) return undefined;
     const name = nameOf();
     const forbidden = found.find((one) => this.#rejects(api, one));
-    if (forbidden) {
-      const reason = warningText(warningFor(api, name, forbidden));
-      throw new LockInsideTransactionError(
-        `strict: '${this.strict.version}' rejects TRANSACTION_UNTRACKED, so the work did not start. ${reason}`,
-      );
-    }
+    if (forbidden) this.#reject(api, name, forbidden);
     if (api === '@Idempotent') this.#idempotentMethods.add(name);
     return {
       explain: () => warningText(warningFor(api, name, first)),
@@ -90,6 +85,16 @@ export class UntrackedTransactions {
     if (abortsOnConflict && isLock(api)) return false;
     // An application's own adapter may pass a wrapper as its `tx`. The ORM's object inside is then tracked, but unmarked.
     return !this.fences.transactions.isInTransaction;
+  }
+
+  /** Also logs the first rejection, because an import or a bulk action often catches the error of each item. */
+  #reject(api: Api, name: string, transaction: FoundTransaction): never {
+    const warning = warningFor(api, name, transaction);
+    const message = `strict: '${this.strict.version}' rejects TRANSACTION_UNTRACKED, so the work did not start. ${warning.message}`;
+    const rejection = { ...warning, message };
+    const warned = isDecorator(api) ? this.#warnedMethods : this.#warnedTemplates;
+    if (warned.isFirst(`rejected ${api} ${name}`)) raise(rejection);
+    throw new LockInsideTransactionError(warningText(rejection));
   }
 
   #warnIfOpen(api: Api, name: string, args: readonly unknown[], atStart: readonly FoundTransaction[]): void {

@@ -119,6 +119,7 @@ export const IDEMPOTENCY_WARNINGS = {
     fix:
       'Read through the parameter `@CurrentManager() manager`, or the argument in attempt.transaction(). Emit events after the ' +
       'call, to idempotent listeners, because a replay emits them again. ' +
+      "TypeORM's preload() ignores the transaction of its manager, so use findOneBy() and merge(). " +
       'If a queue started this for another caller, wrap the queue where it is made: keepContext(queue).',
   },
   RECORDS_LOST: {

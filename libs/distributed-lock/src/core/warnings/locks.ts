@@ -72,9 +72,10 @@ export const LOCK_WARNINGS = {
   METHOD_UNFENCED: {
     message: ({ method }: Values<'method'>) =>
       `${method}: it writes, and nothing rejects its stale writes after its lock is lost.`,
-    fix: ({ template }: Values<'template'>) =>
+    fix: ({ template, isPerTenant }: Values<'template'> & { readonly isPerTenant: boolean }) =>
       `With TypeORM, put @FencedBy('${template}') on the entity, with its columns as placeholders. Otherwise list ` +
-      `'${template}' in the keys of your fenced database, and write in db.transaction().`,
+      `'${template}' in the keys of your fenced database, and write in db.transaction().` +
+      (isPerTenant ? " Ignore this if each tenant's database opens after the boot, and lists that key." : ''),
   },
   NESTED_CALL_BLOCKED: {
     message: ({ call }: Values<'call'>) =>
@@ -88,7 +89,8 @@ export const LOCK_WARNINGS = {
   ONE_LOCK_FOR_ALL: {
     message: ({ method, key }: Values<'method' | 'key'>) =>
       `${method}: all calls wait for each other, because the key "${key}" is the same for all of them.`,
-    fix: ({ key }: Values<'key'>) => `Put into the key what the call is about: '${key}:<id>'.`,
+    fix: ({ key }: Values<'key'>) =>
+      `Put into the key what the call is about: '${key}:<id>'. Keep the key if the calls share data, such as the next document number.`,
   },
   PERMITS_FOR_ROWS: {
     message: ({ method, key, entities }: Values<'method' | 'key' | 'entities'>) =>

@@ -20,7 +20,7 @@ import { readMethodSource, type DecoratedMethod } from '../methods/method-source
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { memberCall, nodesIn, pathOf, REPOSITORY_WRITES } from './method-syntax.js';
-import type { UnguardedEntity } from './unguarded-entities.js';
+import { hasFencedEntity, type UnguardedEntity } from './unguarded-entities.js';
 
 /**
  * The injection token of the {@link LockAudit}. It is a symbol and not a class, because there may be two copies of this
@@ -96,11 +96,12 @@ function audited(
   const { label, templates, options } = method;
   const keys = templates.map(({ text }) => text);
   const samples = templates.map((template) => renderKey(template, () => 1));
-  const sampleLocks = samples.map((key) => ({
-    key,
-    qualifiedKey: locks.qualify(key, locks.hasTenants ? null : undefined),
-  }));
-  const guards = sampleLocks.flatMap((lock) => locks.fences.guardedBy(lock));
+  const isPerTenant = locks.hasTenants && options.tenant === undefined;
+  const tenants = locks.fences.tenants.filter((tenant) => isPerTenant || tenant === options.tenant);
+  const sampleLocks = [locks.hasTenants ? null : undefined, ...tenants].flatMap((tenant) =>
+    samples.map((key) => ({ key, qualifiedKey: locks.qualify(key, tenant) })),
+  );
+  const guards = [...new Set(sampleLocks.flatMap((lock) => locks.fences.guardedBy(lock)))];
   const unguarded = unguardedEntities
     .filter(({ template }) => samples.some((key) => matchKey(template, key)))
     .map(({ name }) => name);
@@ -110,6 +111,8 @@ function audited(
     guards,
     unguarded,
     isObserved: sampleLocks.some((lock) => locks.fences.observedBy(lock).length > 0),
+    isPerTenant,
+    mayBeGuardedLater: isPerTenant && samples.some(hasFencedEntity),
     isIdempotent: decorators.some(isIdempotent),
     isCovered: coveredRoutes.some(({ owner, name }) => owner === method.owner && name === method.name),
     nodes: bodyOf(method),
@@ -133,6 +136,10 @@ interface Facts {
   readonly unguarded: readonly string[];
   /** True if an entity is fenced by one of the method's keys, but the guard is in observing mode. */
   readonly isObserved: boolean;
+  /** True if each tenant has its own lock. */
+  readonly isPerTenant: boolean;
+  /** True if a tenant's DataSource may open after the boot. Without a guard, its first write logs `GUARD_MISSING`. */
+  readonly mayBeGuardedLater: boolean;
   /** Whether `idempotentRoutes` protects it. */
   readonly isCovered: boolean;
   readonly isIdempotent: boolean;
@@ -150,7 +157,7 @@ type Rule = (facts: Facts) => Warning | undefined;
  */
 const RULES: readonly Rule[] = [oneLockForAll, fetchWithoutTimeout, noFence, permitsForRows, notIdempotent];
 
-function oneLockForAll({ method, filled }: Facts): Warning | undefined {
+function oneLockForAll({ method, filled, isPerTenant }: Facts): Warning | undefined {
   const { templates } = method;
   const own = (readMethodSource(method)?.parameters.length ?? 0) - filled.length;
   const { permits } = method.options;
@@ -158,7 +165,7 @@ function oneLockForAll({ method, filled }: Facts): Warning | undefined {
     permits === undefined &&
     templates.length > 0 &&
     templates.every(({ placeholders }) => placeholders.length === 0);
-  if (!isSame || own <= 0 || scheduleOf(method) !== undefined) return undefined;
+  if (!isSame || isPerTenant || own <= 0 || scheduleOf(method) !== undefined) return undefined;
   // A key with a mistyped placeholder, such as `/:id` for `<id>`, gets a separate warning with better advice.
   if (templates.some((template) => missedPlaceholder(template, method))) return undefined;
   return warningOf('ONE_LOCK_FOR_ALL', { method: method.label, key: templates[0]?.text ?? '' });
@@ -188,9 +195,10 @@ const FENCED_CALLS = new Set(['fencingHeaders', 'fencedTransaction', 'tokenFor',
  * Detects a method that writes through a repository without any guard or fencing token. An idempotency key is not a
  * fence.
  */
-function noFence({ guards, unguarded, isObserved, filled, nodes, method }: Facts): Warning | undefined {
+function noFence(facts: Facts): Warning | undefined {
+  const { guards, unguarded, isObserved, isPerTenant, mayBeGuardedLater, filled, nodes, method } = facts;
   // An entity is `@FencedBy` this method's key, but its DataSource has no guard. A separate warning reports that.
-  if (unguarded.length > 0) return undefined;
+  if (unguarded.length > 0 || mayBeGuardedLater) return undefined;
   const calls = nodes.flatMap((node) => {
     const name = memberCall(node)?.name ?? (node.type === 'CallExpression' && pathOf(node.callee)?.at(-1));
     return name ? [name] : [];
@@ -207,7 +215,7 @@ function noFence({ guards, unguarded, isObserved, filled, nodes, method }: Facts
     isCronJob(method) && method.templates.every(({ placeholders }) => placeholders.length === 0);
   if (!isWriting || isFenced || !isLock || locksJob) return undefined;
   const template = method.templates[0]?.text.replace(/<[^>]*\./g, '<') ?? '';
-  return warningOf('METHOD_UNFENCED', { method: method.label, template });
+  return warningOf('METHOD_UNFENCED', { method: method.label, template, isPerTenant });
 }
 
 function permitsForRows({ method, guards }: Facts): Warning | undefined {

@@ -28,6 +28,7 @@ const GRACE_MS = 60_000;
 
 /** typeorm/fence/write-listeners.ts calls them. */
 const writeListeners = globalSlot<Set<WriteListener>>('writeListeners');
+const fencedTemplates = globalSlot<Map<string, KeyTemplate>>('fencedTemplates');
 
 type WriteListener = (dataSource: DataSourceLike, entity: EntityLike) => void;
 type EntityLike = DataSourceLike['entityMetadatas'][number];
@@ -145,6 +146,11 @@ export class UnguardedEntities implements OnModuleInit, OnApplicationShutdown {
 /** The fenced entities of the application's DataSources that have no guard now. */
 export function unguardedEntitiesIn(modules: ModulesContainer): readonly UnguardedEntity[] {
   return dataSourcesOf(modules).flatMap(unguardedEntitiesOf);
+}
+
+/** Whether an entity is fenced by this key, even if no DataSource has that entity yet. */
+export function hasFencedEntity(key: string): boolean {
+  return [...(fencedTemplates.value?.values() ?? [])].some((template) => matchKey(template, key) !== null);
 }
 
 /** The audit runs no lifecycle hook, so it cannot wait for a provider or module that guards a DataSource there. */

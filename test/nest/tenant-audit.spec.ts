@@ -1,0 +1,84 @@
+// What the boot's audit says about the locks of tenants.
+import { Module } from '@nestjs/common';
+import { NestFactory } from '@nestjs/core';
+import { DistributedLockModule, Locked, LockService } from 'nestjs-distributed-lock';
+import { FencedDatabase, pgAdapter } from 'nestjs-distributed-lock/orm';
+import { createLockTablesSql } from 'nestjs-distributed-lock/sql';
+import { FencedBy } from 'nestjs-distributed-lock/typeorm';
+import pg from 'pg';
+
+import { describeOnDatabases, type TestDatabase } from '../support/databases.js';
+
+interface Program {
+  readonly key: string;
+  /** The option of `@Locked`. */
+  readonly tenant?: string | null;
+  readonly fence?: { readonly keys: string[]; readonly tenant?: string };
+}
+
+const rows = { insert: async (row: unknown) => row };
+const OF_ACME = { keys: ['ledger', 'entry:<id>'], tenant: 'acme' };
+FencedBy('order:<id>')(class Order {});
+
+describeOnDatabases(['postgres'], 'The audit of an application with tenants', (start) => {
+  let database: TestDatabase;
+  let pool: pg.Pool;
+
+  beforeAll(async () => {
+    database = await start();
+    pool = new pg.Pool({ connectionString: database.place }).on('error', () => undefined);
+    for (const sql of createLockTablesSql('postgres')) await pool.query(sql);
+  });
+  afterAll(() => pool.end().then(() => database.stop()));
+
+  async function warningsOf({ key, tenant, fence }: Program): Promise<string[]> {
+    class Books {
+      @Locked(key, { tenant })
+      async book(id: number) {
+        await rows.insert({ id });
+      }
+    }
+    const useFactory = (locks: LockService) =>
+      fence
+        ? new FencedDatabase({ adapter: pgAdapter(pool), database: database.place, locks, ...fence })
+        : {};
+    @Module({
+      imports: [DistributedLockModule.forRoot({ store: 'memory:', tenant: () => undefined })],
+      providers: [Books, { provide: 'database', inject: [LockService], useFactory }],
+    })
+    class Root {}
+    const codes: string[] = [];
+    const warn = (message: string) => codes.push(...(/\w+(?=\] Books\.book)/.exec(message) ?? []));
+    const app = await NestFactory.createApplicationContext(Root, {
+      logger: { log: () => undefined, warn, error: warn },
+      abortOnError: false,
+    });
+    await app.close();
+    return codes;
+  }
+
+  it.each<[string, Program]>([
+    ["a key that a tenant's database fences", { key: 'entry:<id>', fence: OF_ACME }],
+    ['one lock for each tenant', { key: 'ledger', fence: OF_ACME }],
+    ['a key that the shared database fences', { key: 'entry:<id>', fence: { keys: ['entry:<id>'] } }],
+    ['a fenced entity whose DataSource opens later', { key: 'order:<id>' }],
+  ])('accepts %s', async (_, program) => {
+    expect(await warningsOf(program)).toEqual([]);
+  });
+
+  it.each<[string, Program]>([
+    ['there is no fence', { key: 'entry:<id>' }],
+    ['the shared database lacks the key', { key: 'entry:<id>', fence: { keys: ['ledger'] } }],
+    ["a tenant's database lacks the key", { key: 'note:<id>', fence: OF_ACME }],
+    ['the lock has no tenant', { key: 'entry:<id>', tenant: null, fence: OF_ACME }],
+    ['the lock has another tenant', { key: 'entry:<id>', tenant: 'globex', fence: OF_ACME }],
+  ])('reports an unfenced method if %s', async (_, program) => {
+    expect(await warningsOf(program)).toEqual(['METHOD_UNFENCED']);
+  });
+
+  it.each([null, 'acme'])('reports one lock for all calls if its tenant is always %s', async (tenant) => {
+    expect(await warningsOf({ key: 'ledger', tenant, fence: { keys: ['ledger'] } })).toEqual([
+      'ONE_LOCK_FOR_ALL',
+    ]);
+  });
+});
