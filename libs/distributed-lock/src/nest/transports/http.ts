@@ -1,6 +1,7 @@
 // The `Transport` for Express and Fastify, which select-transport.ts selects. It sends errors as problem details.
 
-import { toHttpException } from '../errors/lock-problem.js';
+import { isLockError } from '../../core/index.js';
+import { toHttpResponse } from '../errors/lock-problem.js';
 import type { CallerRequest, IncomingCall, Transport } from './transport.js';
 
 export function incomingHttpCall(request: CallerRequest & { readonly body?: unknown }): IncomingCall {
@@ -12,15 +13,15 @@ export const http: Transport = {
 
   sendError(error, host, adapter) {
     const response = host.switchToHttp().getResponse<unknown>();
-    const exception = toHttpException(error);
     // "http" is also the default type of contexts that other libraries create.
-    if (typeof response !== 'object' || response === null || !adapter || !exception) throw error;
+    if (typeof response !== 'object' || response === null || !adapter || !isLockError(error)) throw error;
     if (adapter.isHeadersSent(response)) {
       adapter.end(response);
       return;
     }
-    for (const [name, value] of Object.entries(exception.headers)) adapter.setHeader(response, name, value);
+    const { problem, headers } = toHttpResponse(error);
+    for (const [name, value] of Object.entries(headers)) adapter.setHeader(response, name, value);
     // As text, because the Express adapter warns of an object with this content type.
-    adapter.reply(response, JSON.stringify(exception.problem), exception.problem.status);
+    adapter.reply(response, JSON.stringify(problem), problem.status);
   },
 };
