@@ -1,6 +1,7 @@
 // npm run check: everything that can be said about the code without running it, two checks at a time.
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
+import { npmCommand } from './clone.mjs';
 
 /** The slowest first, so that the others fit in beside it. */
 const CHECKS = ['lint', 'typecheck', 'imports', 'format:check'];
@@ -16,7 +17,7 @@ async function work() {
 /** @param {string} name */
 async function check(name) {
   const startedMs = performance.now();
-  const child = spawn('npm', ['run', '--silent', name], { stdio: ['ignore', 'pipe', 'pipe'] });
+  const child = spawn(...npmCommand(['run', '--silent', name]), { stdio: ['ignore', 'pipe', 'pipe'] });
   /** @type {Buffer[]} */
   const output = [];
   child.stdout.on('data', (chunk) => output.push(chunk));

@@ -67,14 +67,27 @@ function isAlive(pid) {
 }
 
 /**
- * The npm that runs us, or the one on PATH; its output is chatter, too.
+ * The program and the arguments that run npm without a shell. On Windows, `npm` is a batch file, which needs one. So this prefers
+ * the script of the npm that runs us, and then the one that Windows installs beside Node.
+ *
+ * @param {readonly string[]} args
+ * @returns {[string, string[]]}
+ */
+export function npmCommand(args) {
+  const besideNode = join(dirname(process.execPath), 'node_modules/npm/bin/npm-cli.js');
+  const script = [process.env['npm_execpath'], besideNode].find(
+    (path) => path?.endsWith('.js') && existsSync(path),
+  );
+  return script ? [process.execPath, [script, ...args]] : ['npm', [...args]];
+}
+
+/**
+ * Runs npm. Its output is chatter, too.
  *
  * @param {readonly string[]} args
  */
 export function npm(args, cwd = REPOSITORY) {
-  const script = process.env['npm_execpath'];
-  const [program, first] = script?.endsWith('.js') ? [process.execPath, [script]] : ['npm', []];
-  const ended = spawnSync(program, [...first, ...args], { cwd, stdio: ['ignore', 2, 2] });
+  const ended = spawnSync(...npmCommand(args), { cwd, stdio: ['ignore', 2, 2] });
   if (ended.error) throw ended.error;
   if (ended.status === 0) return;
   say(`npm ${args.join(' ')} failed.`);

@@ -1,7 +1,7 @@
 // Installs the packages that a command needs. The root package has those of the build, the demo and the unit tests.
 // The others are in the private packages of test/packages, and are linked into the root's node_modules. See ADR 42.
-import { existsSync, lstatSync, mkdirSync, rmSync, symlinkSync } from 'node:fs';
-import { basename, dirname, join, relative } from 'node:path';
+import { existsSync, lstatSync, mkdirSync, rmSync, symlinkSync, unlinkSync, writeFileSync } from 'node:fs';
+import { basename, dirname, join, posix, relative } from 'node:path';
 import { alone, npm, readIfThere, REPOSITORY, say } from './clone.mjs';
 
 /** The folders of test/packages, and what needs each. */
@@ -39,7 +39,7 @@ export function installCommandFor(error) {
   const quoted = new Set(error.match(/(?<=['"])(?:@[\w.-]+\/)?[\w.-]+(?=['"/])/g));
   const missing = Object.keys(PACKAGE_SETS).filter((set) =>
     declaredIn(lockOf(join(REPOSITORY, 'test/packages', set))).some(
-      (path) => quoted.has(relative('node_modules', path)) && !existsSync(join(REPOSITORY, path)),
+      (path) => quoted.has(posix.relative('node_modules', path)) && !existsSync(join(REPOSITORY, path)),
     ),
   );
   if (missing.length === 0) return undefined;
@@ -83,16 +83,24 @@ function linkIntoRoot(folder) {
   for (const path of declaredIn(lock)) {
     link(join(folder, path), join(REPOSITORY, path));
     for (const [program, file] of Object.entries(lock[path]?.bin ?? {}))
-      link(join(folder, path, file), join(REPOSITORY, 'node_modules/.bin', basename(program)));
+      linkProgram(join(folder, path, file), join(REPOSITORY, 'node_modules/.bin', basename(program)));
   }
 }
 
 /** Leaves alone what the root has installed under the same name. @param {string} target @param {string} path */
 function link(target, path) {
   if (existsSync(path)) return;
-  if (lstatSync(path, { throwIfNoEntry: false })) rmSync(path); // a link whose target is gone
+  if (lstatSync(path, { throwIfNoEntry: false })) unlinkSync(path); // a link whose target is gone
   mkdirSync(dirname(path), { recursive: true });
-  symlinkSync(relative(dirname(path), target), path);
+  // On Windows, any other link needs an administrator. Other systems ignore the type.
+  symlinkSync(relative(dirname(path), target), path, 'junction');
+}
+
+/** Like npm, this writes a batch file on Windows, which cannot run a link to a script. @param {string} script @param {string} path */
+function linkProgram(script, path) {
+  if (process.platform !== 'win32') return link(script, path);
+  if (!existsSync(`${path}.cmd`))
+    writeFileSync(`${path}.cmd`, `@node "%~dp0${relative(dirname(path), script)}" %*\r\n`);
 }
 
 /** @param {Record<string, LockedPackage>} lock @returns the paths of the packages that its manifest names */

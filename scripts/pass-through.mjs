@@ -29,5 +29,7 @@ export function becomeNode(args, environment = process.env) {
 function forward(child, name) {
   // Ctrl-C reaches the whole foreground group: a second SIGINT from us would look like a second Ctrl-C.
   if (name === 'SIGINT' && process.stdin.isTTY) return;
+  // On Windows, only the console sends signals, and to all of its processes. `kill()` would end the child without its handlers.
+  if (process.platform === 'win32') return;
   child.kill(name);
 }

@@ -1,5 +1,5 @@
 import { writeSync } from 'node:fs';
-import { relative } from 'node:path';
+import { relative, sep } from 'node:path';
 import { installCommandFor } from './dependencies.mjs';
 import { LEFT_OUT } from './suites.cjs';
 
@@ -44,7 +44,7 @@ export default class SummaryReporter {
 function slowestFiles({ testResults }) {
   if (testResults.length <= SLOWEST_FILES) return [];
   const lines = testResults
-    .map(({ testFilePath, perfStats }) => ({ path: relative('.', testFilePath), ms: perfStats.runtime }))
+    .map(({ testFilePath, perfStats }) => ({ path: shownPath(testFilePath), ms: perfStats.runtime }))
     .sort((one, other) => other.ms - one.ms)
     .slice(0, SLOWEST_FILES)
     .map(({ path, ms }) => `${(ms / 1_000).toFixed(1).padStart(7)} s  ${path}\n`);
@@ -60,7 +60,7 @@ function failures({ testResults }) {
   const failed = testResults.filter(({ failureMessage }) => failureMessage);
   const command = installCommandFor(failed.map(({ failureMessage }) => failureMessage).join('\n'));
   return [
-    ...failed.map(({ testFilePath }) => `Failed: ${relative('.', testFilePath)}\n`),
+    ...failed.map(({ testFilePath }) => `Failed: ${shownPath(testFilePath)}\n`),
     ...(command ? [`Packages are missing. To install them: ${command}\n`] : []),
   ];
 }
@@ -81,6 +81,11 @@ function skipsByReason(results) {
 /** @param {AggregatedResult} results */
 function testsOf(results) {
   return results.testResults.flatMap((file) => file.testResults);
+}
+
+/** With slashes on every system, so that it can be passed to Jest as a pattern. @param {string} file */
+function shownPath(file) {
+  return relative('.', file).replaceAll(sep, '/');
 }
 
 /** @param {{ title: string }} test */

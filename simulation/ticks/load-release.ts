@@ -1,6 +1,6 @@
 // Bundles application.ts with Nest, its scheduler and one release of the library, and runs that code on virtual time.
 import { createRequire } from 'node:module';
-import { join } from 'node:path';
+import { isAbsolute, join } from 'node:path';
 import { compileFunction, runInThisContext } from 'node:vm';
 import { build } from 'esbuild';
 
@@ -39,7 +39,7 @@ export async function loadRelease(
         name: 'packages without timers',
         setup: (bundle) =>
           bundle.onResolve({ filter: /^[^./]/ }, ({ path }) =>
-            BUNDLED.test(path) ? undefined : { external: true },
+            BUNDLED.test(path) || isAbsolute(path) ? undefined : { external: true },
           ),
       },
       ...(changes.length > 0 ? [changed(changes)] : []),
