@@ -29,7 +29,7 @@ if (!(minutes > 0) || !Number.isSafeInteger(seed) || worlds.length !== names.len
 }
 const missing = new Set(worlds.flatMap(({ servers }) => servers).filter((kind) => locate(kind) === null));
 if (missing.size > 0) {
-  console.error([...missing].map(adviceFor).join('\n'));
+  console.error([...missing].map((kind) => adviceFor(kind)).join('\n'));
   process.exit(2);
 }
 

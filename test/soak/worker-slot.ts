@@ -4,7 +4,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { pathToFileURL } from 'node:url';
 
 import type { Fault as WorkerFault } from '../../apps/demo-harness/src/faults/fault-plan.js';
-import { exited, startChild } from '../../apps/demo-harness/src/processes/parent-side.js';
+import { exited, startChild, wake } from '../../apps/demo-harness/src/processes/parent-side.js';
 import type { Payment } from './account.entity.js';
 import type { PayResponse, FromWorker, ToWorker, WorkerOrder } from './messages.js';
 
@@ -27,6 +27,8 @@ export class WorkerSlot {
   readonly #pending = new Map<number, (response: PayResponse) => void>();
   #requests = 0;
   #child: ChildProcess | undefined;
+  /** The process that waits at a fault point. A wake-up for any other would cut its next pause short. */
+  #struck: ChildProcess | undefined;
   #isReady = false;
   #onReady: (() => void)[] = [];
   #onStruck: (() => void) | undefined;
@@ -65,7 +67,8 @@ export class WorkerSlot {
   }
 
   resume(): void {
-    this.#child?.kill('SIGCONT');
+    if (this.#struck) wake(this.#struck);
+    this.#struck = undefined;
   }
 
   kill(): void {
@@ -107,6 +110,7 @@ export class WorkerSlot {
       case 'stale-write-rejected':
         return this.news.staleWriteRejected();
       case 'struck':
+        this.#struck = this.#child;
         return this.#onStruck ? this.#onStruck() : this.kill(); // nothing would wake it any more
       case 'begun':
         return this.news.begun(message.paymentId, message.attempt);

@@ -1,7 +1,5 @@
 import { randomBytes } from 'node:crypto';
-import { mkdtempSync, rmSync, statSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { statSync } from 'node:fs';
 
 import { addsUp, type Account } from './account/account.js';
 import { accountJson } from './account/account-json.js';
@@ -18,6 +16,7 @@ import { Progress } from './run/progress.js';
 import { RunInterrupted } from './run/run-interrupted.js';
 import type { ServeOptions } from './serve/billing-server.js';
 import { storageFor, type StorageSettings } from './storage/storage-settings.js';
+import { temporaryFolder } from './storage/temporary-folder.js';
 
 const EXIT_UNUSABLE = 2;
 const EXIT_FAILED = 1;
@@ -103,13 +102,6 @@ async function serve(options: ServeOptions, invoices: readonly InvoiceLine[]): P
 function place(store: StoreChoice): [StorageSettings, string] {
   const folder = temporaryFolder();
   return [storageFor(store, folder, randomBytes(4).toString('hex')), folder];
-}
-
-/** The run's temporary folder is removed when this process exits. */
-function temporaryFolder(): string {
-  const folder = mkdtempSync(join(tmpdir(), 'demo-billing-'));
-  process.on('exit', () => rmSync(folder, { recursive: true, force: true }));
-  return folder;
 }
 
 /**

@@ -56,12 +56,11 @@ export class CheckoutRun {
       unsafe: false,
     };
     const replicas = [new ReplicaProcess(settings), new ReplicaProcess(settings)];
-    const limit = setTimeout(
-      () => this.fail('The checkouts and payouts did not finish in time.'),
-      GIVE_UP_MS,
-    );
+    let limit: NodeJS.Timeout | undefined;
     try {
       this.#replicas = await Promise.all(replicas.map((each) => each.listening()));
+      // The boot does not count. Where files are slow to read, it can take minutes.
+      limit = setTimeout(() => this.fail('The checkouts and payouts did not finish in time.'), GIVE_UP_MS);
       await Promise.all([
         ...checkouts.map((each) => this.#shop(each, provider)),
         ...payouts.map((each) => this.#payOut(each)),

@@ -1,3 +1,8 @@
+import { readSync } from 'node:fs';
+
+/** The file descriptor of the pipe on which the parent wakes a child. */
+export const WAKE_FD = 4;
+
 /** Where {@link startChild} puts what the child is to know. Not in the arguments: every user of the machine can read those. */
 export const SETTINGS_VARIABLE = 'DEMO_BILLING_SETTINGS';
 
@@ -17,6 +22,15 @@ export function sendToParent(message: object): Promise<void> {
     if (!process.send) return reject(new Error('There is no parent process to notify.'));
     process.send(message, undefined, {}, (error) => (error ? reject(error) : resolve()));
   });
+}
+
+/**
+ * Blocks this process until the parent wakes it, so no timer, promise or message runs. Unlike SIGSTOP, a blocking read also
+ * works on Windows.
+ */
+export function freezeUntilWoken(): void {
+  const isParentGone = readSync(WAKE_FD, Buffer.alloc(1)) === 0;
+  if (isParentGone) process.exit(0);
 }
 
 /**

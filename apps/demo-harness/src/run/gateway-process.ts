@@ -4,6 +4,7 @@ import { once } from 'node:events';
 import { parseLedgerReport, type Charge, type LedgerReport } from '../gateway/charge.js';
 import type { FromGateway, GatewaySettings } from '../gateway/main.js';
 import { exited, startChild } from '../processes/parent-side.js';
+import { reasonOf } from './open-book.js';
 
 const GATEWAY_PROGRAM = new URL('../gateway/main.js', import.meta.url);
 const LEDGER_WITHIN_MS = 10_000;
@@ -41,7 +42,11 @@ export class GatewayProcess {
     const charges: Charge[] = [];
     for (;;) {
       const url = `${this.#address}/ledger?after=${after + charges.length}&limit=${CHARGES_PER_PAGE}`;
-      const response = await fetch(url, { signal: AbortSignal.timeout(LEDGER_WITHIN_MS) });
+      const response = await fetch(url, { signal: AbortSignal.timeout(LEDGER_WITHIN_MS) }).catch(
+        (cause: unknown) => {
+          throw new Error(`The gateway's ledger cannot be read: ${reasonOf(cause)}`, { cause });
+        },
+      );
       const page = parseLedgerReport(await response.text());
       for (const charge of page.charges) charges.push(charge);
       if (page.charges.length < CHARGES_PER_PAGE) return { ...page, charges };

@@ -1,6 +1,6 @@
 import type { ChildProcess } from 'node:child_process';
 
-import { isRunning } from '../processes/parent-side.js';
+import { isRunning, wake } from '../processes/parent-side.js';
 import type { Delivery, FromWorker, ToWorker } from '../worker/messages.js';
 
 /** One worker process, as the coordinator sees it. It works on one delivery at a time. */
@@ -65,7 +65,7 @@ export class WorkerProcess {
   }
 
   wake(): void {
-    this.child.kill('SIGCONT');
+    wake(this.child);
   }
 
   kill(): void {

@@ -1,4 +1,5 @@
 import type { Fault, Step } from '../faults/fault-plan.js';
+import { freezeUntilWoken } from '../processes/child-side.js';
 
 /** The places in the work where the plan may strike this worker. Everywhere else they cost nothing. */
 export class FaultPoints {
@@ -18,7 +19,7 @@ export class FaultPoints {
     if (fault?.step !== step) return;
     this.#fault = undefined;
     await this.announce(fault);
-    if (fault.kind === 'pause') process.kill(process.pid, 'SIGSTOP');
+    if (fault.kind === 'pause') freezeUntilWoken();
     else await new Promise(() => undefined); // until the kill
   }
 }
