@@ -51,10 +51,13 @@ module.exports = {
   // It only ends a test that hangs, so it leaves room for a busy machine.
   testTimeout: 300_000,
   testSequencer: '<rootDir>/test/support/sequencer.cjs',
+  // No braces: on Windows, Jest takes the separator before one for an escape.
   testMatch: [
-    '<rootDir>/{libs,apps}/*/src/**/*.spec.ts',
+    '<rootDir>/libs/*/src/**/*.spec.ts',
+    '<rootDir>/apps/*/src/**/*.spec.ts',
     '<rootDir>/apps/*/test/*.e2e-spec.ts',
-    '<rootDir>/{test,simulation}/**/*.spec.ts',
+    '<rootDir>/test/**/*.spec.ts',
+    '<rootDir>/simulation/**/*.spec.ts',
   ],
   testPathIgnorePatterns: ['/node_modules/', ...(IGNORED[process.env.TEST_SUITE ?? ''] ?? [])],
   setupFilesAfterEnv: [

@@ -42,3 +42,47 @@ jobs:
           micromamba-version: 2.0.5-0
           init-shell: none
       - run: .ci/run ${{ matrix.part }}
+
+  # The commands of the README, from a path with spaces and with Git's default line ends.
+  commands:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [windows-2025, macos-15]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    defaults:
+      run:
+        shell: bash
+        working-directory: my clone
+    steps:
+      - uses: actions/checkout@v6.0.3
+        with:
+          path: my clone
+      - id: versions
+        run: grep '^NODE_22=' .ci/versions >> "$GITHUB_OUTPUT"
+      - uses: actions/setup-node@v6.0.0
+        with:
+          node-version: ${{ steps.versions.outputs.NODE_22 }}
+      - run: npm pack
+      - run: npm run demo
+      - name: Pay an invoice with npm start
+        run: |
+          npm start > start.log 2>&1 &
+          trap 'cat start.log' EXIT
+          curl --fail --retry 60 --retry-delay 2 --retry-all-errors -X POST http://127.0.0.1:3000/invoices/NW-2025-0001/pay \
+            -H 'X-Tenant: Nordwind GmbH' -H 'Idempotency-Key: form-1'
+      - name: Install the package, and run its command line
+        run: |
+          source .ci/versions
+          mkdir '../my project'
+          cd '../my project'
+          echo '{}' > package.json
+          npm install --before "$PACKAGES_BEFORE" '../my clone/'*.tgz libsql
+          npx nestjs-distributed-lock ls --store 'sqlite:../my clone/billing.db-locks' --namespace billing
+      - name: Install the servers of npm test
+        if: runner.os == 'macOS'
+        run: |
+          brew install redis postgresql@17
+          echo REQUIRE_SERVERS=1 >> "$GITHUB_ENV"
+      - run: npm test

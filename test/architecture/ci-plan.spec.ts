@@ -12,6 +12,7 @@ import {
   specsNamed,
   TOO_LONG,
 } from '../../scripts/ci-plan.mjs';
+import { describeOnPosix } from '../support/servers/describe-with-servers.js';
 import { pathsBelow, REPOSITORY } from './repository-files.js';
 
 const isFull = (spec: string) => spec.endsWith('.full.spec.ts');
@@ -63,8 +64,10 @@ describe('the parts of CI', () => {
     expect(ofCommit).toEqual(/^PARTS=\((.*)\)$/m.exec(script)![1]!.split(' '));
     expect([...ofCommit, ...scheduled]).toEqual(script.match(/(?<=^part_)[\w-]+/gm));
   });
+});
 
-  it('do not start if one of the given names is unknown', () => {
+describeOnPosix('.ci/run', () => {
+  it('starts no part if one of the given names is unknown', () => {
     const ended = spawnSync('bash', ['.ci/run', 'test', 'tests'], { cwd: REPOSITORY, encoding: 'utf8' });
     expect(ended).toMatchObject({
       status: 2,

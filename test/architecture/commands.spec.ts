@@ -1,9 +1,11 @@
 import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
+import { pathToFileURL } from 'node:url';
+import { describeOnPosix } from '../support/servers/describe-with-servers.js';
 import { REPOSITORY } from './repository-files.js';
 
-const PASS_THROUGH = join(REPOSITORY, 'scripts/pass-through.mjs');
+const PASS_THROUGH = pathToFileURL(join(REPOSITORY, 'scripts/pass-through.mjs'));
 
 /** Node as `npm run demo` starts it, running `program` in place of the demo. */
 function start(program: string): ChildProcess {
@@ -26,7 +28,9 @@ describe('a program that a command of the README runs', () => {
     const child = start(`process.stdout.write('{"ok":false}\\n'); process.exitCode = 3;`);
     expect(await outcomeOf(child)).toEqual({ code: 3, signal: null, output: '{"ok":false}\n' });
   });
+});
 
+describeOnPosix('a program that a command of the README runs, under signals,', () => {
   it.each(['SIGINT', 'SIGTERM', 'SIGHUP'] as const)('gets %s and may end in its own way', async (name) => {
     const child = start(`
       process.on('${name}', () => { console.log('tidy'); process.exit(7); });

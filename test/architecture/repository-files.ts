@@ -1,16 +1,16 @@
 import { existsSync, readdirSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { dirname, join, posix } from 'node:path';
 
 export const REPOSITORY = dirname(dirname(import.meta.dirname));
 
 const NOT_OURS = new Set(['node_modules', 'dist', 'coverage', '.git', '.cache', '.build']);
 
-/** The files below a folder of the repository, by their paths from its top. */
+/** The files below a folder of the repository, by their paths from its top, with slashes on every system. */
 export function pathsBelow(folder: string): string[] {
   return readdirSync(join(REPOSITORY, folder), { withFileTypes: true })
     .filter(({ name }) => !NOT_OURS.has(name))
     .flatMap((entry) => {
-      const path = join(folder, entry.name);
+      const path = posix.join(folder, entry.name);
       if (entry.isDirectory()) return pathsBelow(path);
       return entry.isFile() ? [path] : [];
     });

@@ -4,6 +4,7 @@ import { Client } from 'pg';
 import { DataSource, EntitySchema } from 'typeorm';
 
 import { tokenLock, tunedFence, type Fence } from '../../bench/requests/hand-written-fence.mjs';
+import { describeWithServers } from '../support/servers/describe-with-servers.js';
 import { startPostgres, type PostgresServer } from '../support/servers/postgres-server.js';
 import { startRedis, type RedisServer } from '../support/servers/redis-server.js';
 
@@ -17,24 +18,24 @@ let database: DataSource;
 let connection: Client;
 let redis: Redis;
 
-beforeAll(async () => {
-  servers = await Promise.all([startPostgres(), startRedis()]);
-  const [{ url }, redisServer] = servers;
-  database = await new DataSource({ type: 'postgres', url, entities: [Invoice] }).initialize();
-  connection = new Client(url);
-  await connection.connect();
-  redis = new Redis(redisServer.url);
-});
-
-afterAll(async () => {
-  await Promise.all([database.destroy(), connection.end(), redis.quit()]);
-  await Promise.all(servers.map((server) => server.stop()));
-});
-
 const statusOf = async (id: string) => (await database.manager.findOneByOrFail(Invoice, { id })).status;
 
-describe('the hand-written fence', () => {
+describeWithServers(['postgres', 'redis'], 'the hand-written fence', () => {
   let fence: Fence;
+
+  beforeAll(async () => {
+    servers = await Promise.all([startPostgres(), startRedis()]);
+    const [{ url }, redisServer] = servers;
+    database = await new DataSource({ type: 'postgres', url, entities: [Invoice] }).initialize();
+    connection = new Client(url);
+    await connection.connect();
+    redis = new Redis(redisServer.url);
+  });
+
+  afterAll(async () => {
+    await Promise.all([database.destroy(), connection.end(), redis.quit()]);
+    await Promise.all(servers.map((server) => server.stop()));
+  });
 
   beforeEach(async () => {
     await database.synchronize(true);

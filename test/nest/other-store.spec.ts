@@ -1,4 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
@@ -10,6 +10,7 @@ import { DataSource } from 'typeorm';
 import { DistributedLockModule, LockService } from 'nestjs-distributed-lock';
 import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 
+import { removeDatabaseFolder } from '../../libs/distributed-lock/test/database-folder.js';
 import { databases } from '../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../support/invoices.js';
 
@@ -42,6 +43,6 @@ describe('an application that gets another lock store while it is developed', ()
     const stores = ['memory:', `sqlite:${join(folder, 'locks.db')}`, 'memory:'];
     for (const [i, store] of stores.entries()) expect(await pay(store, i)).toBe(i);
     await database.stop();
-    rmSync(folder, { recursive: true });
+    removeDatabaseFolder(folder);
   });
 });

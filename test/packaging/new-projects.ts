@@ -33,7 +33,9 @@ const program = (name: string, body: string, imports = '') => ({
 
     async function main() {
       const warnings: string[] = [];
-      const warn = (message: unknown) => void warnings.push(String(message));
+      // Nest 10 times each module by the wall clock, so on a busy machine it warns of its own modules too.
+      const isTiming = (text: string) => /^The module "[A-Za-z]+" is taking [0-9.]+ms to serialize/.test(text);
+      const warn = (message: unknown) => void (isTiming(String(message)) || warnings.push(String(message)));
       process.on('warning', (warning) => warning.name.startsWith('Lock') && warn(warning));
       const app = await NestFactory.create(AppModule, { logger: { log() {}, warn, error: warn }, abortOnError: false });
       await app.listen(0, '127.0.0.1');

@@ -1,4 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { createServer } from 'node:http';
 import { createServer as createTcpServer, type AddressInfo } from 'node:net';
 import { createRequire } from 'node:module';
@@ -33,6 +33,7 @@ import {
 } from 'nestjs-distributed-lock/typeorm';
 import { zookeeperStore } from 'nestjs-distributed-lock/zookeeper';
 
+import { removeDatabaseFolder } from '../../libs/distributed-lock/test/database-folder.js';
 import { Invoice, InvoiceLine, Label } from '../support/invoices.js';
 
 /*
@@ -163,7 +164,7 @@ it('Tables keep leases, fences and idempotent calls under these names', async ()
   await locks.close(0);
   await calls.close();
   await dataSource.destroy();
-  rmSync(folder, { recursive: true });
+  removeDatabaseFolder(folder);
 });
 
 /** The acquisition need not succeed: only its requests matter. */

@@ -1,10 +1,11 @@
 import { randomUUID } from 'node:crypto';
-import { accessSync, constants, mkdtempSync, rmSync } from 'node:fs';
+import { accessSync, constants, mkdtempSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { isAbsolute, join } from 'node:path';
 
 import type { DataSource, DataSourceOptions } from 'typeorm';
 
+import { removeDatabaseFolder } from '../../libs/distributed-lock/test/database-folder.js';
 import { inRotation } from './rotation.js';
 import {
   describeWithServers,
@@ -118,7 +119,7 @@ export const databases = {
 
 async function startSqlite(): Promise<TestDatabase> {
   const folder = mkdtempSync(join(memoryFolder(), 'lock-sqlite-'));
-  return testDatabase(join(folder, 'app.db'), async () => rmSync(folder, { recursive: true }));
+  return testDatabase(join(folder, 'app.db'), async () => removeDatabaseFolder(folder));
 }
 
 /** In memory, where there is such a folder: a flush to disk takes nine tenths of the time of a commit. */
@@ -134,7 +135,7 @@ function memoryFolder(): string {
 
 /** What is at a place, as `databaseAt()` reads it. */
 export function testDatabase(place: string, stop: () => Promise<void>): TestDatabase {
-  const dialect = place.startsWith('postgres:') ? 'postgres' : place.startsWith('/') ? 'sqlite' : 'mysql';
+  const dialect = place.startsWith('postgres:') ? 'postgres' : isAbsolute(place) ? 'sqlite' : 'mysql';
   const source = (options?: Partial<DataSourceOptions>): DataSource => databaseAt(place, options);
   let connected: DataSource[] = [];
   const stillOpen = (): DataSource[] => connected.filter(({ isInitialized }) => isInitialized);

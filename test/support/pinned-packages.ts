@@ -4,6 +4,8 @@ import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, mkdtempSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 
+import { npmCommand } from '../../scripts/clone.mjs';
+
 /**
  * Returns the folder whose `node_modules` has the packages. Their install scripts do not run.
  *
@@ -23,7 +25,7 @@ export function installPinned(
   try {
     writeFileSync(join(draft, 'package.json'), manifest);
     const flags = ['--no-audit', '--ignore-scripts', '--legacy-peer-deps'];
-    execFileSync('npm', ['install', '--prefix', draft, ...flags], { cwd: draft, stdio: 'pipe' });
+    execFileSync(...npmCommand(['install', '--prefix', draft, ...flags]), { cwd: draft, stdio: 'pipe' });
     prepare?.(draft);
     renameSync(draft, folder);
   } catch (error) {

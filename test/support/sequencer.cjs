@@ -1,10 +1,11 @@
 // Without the times of an earlier run, Jest runs the smallest files last. Some specs are small, but wait for leases or run
 // shared suites, so the run would end with idle processors. This spreads them over its first half.
+const { sep } = require('node:path');
 const { default: Sequencer } = require('@jest/test-sequencer');
 
 const takesLong = ({ path }) =>
   /\/(?:conformance|simulated-ticks|\w+-driver\.|newest\/|nest-versions|readme\/|old-generation|(?:package|contract|transaction-rules)\.full)[^/]*$/.test(
-    path,
+    path.replaceAll(sep, '/'),
   );
 
 module.exports = class extends Sequencer {

@@ -1,9 +1,10 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
 import { NestFactory } from '@nestjs/core';
 
+import { removeDatabaseFolder } from '../test/database-folder.js';
 import { AppModule } from './app.module.js';
 import { locksConfig } from './config/locks.config.js';
 
@@ -17,7 +18,7 @@ describe('AppModule', () => {
   const DATABASE_URL = `sqlite:${join(folder, 'billing.db')}`;
 
   afterEach(() => jest.restoreAllMocks());
-  afterAll(() => rmSync(folder, { recursive: true }));
+  afterAll(() => removeDatabaseFolder(folder));
 
   function bootWith(environment: NodeJS.ProcessEnv) {
     jest.replaceProperty(process, 'env', { DATABASE_URL, ...environment });

@@ -1,4 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import type { Server } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -8,6 +8,7 @@ import { Test } from '@nestjs/testing';
 import { LockEvents } from 'nestjs-distributed-lock';
 import request from 'supertest';
 
+import { removeDatabaseFolder } from './database-folder.js';
 import { AppModule } from '../src/app.module.js';
 import { StatementRenderer } from '../src/billing/statement-renderer.js';
 import {
@@ -87,7 +88,7 @@ describe('AppModule (e2e)', () => {
   afterAll(async () => {
     await app.close();
     jest.restoreAllMocks();
-    rmSync(folder, { recursive: true });
+    removeDatabaseFolder(folder);
   });
 
   it('lists the invoices of one tenant', async () => {

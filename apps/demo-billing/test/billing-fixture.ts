@@ -1,5 +1,5 @@
 // `BillingModule` on a temporary SQLite database, with a mocked gateway and mailer, for the specs of its services.
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
@@ -10,6 +10,7 @@ import { LockTesting } from 'nestjs-distributed-lock/testing';
 import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
+import { removeDatabaseFolder } from './database-folder.js';
 import { BillingModule } from '../src/billing/billing.module.js';
 import { Invoice } from '../src/billing/invoice.entity.js';
 import { ReceiptMailer } from '../src/billing/receipt-mailer.js';
@@ -49,6 +50,6 @@ export async function startBilling(status: Invoice['status'], config: Partial<Ap
   const invoices = app.get(DataSource).getRepository(Invoice);
   const money = { amountMinor: 10_000n, currency: 'EUR' };
   await invoices.insert({ id: '42', tenant: 't', customer: 'c', dueDate: '2026-01-31', status, ...money });
-  const close = () => app.close().finally(() => rmSync(folder, { recursive: true }));
+  const close = () => app.close().finally(() => removeDatabaseFolder(folder));
   return { app, close, gateway, mailer, invoices, invoice: () => invoices.findOneByOrFail({ id: '42' }) };
 }

@@ -1,4 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import type { Server } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -7,6 +7,7 @@ import { Logger, type INestApplication } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import request from 'supertest';
 
+import { removeDatabaseFolder } from './database-folder.js';
 import { AppModule } from '../src/app.module.js';
 import { GatewayUnreachableError, PaymentGateway } from '../src/gateway/payment-gateway.js';
 import { MockProvider } from '../src/provider/mock-provider.js';
@@ -64,7 +65,7 @@ describe('checkouts and payouts (e2e)', () => {
     await app.close();
     await provider.close();
     jest.restoreAllMocks();
-    rmSync(folder, { recursive: true });
+    removeDatabaseFolder(folder);
   });
 
   it('opens one checkout for a double click, and books it when the provider says so', async () => {

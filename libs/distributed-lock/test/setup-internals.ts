@@ -5,3 +5,4 @@ export { logWarningsWith } from '../src/core/index.js';
 export { SignatureRows } from '../src/sql/fence/signature-rows.js';
 export { isServerAway } from '../src/core/index.js';
 export { WARNINGS } from '../src/core/warnings/catalogue.js';
+export { bindLocks } from '../src/nest/methods/app-services.js';

@@ -1,4 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import type { Server } from 'node:http';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -18,6 +18,7 @@ import {
 import request from 'supertest';
 import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
 
+import { removeDatabaseFolder } from '../../../libs/distributed-lock/test/database-folder.js';
 import { eventually } from '../../support/eventually.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
 
@@ -104,7 +105,7 @@ class Invoice {
 async function writeInvoice(key: string | undefined, mode: 'observe' | 'enforce') {
   const locks = LockTesting.install();
   const folder = mkdtempSync(join(tmpdir(), 'mistakes-'));
-  cleanUps.push(() => rmSync(folder, { recursive: true, force: true }));
+  cleanUps.push(() => removeDatabaseFolder(folder));
   const dataSource = new DataSource({
     type: 'better-sqlite3',
     database: join(folder, 'app.db'),

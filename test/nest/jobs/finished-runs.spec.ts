@@ -1,4 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
@@ -12,6 +12,7 @@ import {
 } from 'nestjs-distributed-lock/typeorm';
 import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
 
+import { removeDatabaseFolder } from '../../../libs/distributed-lock/test/database-folder.js';
 import {
   advance,
   cluster,
@@ -103,7 +104,7 @@ it('repeats a job that has caught the rejection of a guarded write', async () =>
   expect(await source.manager.count(Line)).toBe(0);
   await cluster.restartAt('03-01T06:05', report(DAILY));
   await source.destroy();
-  rmSync(folder, { recursive: true });
+  removeDatabaseFolder(folder);
   expect(cluster.runs).toHaveLength(2);
 });
 

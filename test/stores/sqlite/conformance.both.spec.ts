@@ -1,4 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { createLockTables, typeormStore } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
+import { removeDatabaseFolder } from '../../../libs/distributed-lock/test/database-folder.js';
 import { leaveToMatrix } from '../../support/suites.js';
 import { itConforms } from '../run-conformance.js';
 
@@ -29,7 +30,7 @@ describe.each([{ enableWAL: true }, { enableWAL: false }])(
     });
     afterAll(async () => {
       await dataSource.destroy();
-      rmSync(folder, { recursive: true });
+      removeDatabaseFolder(folder);
     });
 
     itConforms(() => ({

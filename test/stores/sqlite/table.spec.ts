@@ -1,4 +1,4 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -7,6 +7,7 @@ import { LockService, type LockStore } from 'nestjs-distributed-lock';
 import { createLockTables, typeormStore } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
+import { removeDatabaseFolder } from '../../../libs/distributed-lock/test/database-folder.js';
 import { until } from '../../support/eventually.js';
 import { advanceUntilSettled } from '../../support/clocks.js';
 
@@ -30,7 +31,7 @@ describe('the lease table in SQLite', () => {
   afterEach(() => store.close());
   afterAll(async () => {
     await users.destroy();
-    rmSync(folder, { recursive: true });
+    removeDatabaseFolder(folder);
   });
 
   function fileAt(name: string): DataSource {

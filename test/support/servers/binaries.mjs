@@ -6,7 +6,7 @@ import { cacheFolder } from './cache-folder.mjs';
 /**
  * Chromium is no server, and is found and fetched like one.
  *
- * @typedef {'redis' | 'valkey' | 'netty' | 'postgres' | 'mariadb' | 'mysql' | 'mysql-client' | 'mongodb' | 'etcd' | 'zookeeper' | 'consul' | 'rabbitmq' | 'chromium' | 'prometheus' | 'pgbouncer' | 'nats' | 'kcat'} ServerKind
+ * @typedef {'redis' | 'valkey' | 'netty' | 'postgres' | 'mariadb' | 'mysql' | 'mysql-client' | 'mongodb' | 'etcd' | 'zookeeper' | 'consul' | 'rabbitmq' | 'chromium' | 'prometheus' | 'pgbouncer' | 'nats' | 'kcat' | 'nginx'} ServerKind
  */
 
 /**
@@ -39,6 +39,7 @@ export const SERVER_KINDS = [
   'pgbouncer',
   'nats',
   'kcat',
+  'nginx',
 ];
 
 /**
@@ -52,8 +53,12 @@ export const SERVER_KINDS = [
  * @property {boolean} [ownLibraries] the packages of the other suite need its libraries, too, down to the C library
  * @property {string} [imposter] the program of another server, to which a link of this name may lead
  * @property {string} [versionFlag] if it is not `--version`
+ * @property {string} [formula] of Homebrew, if the tests find what it installs
  * @property {string} advice
  */
+
+/** Why a test that needs a server, a signal or a POSIX shell is skipped on Windows. */
+export const NEEDS_WSL = 'on Windows, use WSL for the tests that need a server, a signal or bash';
 
 /** What RabbitMQ is written in, as far as it needs it. */
 const ERLANG = [
@@ -66,6 +71,7 @@ const SERVERS = {
   redis: {
     programs: ['redis-server'],
     packages: ['redis-server', 'redis-tools'],
+    formula: 'redis',
     advice:
       'no redis-server was found: install Redis 6.2 or later (Debian, Ubuntu: apt-get install redis-server)',
   },
@@ -74,6 +80,7 @@ const SERVERS = {
     packages: ['valkey-server', 'valkey-tools'],
     otherSuite: 'trixie',
     ownLibraries: true,
+    formula: 'valkey',
     advice: 'no valkey-server was found: install it (Debian 13: apt-get install valkey-server)',
   },
   netty: {
@@ -95,12 +102,14 @@ const SERVERS = {
   postgres: {
     programs: ['initdb', 'postgres'],
     packages: ['postgresql'],
+    formula: 'postgresql@17',
     advice:
       'no postgres and initdb were found: install PostgreSQL 14 or later (Debian, Ubuntu: apt-get install postgresql)',
   },
   mariadb: {
     programs: ['mariadbd'],
     packages: ['mariadb-server-core'],
+    formula: 'mariadb',
     advice:
       'no mariadbd was found: install MariaDB 10.6 or later (Debian, Ubuntu: apt-get install mariadb-server)',
   },
@@ -110,6 +119,7 @@ const SERVERS = {
     otherSuite: 'sid',
     ownLibraries: true,
     imposter: 'mariadbd',
+    formula: 'mysql@8.4',
     advice: 'no mysqld of MySQL was found: install MySQL 8.0 or later (Debian unstable: mysql-server-core)',
   },
   'mysql-client': {
@@ -130,6 +140,7 @@ const SERVERS = {
   etcd: {
     programs: ['etcd'],
     packages: ['etcd-server'],
+    formula: 'etcd',
     advice: 'no etcd was found: install etcd 3.4 or later (Debian, Ubuntu: apt-get install etcd-server)',
   },
   zookeeper: {
@@ -163,22 +174,33 @@ const SERVERS = {
   prometheus: {
     programs: ['prometheus'],
     packages: ['prometheus'],
+    formula: 'prometheus',
     advice: 'no prometheus was found: install it (Debian, Ubuntu: apt-get install prometheus)',
   },
   nats: {
     programs: ['nats-server'],
     packages: ['nats-server'],
+    formula: 'nats-server',
     advice: 'no nats-server was found: install it (Debian, Ubuntu: apt-get install nats-server)',
   },
   kcat: {
     programs: ['kcat'],
     packages: ['kcat'],
     versionFlag: '-V',
+    formula: 'kcat',
     advice: 'no kcat was found: install it (Debian, Ubuntu: apt-get install kcat)',
+  },
+  nginx: {
+    programs: ['nginx'],
+    packages: ['nginx'],
+    versionFlag: '-v',
+    formula: 'nginx',
+    advice: 'no nginx was found: install it (Debian, Ubuntu: apt-get install nginx)',
   },
   pgbouncer: {
     programs: ['pgbouncer'],
     packages: ['pgbouncer'],
+    formula: 'pgbouncer',
     advice: 'no pgbouncer was found: install it (Debian, Ubuntu: apt-get install pgbouncer)',
   },
 };
@@ -190,12 +212,13 @@ const JAR_FOLDERS = ['/usr/share/java'];
 
 /**
  * The programs of one kind of server: on PATH, where systems keep servers, or in the private cache; null when in none.
- * `SERVERS_FROM=cache` looks in the cache only.
+ * `SERVERS_FROM=cache` looks in the cache only. Windows has none, because the tests control their servers with signals.
  *
  * @param {ServerKind} kind
  * @returns {Binaries | null}
  */
 export function locate(kind) {
+  if (process.platform === 'win32') return null;
   const { jars } = SERVERS[kind];
   if (jars) return locateJava(kind, jars);
   const fromCache = process.env['SERVERS_FROM'] === 'cache';
@@ -251,8 +274,16 @@ function fontsBeside(folder) {
  * One sentence for whoever reads that a test was skipped.
  *
  * @param {ServerKind} kind
+ * @param {NodeJS.Platform} [platform]
  */
-export const adviceFor = (kind) => SERVERS[kind].advice;
+export function adviceFor(kind, platform = process.platform) {
+  const { advice, formula, programs } = SERVERS[kind];
+  if (platform === 'win32') return NEEDS_WSL;
+  if (platform !== 'darwin' || isFromCondaForge(kind)) return advice;
+  return formula
+    ? `no ${programs.join(' or ')} was found: install it with Homebrew (brew install ${formula})`
+    : `the tests cannot use ${kind} from Homebrew: run them on Debian`;
+}
 
 /** @param {ServerKind} kind */
 export const versionFlagOf = (kind) => SERVERS[kind].versionFlag ?? '--version';
@@ -317,7 +348,16 @@ function locateCached(kind) {
 /** @returns {string[]} */
 function systemFolders() {
   const path = (process.env['PATH'] ?? '').split(delimiter).filter((folder) => folder !== '');
-  return [...path, ...SERVER_FOLDERS, ...postgresFolders('/'), ...erlangFolders('/')];
+  return [...path, ...SERVER_FOLDERS, ...postgresFolders('/'), ...erlangFolders('/'), ...homebrewFolders()];
+}
+
+/** Homebrew does not put a formula with a version, such as that of PostgreSQL, on the PATH. */
+function homebrewFolders() {
+  const prefix =
+    process.env['HOMEBREW_PREFIX'] ?? (process.arch === 'arm64' ? '/opt/homebrew' : '/usr/local');
+  return Object.values(SERVERS).flatMap(({ formula }) =>
+    formula ? join(prefix, 'opt', formula, 'bin') : [],
+  );
 }
 
 /**

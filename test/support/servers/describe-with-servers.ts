@@ -1,6 +1,6 @@
 import { SHORT_SERVERS } from '../../../scripts/suites.cjs';
 import { leaveToMatrix } from '../suites.js';
-import { adviceFor, locate, type ServerKind } from './binaries.mjs';
+import { adviceFor, locate, NEEDS_WSL, type ServerKind } from './binaries.mjs';
 
 /**
  * `describe` for tests that start servers of these kinds. Where the machine lacks one, the tests are reported as skipped
@@ -15,7 +15,7 @@ export function describeWithServers(kinds: readonly ServerKind[], title: string,
   if (!isSelected(kinds)) return describeSkipped(`${title} [skipped: not in TEST_ON]`, inItsSuite(body));
   const missing = kinds.filter((kind) => locate(kind) === null);
   if (missing.length === 0) return describe(title, inItsSuite(body));
-  const reason = missing.map(adviceFor).join('; ');
+  const reason = [...new Set(missing.map((kind) => adviceFor(kind)))].join('; ');
   if (process.env['REQUIRE_SERVERS'] !== '1')
     return describeSkipped(`${title} [skipped: ${reason}]`, inItsSuite(body));
   describe(
@@ -26,6 +26,12 @@ export function describeWithServers(kinds: readonly ServerKind[], title: string,
       });
     }),
   );
+}
+
+/** `describe` for tests that send signals or run bash. Windows skips them, and says why. */
+export function describeOnPosix(title: string, body: () => void): void {
+  if (process.platform === 'win32') describeSkipped(`${title} [skipped: ${NEEDS_WSL}]`, body);
+  else describe(title, body);
 }
 
 /** `TEST_ON=postgres,redis` selects the blocks that need no other server. SQLite needs none, and is selected as `sqlite`. */

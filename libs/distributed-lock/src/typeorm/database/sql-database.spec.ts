@@ -1,10 +1,11 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
 import { DataSource, EntitySchema } from 'typeorm';
 
+import { removeDatabaseFolder } from '../../../test/database-folder.js';
 import { hasCode } from '../../core/index.js';
 import { retryTransient } from '../../sql/index.js';
 import { databaseOf, requireSharedDatabase } from './sql-database.js';
@@ -18,7 +19,7 @@ function sqlite(options: object = {}): DataSource {
 }
 
 describe('databaseOf', () => {
-  afterAll(() => rmSync(folder, { recursive: true }));
+  afterAll(() => removeDatabaseFolder(folder));
 
   it('sees the same SQLite file, and commits beside an open transaction of the application that rolls back', async () => {
     const users = await sqlite().initialize();

@@ -1,10 +1,11 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
 import { DataSource } from 'typeorm';
 
+import { removeDatabaseFolder } from '../../../test/database-folder.js';
 import { createLockTables } from '../create-lock-tables.js';
 import { typeormStore } from '../stores.js';
 import { settleStatements, type SqliteHandle } from '../../sql/drivers/index.js';
@@ -31,7 +32,7 @@ describe('statements of libsql', () => {
   });
   afterAll(() => {
     open.forEach((database) => database.close());
-    rmSync(folder, { recursive: true });
+    removeDatabaseFolder(folder);
   });
 
   const write = (database: Database): unknown =>

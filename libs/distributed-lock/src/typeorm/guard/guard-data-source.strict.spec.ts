@@ -1,9 +1,10 @@
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
 import { DataSource } from 'typeorm';
 
+import { removeDatabaseFolder } from '../../../test/database-folder.js';
 import { LockService } from '../../core/index.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { guardDataSource, guardOf } from './guard-data-source.js';
@@ -21,7 +22,7 @@ describe('the guard', () => {
     guardDataSource(dataSource, new LockService({ stores: { default: memoryStore() }, strict }), { resume });
     const { guesses } = guardOf(dataSource)!.fence.resumeRules;
     await dataSource.destroy();
-    rmSync(folder, { recursive: true });
+    removeDatabaseFolder(folder);
 
     expect(guesses !== undefined).toBe(hasGuesses);
   });
