@@ -26,6 +26,7 @@ export const TOO_LONG = [
   'test/demo/lock-servers.full.spec.ts',
   'test/demo/pending-faults',
   'test/demo/servers.full.spec.ts',
+  'test/guarantees/load/storage.full.spec.ts',
   'test/guarantees/races/random-owners.full.spec.ts',
   'test/guarantees/schedules/catch-up.full.spec.ts',
   'test/guarantees/schedules/rolling-restarts.full.spec.ts',

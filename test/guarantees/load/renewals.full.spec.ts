@@ -1,0 +1,158 @@
+// While a server responds, none of the library's own queues may delay a renewal past its lease.
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { Injectable } from '@nestjs/common';
+import {
+  currentAttempt,
+  currentLease,
+  IdempotencyService,
+  Idempotent,
+  Locked,
+  LockService,
+  type Lease,
+} from 'nestjs-distributed-lock';
+
+import { deferred } from '../../support/deferred.js';
+import { until } from '../../support/eventually.js';
+import { Opened } from '../../support/opened.js';
+import { inRotation } from '../../support/rotation.js';
+import { describeWithServers } from '../../support/servers/index.js';
+import { boot, countOutcomes, outcomeOf } from './application.js';
+import { lightStores, otherStores, postgres } from './slow-stores.js';
+
+const DUPLICATES = 300;
+const JOURNAL_READERS = 300;
+const DELAY_MS = 100;
+const SLOW_SECONDS = 20;
+const ARRIVALS_PER_SECOND = 40;
+const WAVE = 50;
+/** The record's lease is as short as the lock's default, so both end while the store is slow. */
+const RECORD = { leaseMs: 15_000, waitMs: 250_000 };
+
+interface OwnedRecord {
+  id: string;
+  ownerId: string;
+  signal: AbortSignal;
+}
+
+@Injectable()
+class Loans {
+  readonly open = new Map<
+    number,
+    { record: OwnedRecord; lease: Lease | undefined; end: ReturnType<typeof deferred> }
+  >();
+  reruns = 0;
+
+  @Idempotent('instalment:<id>', RECORD)
+  @Locked('loan:<id>', { maxHoldMs: 300_000 })
+  async book(id: number) {
+    await this.#work(id);
+  }
+
+  /** Only its record keeps a duplicate from running. */
+  @Idempotent('mail:<id>', RECORD)
+  async mail(id: number) {
+    await this.#work(id);
+  }
+
+  @Idempotent('fee:<id>', RECORD)
+  @Locked('fees:<id>')
+  charge(id: number) {
+    return Promise.resolve(id);
+  }
+
+  async #work(id: number) {
+    if (this.open.has(id)) return void (this.reruns += 1);
+    // A parameter for the attempt would declare steps, which `strict` rejects on Redis.
+    const record = currentAttempt() as unknown as OwnedRecord;
+    const call = { record, lease: currentLease(), end: deferred() };
+    this.open.set(id, call);
+    await call.end.promise;
+  }
+}
+
+const range = (length: number, from = 0) => Array.from({ length }, (_, i) => from + i);
+
+for (const { title, kind, start, openCalls = 2_000 } of [
+  postgres,
+  ...inRotation(lightStores),
+  ...inRotation(otherStores, 0),
+])
+  describeWithServers([kind], `a replica under load, on slow ${title}`, () => {
+    const opened = new Opened();
+    const lockedCalls = Number(process.env['OPEN_CALLS'] ?? openCalls);
+    /** Three calls that are renewed in different batches. */
+    const fewCalls = (offset: number) => range(3).map((i) => Math.floor((lockedCalls * i) / 3) + offset);
+
+    it('keeps the locks and records of all healthy calls', async () => {
+      const { options, proxies, block } = await start(opened);
+      const { app, service: loans, outages } = await boot(opened, Loans, options);
+      const records = app.get(IdempotencyService).store;
+      const locks = app.get(LockService).storeNamed(undefined);
+      const ids = range(lockedCalls + WAVE);
+      const call = (id: number) => outcomeOf(id < lockedCalls ? loans.book(id) : loans.mail(id));
+      const open = (id: number) => loans.open.get(id)!;
+
+      const calls: Promise<string>[] = [];
+      while (calls.length < ids.length) {
+        calls.push(...range(WAVE, calls.length).map(call));
+        const begun = until('the calls have begun', () => loans.open.size === calls.length);
+        expect(await Promise.race([begun, ...calls.slice(-WAVE)])).toBeUndefined();
+      }
+      const [blocked, lostRecords, lostLocks] = [block ? fewCalls(1) : [], fewCalls(2), fewCalls(3)];
+      const healthy = ids.filter((id) => ![...blocked, ...lostRecords, ...lostLocks].includes(id));
+      for (const { record } of lostRecords.map(open))
+        await records.settle(record.id, record.ownerId, { kind: 'abandoned', keepMs: 60_000 }, 5_000);
+      for (const { lease } of lostLocks.map(open))
+        await locks.release({ key: lease!.qualifiedKey, ownerId: lease!.ownerId, keepForMs: 0 }, 5_000);
+      const unblock = await block?.(blocked.map((id) => open(id).record.id));
+
+      for (const proxy of proxies) proxy.delayReplies(DELAY_MS);
+      const duplicates = healthy.slice(-DUPLICATES).map(call);
+      let isSlow = true;
+      const readers = range(JOURNAL_READERS).map(async (id) => {
+        // They ask for more than the store can serve, so some time out.
+        while (isSlow)
+          await Promise.all([outcomeOf(records.journal!.get('load', `${id}`, 5_000)), sleep(2_000)]);
+      });
+      const arrivals: Promise<string>[] = [];
+      for (let second = 0; second < SLOW_SECONDS; second += 1) {
+        arrivals.push(
+          ...range(ARRIVALS_PER_SECOND, arrivals.length).map((id) => outcomeOf(loans.charge(id))),
+        );
+        await sleep(1_000);
+      }
+      isSlow = false;
+      for (const proxy of proxies) proxy.delayReplies(0);
+      await Promise.all([unblock?.(), ...readers, ...arrivals]);
+
+      const lossesOf = (some: number[]) => ({
+        locks: some.filter((id) => open(id).lease?.signal.aborted).length,
+        records: some.filter((id) => open(id).record.signal.aborted).length,
+      });
+      const losses = {
+        healthy: lossesOf(healthy),
+        provoked: { locks: lossesOf(lostLocks).locks, records: lossesOf(lostRecords).records },
+      };
+      for (let first = ids.length - WAVE; first >= 0; first -= WAVE) {
+        for (const id of range(WAVE, first)) open(id).end.resolve();
+        await Promise.all(calls.slice(first, first + WAVE));
+      }
+
+      expect({
+        losses,
+        calls: await countOutcomes(healthy.map((id) => calls[id]!)),
+        duplicates: await countOutcomes(duplicates),
+        arrivals: await countOutcomes(arrivals),
+        reruns: loans.reruns,
+        outages,
+      }).toEqual({
+        losses: { healthy: { locks: 0, records: 0 }, provoked: { locks: 3, records: 3 } },
+        calls: { ok: healthy.length },
+        duplicates: { ok: duplicates.length },
+        arrivals: { ok: SLOW_SECONDS * ARRIVALS_PER_SECOND },
+        reruns: 0,
+        outages: [],
+      });
+    });
+  });
