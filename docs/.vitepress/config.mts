@@ -193,6 +193,7 @@ export default defineConfig({
           page('SQL stores', '/production/store/sql'),
           page('MongoDB', '/production/store/mongodb'),
           page('etcd, ZooKeeper and Consul', '/production/store/consensus'),
+          page('Capacity', '/production/capacity'),
           page('Migrations and adoption', '/production/migrations'),
           page('Deploying', '/production/deploying'),
           page('Monitoring', '/production/monitoring'),
