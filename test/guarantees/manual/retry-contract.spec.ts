@@ -1,5 +1,8 @@
 // The table of docs/idempotency/clients.md, its loop, our responses and OpenAPI must give a client the same advice.
+import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
+import { createServer } from 'node:http';
+import type { AddressInfo } from 'node:net';
 import { join } from 'node:path';
 
 import { Controller, Module, Post } from '@nestjs/common';
@@ -9,19 +12,28 @@ import * as library from 'nestjs-distributed-lock';
 
 import { REPOSITORY } from '../../architecture/repository-files.js';
 import { Opened } from '../../support/opened.js';
-import { exportsOf } from '../payments/recipe-files.js';
+import { PAGE, retryClient, START } from './retry-client.js';
 
-const PAGE = 'docs/idempotency/clients.md';
 const ROWS = readFileSync(join(REPOSITORY, PAGE), 'utf8')
   .match(/^\| \d.*/gm)!
   .map((row) => row.split('|').map((cell) => cell.trim()));
 
-function tableSaysRetry(status: number, code?: string) {
-  const codes = code ? [`\`${code}\``, 'Any of ours'] : [''];
+const JSON_TYPE = { 'Content-Type': 'application/json' };
+
+function resultInTable({ status, headers }: Response, code?: string) {
+  const conditions = [
+    '',
+    ...(code ? [`\`${code}\``, 'Any code of ours'] : []),
+    headers.has('Retry-After') && '`Retry-After`',
+    !headers.has('Content-Type') &&
+      !headers.has('Idempotency-Status') &&
+      'Neither JSON nor `Idempotency-Status`',
+  ];
   const hasStatus = new RegExp(`${status}|${Math.floor(status / 100)}xx`);
-  return (
-    ROWS.find(([, statuses, named]) => hasStatus.test(statuses!) && codes.includes(named!))![3] === 'Same key'
+  const row = ROWS.find(
+    ([, statuses, condition]) => hasStatus.test(statuses!) && conditions.includes(condition!),
   );
+  return row![3]!.toLowerCase();
 }
 
 type ErrorClass = new (message: string, details: object) => library.LockError;
@@ -35,25 +47,81 @@ const RESPONSES = Object.values<unknown>(library)
   .flatMap((Class) => [new Class('', {}), new Class('', { outcome: 'unknown' })])
   .map((error) => library.toHttpException(error)!)
   .filter(({ problem }) => !['SELF_DEADLOCK', 'IDEMPOTENCY_REENTRANT'].includes(problem.code)) // never thrown
-  .map(({ problem, headers }) => ({ ...problem, hasRetryAfter: 'Retry-After' in headers }));
+  .map(({ problem, headers }) => ({ ...problem, headers }));
 
 describe('the retry contract', () => {
   const opened = new Opened();
-  let client: Awaited<ReturnType<typeof exportsOf>>;
-  beforeAll(async () => void (client = await exportsOf(PAGE)));
+  const client = retryClient();
 
-  it.each(RESPONSES)('agrees on $status $code, $outcome', (response) => {
-    const { status, code, detail, hasRetryAfter } = response;
-    const retries = tableSaysRetry(status, code);
-    expect(client.shouldRetry(status, response)).toBe(retries);
-    expect(/retry later|retry with the same key|again later/i.test(detail)).toBe(retries);
-    expect(hasRetryAfter && !retries).toBe(false);
+  it.each(RESPONSES)('agrees on $status $code, $outcome', (problem) => {
+    const { status, code, detail, headers } = problem;
+    const response = new Response(null, { status, headers });
+    const result = resultInTable(response, code);
+    expect(client.classify(response, problem)).toBe(result);
+    expect(/retry later|retry with the same key|again later/i.test(detail)).toBe(result === 'retry');
+    expect('Retry-After' in headers && result !== 'retry').toBe(false);
+    expect(result === 'refused' && problem.outcome !== 'not-started').toBe(false);
   });
 
-  it.each([201, 400, 401, 402, 403, 404, 408, 409, 410, 422, 423, 429, 500, 502, 503, 504])(
-    'agrees on a %i of the application or a proxy',
-    (status) => expect(client.shouldRetry(status, {})).toBe(tableSaysRetry(status)),
-  );
+  it.each([
+    200, 201, 204, 302, 307, 400, 401, 402, 403, 404, 408, 409, 410, 422, 423, 429, 500, 502, 503, 504,
+  ])('agrees on a %i of the application or a proxy', (status) => {
+    const variants: Record<string, string>[] = [
+      {},
+      JSON_TYPE,
+      { 'Retry-After': '1' },
+      { 'Idempotency-Status': 'created' },
+    ];
+    for (const headers of variants) {
+      const response = new Response(null, { status, headers });
+      expect(client.classify(response, null)).toBe(resultInTable(response));
+    }
+  });
+
+  /** The server sends these responses in turn, and repeats the last one. */
+  async function postThrough(...responses: { status: number; headers?: object }[]) {
+    const waitsMs: number[] = [];
+    const server = createServer((_, response) => {
+      const next = responses[waitsMs.length] ?? responses.at(-1)!;
+      response.writeHead(next.status, { ...JSON_TYPE, ...next.headers }).end(JSON.stringify(next));
+    });
+    await once(server.listen(0, '127.0.0.1'), 'listening');
+    opened.atEnd(async () => server.close().closeAllConnections());
+    const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+    const { postWithRetries } = retryClient((waitMs) => waitsMs.push(waitMs));
+    return { ...(await postWithRetries(url, 'key', {}, { isNewKey: true })), waitsMs };
+  }
+
+  it.each([
+    ['LOCK_TIMEOUT', 'not-started', 'refused'],
+    ['STORE_UNAVAILABLE', 'not-started', 'refused'],
+    ['LOCK_TIMEOUT', 'unknown', 'unknown'],
+    ['IDEMPOTENCY_IN_PROGRESS', 'not-started', 'unknown'],
+  ])('reports a 402 after %s, %s, as %s', async (code, outcome, expected) => {
+    const first = RESPONSES.find((one) => one.code === code && one.outcome === outcome)!;
+    expect(await postThrough(first, { status: 402 })).toMatchObject({ outcome: expected, status: 402 });
+  });
+
+  it('adds backoff and jitter to Retry-After, and gives up with an unknown outcome', async () => {
+    const { outcome, waitsMs } = await postThrough({ status: 429, headers: { 'Retry-After': '10' } });
+
+    expect(outcome).toBe('unknown');
+    const backoffs = waitsMs.map((waitMs) => 2 ** Math.ceil(Math.log2(waitMs / 1_000 - 10)));
+    expect(backoffs.slice(0, 6)).toEqual([1, 2, 4, 8, 8, 8]);
+    expect(new Set(waitsMs).size).toBe(waitsMs.length);
+  });
+
+  it.each([
+    [new Date(+START + 60_000).toUTCString(), [60]],
+    ['soon', [0]],
+    ['3600', []], // beyond the deadline
+  ])('waits after "Retry-After: %s" for %j seconds', async (after, seconds) => {
+    const { waitsMs } = await postThrough(
+      { status: 503, headers: { 'Retry-After': after } },
+      { status: 201 },
+    );
+    expect(waitsMs.map((waitMs) => Math.floor(waitMs / 1_000))).toEqual(seconds);
+  });
 
   it('books a charge whose response has timed out, and says so in OpenAPI', async () => {
     const charges = new Set<string>();
@@ -83,7 +151,7 @@ describe('the retry contract', () => {
 
     const response = await client.postWithRetries(`${await app.getUrl()}/pay`, 'key', {});
 
-    expect([response, charges.size]).toEqual([{ status: 201, body: 'charged' }, 1]);
+    expect([response, charges.size]).toEqual([{ outcome: 'done', status: 201, body: 'charged' }, 1]);
     const { paths } = SwaggerModule.createDocument(app, new DocumentBuilder().build());
     expect(paths['/pay']!.post!.responses).toMatchObject({
       409: { description: expect.stringContaining('with the same key') },

@@ -118,7 +118,7 @@ export class Deployment {
     const { port } = this.#balancer.address() as AddressInfo;
     const url = `http://127.0.0.1:${port}/loans/${loanId}/instalments`;
     this.#pinned.set(paymentId, first);
-    const response = await postWithRetries(url, paymentId, { cents }).catch((error: Error) => error.cause);
+    const response = await postWithRetries(url, paymentId, { cents });
     return response.status === 201 ? { id: response.body.id } : { failure: JSON.stringify(response) };
   }
 
