@@ -19,6 +19,14 @@ const MAIN_OBJECTS = {
     'One run of an idempotent call, with its [steps](../payments/steps.md). The work of `runOnce()` or a `@CurrentAttempt()` parameter gets it.',
 };
 
+/** What most programs use, in the order of the page. The other members follow under a heading of their own. */
+const COMMON_MEMBERS: Readonly<Record<string, readonly string[]>> = {
+  LockService: ['withLock', 'acquire', 'tryAcquire', 'acceptToken', 'show', 'list', 'forceRelease'],
+  Lease: ['key', 'token', 'signal', 'assertHeld', 'run', 'extend', 'release'],
+  IdempotencyService: ['runOnce', 'inspect', 'unfinished', 'resolveStep', 'resolve', 'forget'],
+  Attempt: ['step', 'transaction', 'manager', 'idempotencyKey', 'signal', 'assertOwned'],
+};
+
 /** Internal members that earlier releases shipped. The published types mark them as deprecated. */
 const RELEASED_INTERNALS = JSON.parse(
   readFileSync(
@@ -64,6 +72,17 @@ function exportLine({ name, declarations }: PublicName): string {
 
 function membersOf(owner: string): string[] {
   const members = typeChecker().getTypeAtLocation(declarationOf(owner)).getProperties();
+  const common = COMMON_MEMBERS[owner]?.map((name) => {
+    const member = members.find((one) => one.name === name);
+    if (!member) throw new Error(`${owner} has no member ${name}.`);
+    return member;
+  });
+  if (!common) return entriesOf(owner, members);
+  const others = members.filter((member) => !common.includes(member));
+  return [...entriesOf(owner, common), `### Other members of ${owner}\n`, ...entriesOf(owner, others)];
+}
+
+function entriesOf(owner: string, members: readonly ts.Symbol[]): string[] {
   const hidden = [...LIBRARY_MEMBERS, ...(RELEASED_INTERNALS[owner] ?? [])];
   return members.flatMap(({ declarations = [] }) => {
     const overloads = declarations.filter((node) => ts.isMethodDeclaration(node) && !node.body);

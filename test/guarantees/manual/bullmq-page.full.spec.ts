@@ -1,12 +1,21 @@
-// Runs the first example of docs/idempotency/bullmq.md beside a dead replica, with the default lifetimes of a lock and a
-// record. So it takes half a minute.
+// Runs the examples of docs/idempotency/bullmq.md. The first runs beside a dead replica, with the default lifetimes of a
+// lock and a record. So it takes half a minute.
 
 import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq';
 import type { ModuleMetadata, Type } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
-import type { Queue } from 'bullmq';
-import { DistributedLockModule, Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
+import { DelayedError, type Job, type Queue, UnrecoverableError } from 'bullmq';
+import {
+  DistributedLockModule,
+  hasCode,
+  IdempotencyService,
+  Idempotent,
+  Locked,
+  LockService,
+  retryDelayMs,
+} from 'nestjs-distributed-lock';
 
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { deferred } from '../../support/deferred.js';
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
@@ -23,7 +32,7 @@ function processorOfPage(work: () => unknown): Type<WorkerHost> {
   return page.Exports;
 }
 
-describeWithServers(['redis'], 'the first example of the BullMQ page', () => {
+describeWithServers(['redis'], 'the BullMQ page', () => {
   const opened = new Opened();
 
   async function boot(store: string, { imports = [], providers }: ModuleMetadata) {
@@ -67,4 +76,42 @@ describeWithServers(['redis'], 'the first example of the BullMQ page', () => {
     );
     expect((await queue.getFailed()).map(({ failedReason }) => failedReason)).toEqual([]);
   }, 120_000);
+
+  it('fails a job with a reused key at its first attempt, and logs it', async () => {
+    const page = {} as { delayOrFail(error: unknown, job: Job): Promise<never> };
+    const code = codeBelow('docs/idempotency/bullmq.md', 'Wait without using up attempts').replace(
+      /^import .*$|^export /gm,
+      '',
+    );
+    runCode(`${code}\npage.delayOrFail = delayOrFail;`, {
+      DelayedError,
+      UnrecoverableError,
+      hasCode,
+      retryDelayMs,
+      page,
+    });
+    @Processor('exports')
+    class Exports extends WorkerHost {
+      process(job: Job) {
+        return run('other').catch((error: unknown) => page.delayOrFail(error, job));
+      }
+    }
+    const { url } = opened.server(await startRedis());
+    const queues = BullModule.registerQueue({ name: 'exports', connection: { url } });
+    const app = await boot(url, { imports: [queues], providers: [Exports] });
+    const log = jest.fn();
+    app.useLogger({ log() {}, warn: log, error: log });
+    const run = (fingerprint: string): Promise<number> =>
+      app.get(IdempotencyService).runOnce('export', { fingerprint }, () => 1);
+    await run('first');
+    const failed = new Promise((resolve) => app.get(Exports).worker.once('failed', resolve));
+
+    const job = await app
+      .get<Queue>(getQueueToken('exports'))
+      .add('export', {}, { attempts: 3, backoff: 600_000 });
+    await failed;
+
+    expect(await job.getState()).toBe('failed');
+    expect(warningsIn(log, 'QUEUE_JOB_LOST')).toEqual([expect.stringContaining('IDEMPOTENCY_KEY_REUSED')]);
+  });
 });

@@ -1,0 +1,29 @@
+// Runs the README's service after the record of a payment is gone.
+import { IdempotencyService } from 'nestjs-distributed-lock';
+import { EntityManager, DataSource } from 'typeorm';
+
+import { NEWEST_STRICT } from '../../support/strict.js';
+import { exportsOf } from '../payments/recipe-files.js';
+import { boot } from '../payments/shop.js';
+
+it('rejects a booked id with another amount, and still confirms the true retry', async () => {
+  const { Loan, Instalment, LoansService } = await exportsOf('README.md');
+  const { app, db, locks } = await boot({
+    entities: [Loan, Instalment],
+    seed: async () => undefined,
+    lockOptions: { strict: NEWEST_STRICT },
+    providers: [
+      LoansService,
+      { provide: EntityManager, inject: [DataSource], useFactory: ({ manager }: DataSource) => manager },
+    ],
+  });
+  await locks.withLock('loan:a', () => db.manager.insert(Loan, { id: 'a', paid: 0 }));
+  const book = (cents: number) => app.get(LoansService).book('a', 'p', cents);
+  const booked = await book(50);
+  expect(await app.get(IdempotencyService).forget('instalment:a:p')).toBe('forgotten');
+
+  await expect(book(5_000)).rejects.toMatchObject({ status: 422 });
+
+  expect(await book(50)).toEqual(booked);
+  expect(await db.manager.find(Loan)).toMatchObject([{ paid: 50 }]);
+});
