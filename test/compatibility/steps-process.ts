@@ -98,6 +98,7 @@ const commands = {
   async open(
     places: { locks: string; records: string; database: string; provider: string },
     recover: boolean,
+    sweepMs = 5_000,
   ) {
     @Injectable()
     class Billing {
@@ -105,6 +106,12 @@ const commands = {
       @Locked('invoice:<id>')
       async pay(id: string, flow: Flow, card: string, @CurrentAttempt() attempt?: Attempt) {
         return pay(id, flow, card, attempt!);
+      }
+
+      /** Never called. The shortest lease of a method sets the period of all sweeps, and payments keep their long one. */
+      @Idempotent('pace:<id>', { recover, leaseMs: sweepMs })
+      async pace(id: string, @CurrentAttempt() attempt?: Attempt) {
+        return attempt!.step('pace', id, String, { onUnknown: 'reject' });
       }
     }
     ({ provider } = places);

@@ -9,6 +9,8 @@ import type { Commands, Flow } from './steps-process.js';
 const APPLICATION = 'test/compatibility/steps-process.ts';
 const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
 const LIMIT_MS = 120_000;
+/** For a replica whose recoveries a test awaits. */
+const SWEEP_MS = 300;
 
 const EARLIER = releasesSince('0.5');
 const NEIGHBOURS = neighboursSince('0.5');
@@ -116,7 +118,7 @@ describeOnEachStore('calls with steps', (store) => {
       await replicas[from].do('open', places, true);
       for (const [, one] of CASES) ids.set(one, await begin(replicas[from], one));
       await replicas[from].do('close');
-      await replicas[to].do('open', places, true);
+      await replicas[to].do('open', places, true, SWEEP_MS);
     }, LIMIT_MS);
     afterAll(() => replicas[to].do('close'));
 
@@ -149,11 +151,11 @@ describeOnEachStore('calls with steps', (store) => {
       });
       await present.do('close');
 
-      await old.do('open', places, true);
+      await old.do('open', places, true, SWEEP_MS);
       await eventually(async () => expect(await old.do('failedRecoveries')).toBeGreaterThan(0), LIMIT_MS);
       expect(await old.do('pay', id, flow, 'good')).toBe(UNFINISHED);
 
-      await present.do('open', places, true);
+      await present.do('open', places, true, SWEEP_MS);
       await eventually(async () => {
         expect((await present.do('unfinished')).filter(({ key }) => key === `payment:${id}`)).toEqual([]);
       }, LIMIT_MS);

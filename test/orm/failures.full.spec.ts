@@ -2,7 +2,8 @@
  * The contract of TypeORM and of every adapter when a transaction fails. A cell is one ORM, one nesting and one failure. In each, the
  * caller's outcome is true, a retry repeats no effect, nothing stays held, and the pool is whole.
  *
- * Each ORM and nesting has one application for all failures. The cells of a failure run concurrently, because some wait for seconds.
+ * Only the failures that the server's idle limit ends get a short one, because a busy machine could reach it too. For the same
+ * reason, a cell begins only when the one before it has ended, or waits for that limit.
  *
  * The sweep then lets each message of a call meet each fault. It runs a seeded sample; `SWEEP=1` runs all of it.
  */
@@ -33,8 +34,10 @@ import { describeSweep } from './sweep/sweep.js';
 
 const DECLINED = new Error('declined');
 const OUTCOME_UNKNOWN = 'IDEMPOTENCY_OUTCOME_UNKNOWN';
-/** Far below the TTL, and below the timeout of a test, so that a hanging cell does not hide the others. */
-const CELL_LIMIT_MS = 40_000;
+/** Far below the TTL. It ends a hanging cell, so that the others still run. */
+const CELL_LIMIT_MS = 60_000;
+/** The server must not clean up for us. */
+const LONG_IDLE_LIMIT_MS = 2 * CELL_LIMIT_MS;
 
 interface Cell {
   readonly app: PaymentApp;
@@ -46,6 +49,9 @@ interface Cell {
 }
 
 type Failure = { readonly code?: string; readonly outcome?: string } & Error;
+
+/** @param startNext lets the next cell begin before this one has ended */
+type Scenario = (cell: Cell, startNext: () => void) => Promise<void>;
 
 let lastId = 0;
 
@@ -178,11 +184,14 @@ async function brokenConnection(cell: Cell, fault: Fault, step: Step): Promise<v
 }
 
 /** The transactions take all connections, and each waits for one more. */
-async function exhaustedPool(cell: Cell): Promise<void> {
+async function exhaustedPool(cell: Cell, startNext: () => void): Promise<void> {
   const { orm } = cell.app;
   const payments = await Promise.all(Array.from({ length: POOL_SIZE }, () => Payment.create(cell)));
   const allCheckedOut = barrier(POOL_SIZE);
-  const readBeside = (id: number) => allCheckedOut().then(() => orm.read(orm.main, id));
+  const readBeside = (id: number) =>
+    allCheckedOut()
+      .then(startNext)
+      .then(() => orm.read(orm.main, id));
   await Promise.all(payments.map((one) => one.call({ afterWrite: () => readBeside(one.id) })));
   expect(payments.filter(({ error }) => error)).not.toEqual([]);
   for (const payment of payments) {
@@ -195,7 +204,7 @@ async function exhaustedPool(cell: Cell): Promise<void> {
 }
 
 /** The owner's COMMIT is on its way when its lease expires, and arrives after the successor's. */
-async function frozenOwner(cell: Cell): Promise<void> {
+async function frozenOwner(cell: Cell, startNext: () => void): Promise<void> {
   const { network, successor, servers } = cell;
   const payment = await Payment.create(cell);
   let lease!: Lease;
@@ -210,6 +219,7 @@ async function frozenOwner(cell: Cell): Promise<void> {
   await servers.lockStore.release({ key: lease.qualifiedKey, ownerId: lease.ownerId, keepForMs: 0 }, 5_000);
   // On MariaDB, only the idle limit ends the frozen session, and the successor waits 4.5 seconds for its fence row.
   // It arrives halfway through that limit, so it still meets the open transaction, and the two timeouts do not race.
+  startNext();
   if (servers.kind === 'mariadb') await sleep(IDLE_LIMIT_MS / 2);
   await successor.update(payment.id, deposit(successor, payment.id, 100));
   network.thaw();
@@ -219,21 +229,26 @@ async function frozenOwner(cell: Cell): Promise<void> {
   await payment.expectRetries(OUTCOME_UNKNOWN, 100);
 }
 
-const FAILURES: Record<string, (cell: Cell) => Promise<void>> = {};
+const FAILURES: Record<string, Scenario> = {};
 for (const step of Object.keys(STEPS) as Step[])
   for (const fault of ['failure', 'lost response'] as const)
     FAILURES[`a ${fault} at ${step}`] = (cell) => brokenConnection(cell, fault, step);
 FAILURES['a frozen owner'] = frozenOwner;
 FAILURES['an exhausted pool'] = exhaustedPool;
 
+function idleLimitOf(failure: Scenario, kind: Servers['kind']): number {
+  const isAwaited = failure === exhaustedPool || (failure === frozenOwner && kind === 'mariadb');
+  return isAwaited ? IDLE_LIMIT_MS : LONG_IDLE_LIMIT_MS;
+}
+
 /** Resolves with the error, if there is one. */
-async function run(failure: (cell: Cell) => Promise<void>, cell: Cell): Promise<unknown> {
+async function run(failure: Scenario, cell: Cell, startNext: () => void): Promise<unknown> {
   let timer: NodeJS.Timeout | undefined;
   let stage = 'The cell';
   const hangs = new Promise(
     (resolve) => (timer = setTimeout(() => resolve(new Error(`${stage} hangs.`)), CELL_LIMIT_MS)),
   );
-  const checked = failure(cell).then(() => {
+  const checked = failure(cell, startNext).then(() => {
     stage = 'The pool';
     return expectWholePool(cell);
   });
@@ -252,7 +267,10 @@ describeOnDatabases(['postgres', 'mariadb'], 'A locked, idempotent payment', (st
   const all = ORMS_IN_ROTATION.filter((orm) => runsOn(orm, kind));
   for (let group = 1; all.length > 0; group += 1) {
     const orms = all.splice(-ORMS_AT_ONCE);
-    describe(`in group ${group}`, () => describeCells(orms, start, kind));
+    describe.each([LONG_IDLE_LIMIT_MS, IDLE_LIMIT_MS])(
+      `in group ${group}, with an idle limit of %i ms`,
+      (idleLimitMs) => describeCells(orms, start, kind, idleLimitMs),
+    );
   }
 });
 
@@ -267,6 +285,7 @@ function describeCells(
   orms: readonly string[],
   start: () => Promise<TestDatabase>,
   kind: Servers['kind'],
+  idleLimitMs: number,
 ): void {
   const cells = new Map<string, Cell>();
   const cleanups: (() => Promise<unknown>)[] = [];
@@ -278,13 +297,13 @@ function describeCells(
     admin = await database.connect({ entities: [Account], synchronize: true });
     await createLockTables(admin);
     const url = urlOf(database);
-    const servers = { kind, url, poolUrl: url, lockStore: memoryStore() };
+    const servers = { kind, url, poolUrl: url, lockStore: memoryStore(), idleLimitMs: LONG_IDLE_LIMIT_MS };
     for (const orm of orms) {
       const successor = await startPaymentApp(servers, orm, 'the lock outside');
       cleanups.push(() => successor.close());
       for (const nesting of nestings) {
         const network = await FaultyNetwork.to(url);
-        const app = await startPaymentApp({ ...servers, poolUrl: network.url }, orm, nesting);
+        const app = await startPaymentApp({ ...servers, poolUrl: network.url, idleLimitMs }, orm, nesting);
         cleanups.push(() => network.stop().then(() => app.close()));
         const cell = { app, network, successor, servers, admin };
         cells.set(`${orm} and ${nesting}`, cell);
@@ -299,10 +318,22 @@ function describeCells(
     await database.stop();
   });
 
-  describe.each(Object.entries(FAILURES))('after %s', (_name, failure) => {
+  const failures = Object.entries(FAILURES).filter(
+    ([, failure]) => idleLimitOf(failure, kind) === idleLimitMs,
+  );
+  describe.each(failures)('after %s', (_name, failure) => {
     const errors = new Map<string, unknown>();
-    beforeAll(() =>
-      Promise.all([...cells].map(async ([name, cell]) => errors.set(name, await run(failure, cell)))),
+    beforeAll(
+      async () => {
+        const runs: Promise<unknown>[] = [];
+        for (const [name, cell] of cells) {
+          const next = gate();
+          runs.push(run(failure, cell, next.open).then((error) => errors.set(name, error)));
+          await Promise.race([next.opened, runs.at(-1)]);
+        }
+        await Promise.all(runs);
+      },
+      (orms.length * nestings.length + 1) * CELL_LIMIT_MS,
     );
 
     it.each(orms.flatMap((orm) => nestings.map((nesting) => `${orm} and ${nesting}`)))(

@@ -20,3 +20,17 @@ export async function advanceUntilSettled<T>(clock: ManualClock, work: Promise<T
   while (!(await Promise.race([settled, pause(STEP_MS)]))) await clock.advance(STEP_MS);
   return work;
 }
+
+/**
+ * Replaces the timers and clocks of the file with ones that follow real time, but by at most one step in each turn of the
+ * event loop. So a stall of the process skips no tick of a job, and ends no timeout. Servers keep the real time.
+ */
+export function useTimeWithoutStalls(): void {
+  beforeAll(() => {
+    jest.useFakeTimers({
+      advanceTimers: STEP_MS,
+      doNotFake: ['nextTick', 'queueMicrotask', 'setImmediate', 'clearImmediate'],
+    });
+  });
+  afterAll(() => void jest.useRealTimers());
+}

@@ -1,16 +1,20 @@
 // A guarded write that waits for a row does not outlast its lock: it would block the next owner, and commit later.
+import { setTimeout as sleep } from 'node:timers/promises';
+
 import type { EntityManager, QueryRunner } from 'typeorm';
 
 import { type Lease, type LockOptions } from 'nestjs-distributed-lock';
+import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { readAndFence } from 'nestjs-distributed-lock/typeorm';
 
 import { SlowStatements } from '../../../libs/distributed-lock/test/fence-internals.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
-import { elsewhere, type Owner, Owners } from '../../support/owners.js';
+import { elsewhere, type Owner, type OwnerOptions, Owners } from '../../support/owners.js';
 import { processNumberOfPostgres, startPooler, threadNumberOfMysql } from '../../support/pooler.js';
 import { startProxy } from '../../support/servers/tcp-proxy.js';
+import { untilSessionsWait } from '../../support/waiting-sessions.js';
 import { Bill, ENTITIES } from './single-saves-model.js';
 
 type Write = (manager: EntityManager, id: string) => Promise<unknown>;
@@ -31,10 +35,14 @@ const WRITES: Record<string, Write> = {
 
 const SHORT = { ttlMs: 120_000, maxHoldMs: 1_000 };
 const LONG = { ttlMs: 120_000 };
+/** A waiting write is checked several times within it, in real time. */
+const SEVERAL_CHECKS_MS = 1_000;
 const LOST = { code: 'LEASE_LOST', outcome: 'unknown' };
 
 describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a row', (start, dialect) => {
   const opened = new Opened();
+  /** It stands still while a test sets its write up, however long that takes. */
+  const clock = new ManualClock();
   let owners: Owners;
   let owner: Owner;
   let successor: Owner;
@@ -46,7 +54,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
 
   beforeAll(async () => {
     owners = await Owners.on(await start(), ENTITIES);
-    [owner, successor, outsider] = [await add(), await add(), await owners.add({ plain: true })];
+    [owner, successor, outsider] = [await add(), await add({}, {}), await owners.add({ plain: true })];
   });
   beforeEach(async () => {
     id = `bill-${++lastId}`;
@@ -61,8 +69,8 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
   });
   afterAll(() => owners.stop());
 
-  async function add(source: object = {}): Promise<Owner> {
-    const added = await owners.add({}, source);
+  async function add(source: object = {}, options: OwnerOptions = { clock }): Promise<Owner> {
+    const added = await owners.add(options, source);
     await added.locks.withLock('bill:self-test', () => undefined);
     return added;
   }
@@ -80,7 +88,11 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
   }
 
   const settled = (promise: Promise<unknown>) => promise.catch((error: unknown) => error);
-  const untilLost = ({ signal }: Lease) => until('the lock is lost', () => signal.aborted);
+  /** Ends the short locks, once that many sessions wait for a row. */
+  async function reachMaxHold({ waiting } = { waiting: 1 }): Promise<void> {
+    await untilSessionsWait(dialect, outsider.dataSource, waiting);
+    await clock.advance(SHORT.maxHoldMs);
+  }
   const isWaiting = async (row: string) => {
     const waiting: unknown[] = await outsider.dataSource.query(
       dialect === 'postgres'
@@ -116,8 +128,10 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
     'is cancelled after maxHoldMs, and the next owner enters: %s',
     async (_name, write) => {
       const { call, written } = await begin(write, SHORT);
+      const entered = enter();
+      await reachMaxHold();
 
-      expect(await enter()).toBe('entered');
+      expect(await entered).toBe('entered');
       expect(await call).toMatchObject({ ...LOST, reason: 'max-hold' });
       expect(await written).toMatchObject(LOST);
       await report.commitTransaction();
@@ -145,6 +159,8 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
     await outsider.repository(Bill).insert({ id });
     await report.query(`SELECT id FROM bill WHERE id = '${id}' FOR UPDATE`);
     const { written: cancelled } = await begin(update, SHORT);
+    await sleep(SEVERAL_CHECKS_MS);
+    await reachMaxHold({ waiting: 2 });
     expect(await cancelled).toMatchObject(LOST);
     await report.commitTransaction();
 
@@ -178,6 +194,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
           ),
         );
       const { written } = await begin(behindOthers, SHORT);
+      await reachMaxHold();
 
       expect(await written).toMatchObject(LOST);
     });
@@ -202,10 +219,14 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
       await until('the write waits', () => isWaiting(id));
       await lockAnotherRow();
       const lost = await begin(onShared, SHORT);
-      await untilLost(lost.lease);
+      await reachMaxHold();
+      expect(lost.lease.signal.aborted).toBe(true);
       // The lost write is checked several times before a third one reaches its limit.
       await lockAnotherRow();
-      expect(await (await begin(update, SHORT)).written).toMatchObject(LOST);
+      const third = await begin(update, SHORT);
+      await sleep(SEVERAL_CHECKS_MS);
+      await reachMaxHold({ waiting: 2 });
+      expect(await third.written).toMatchObject(LOST);
       await report.commitTransaction();
 
       expect(await healthy.written).toMatchObject({ affected: 1 });
@@ -215,6 +236,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
     it('is cancelled together with the other writes of its lock', async () => {
       const both: Write = (m, row) => Promise.all([settled(onShared(m, row)), settled(onShared(m, row))]);
       const { written } = await begin(both, SHORT);
+      await reachMaxHold();
 
       expect(await written).toMatchObject([LOST, LOST]);
     });
@@ -225,8 +247,8 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
     const small = await add({ poolSize: 1 });
     const busy = small.dataSource.createQueryRunner();
     await busy.connect();
-    const { lease, written } = await begin(update, SHORT, small);
-    await untilLost(lease);
+    const { written } = await begin(update, SHORT, small);
+    await reachMaxHold({ waiting: 0 });
     await busy.release();
 
     expect(await written).toMatchObject(LOST);
@@ -241,10 +263,10 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
         (chunk) => void (isSent ||= /UPDATE .bill. SET/.test(String(chunk)) && chunk.includes(id)),
       ),
     );
-    const { lease, call, written } = await begin(update, SHORT, remote);
+    const { call, written } = await begin(update, SHORT, remote);
     await until('the write is sent', () => isSent);
     proxy.freeze();
-    await untilLost(lease);
+    await reachMaxHold();
     await report.commitTransaction();
     await until('the write has committed', async () => (await stored())?.paid === 1);
     proxy.thaw();
@@ -257,8 +279,8 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
     const [pooled] = await behind((port) =>
       startPooler(port, dialect === 'postgres' ? processNumberOfPostgres : threadNumberOfMysql),
     );
-    const { lease, written } = await begin(save, SHORT, pooled);
-    await untilLost(lease);
+    const { written } = await begin(save, SHORT, pooled);
+    await reachMaxHold();
     await report.commitTransaction();
 
     expect(await written).toMatchObject(LOST);

@@ -5,6 +5,7 @@ import { redisIdempotencyStore } from 'nestjs-distributed-lock/redis';
 import { createIdempotencyTable, typeormIdempotencyStore } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
+import { useTimeWithoutStalls } from '../../support/clocks.js';
 import { describeWithServers, startMariaDb, startPostgres, startRedis } from '../../support/servers/index.js';
 import { BreakingLine, BREAKS, untilPaid, wordOf, type Break } from './broken-connections.js';
 import { until } from '../../support/eventually.js';
@@ -76,8 +77,11 @@ class Replicas {
     const url = new URL(this.server.url);
     url.port = String(line.port);
     const replica = new IdempotencyService({ store: this.storeAt(url.href) });
-    await untilPaid(() => replica.runOnce(`warm ${key}`, {}, () => 'paid'));
+    const warmUp = () => untilPaid(() => replica.runOnce(`warm ${key}`, {}, () => 'paid'));
+    await warmUp();
     return async () => {
+      // The pool may have closed its idle connection. The fault would then hit the handshake instead of the request.
+      await warmUp();
       const outcome = await this.#suffer(key, trouble, line, replica);
       await replica.close();
       await line.stop();
@@ -118,6 +122,9 @@ class Replicas {
 function tableAt(type: 'postgres' | 'mariadb') {
   return (url: string) => typeormIdempotencyStore({ dataSource: new DataSource({ type, url }), poolSize: 1 });
 }
+
+// The proxies run in this process, so its stall would time out a call before its fault.
+useTimeWithoutStalls();
 
 describeWithServers(['redis', 'postgres', 'mariadb'], 'an idempotent call whose connection breaks', () => {
   const servers: Server[] = [];

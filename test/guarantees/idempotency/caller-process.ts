@@ -6,6 +6,7 @@ import {
   type Clock,
   type IdempotencyStore,
 } from 'nestjs-distributed-lock';
+import type { RecordClaim } from 'nestjs-distributed-lock/store';
 
 import { idempotencyStoreAt } from '../../support/store-places.js';
 
@@ -38,8 +39,10 @@ export interface CallOrder {
 /** The messages that the process sends to its parent. */
 export type CallerNews =
   | { readonly type: 'effect'; readonly key: string; readonly idempotencyKey: string }
-  | { readonly type: 'stopped'; readonly key: string }
+  | { readonly type: 'stopped'; readonly key: string; readonly claim?: RecordClaim }
   | { readonly type: 'ended'; readonly key: string; readonly result: unknown; readonly code: string | null };
+
+type Reach = (step: Step, sent?: RecordClaim) => Promise<void>;
 
 const goOn = new Promise((resolve) => process.once('message', resolve));
 
@@ -53,9 +56,11 @@ function call(store: IdempotencyStore, leaseMs: number, order: CallOrder): Promi
   const { key, stopAt, then = 'return' } = order;
   const report = (news: CallerNews): Promise<void> =>
     new Promise((resolve) => process.send?.(news, undefined, undefined, () => resolve()));
-  const reach = async (step: Step): Promise<void> => {
+  let claim: RecordClaim | undefined;
+  const reach: Reach = async (step, sent) => {
+    claim ??= sent;
     if (step !== stopAt) return;
-    await report({ type: 'stopped', key });
+    await report({ type: 'stopped', key, claim });
     await goOn;
   };
   const body = async (attempt: Attempt): Promise<string> => {
@@ -76,14 +81,14 @@ function call(store: IdempotencyStore, leaseMs: number, order: CallOrder): Promi
 }
 
 /** The store, with halts around its steps. */
-function stopping(store: IdempotencyStore, reach: (step: Step) => Promise<void>): IdempotencyStore {
+function stopping(store: IdempotencyStore, reach: Reach): IdempotencyStore {
   return {
     kind: store.kind,
     minLeaseMs: store.minLeaseMs,
     claim: async (claim) => {
       await reach('before the claim');
       const response = await store.claim(claim, 5_000);
-      await reach('before the response to the claim');
+      await reach('before the response to the claim', claim);
       return response;
     },
     settle: async (id, ownerId, ending) => {

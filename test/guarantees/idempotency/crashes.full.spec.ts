@@ -4,8 +4,9 @@ import type { Step } from './caller-process.js';
 import { Caller } from './caller.js';
 import { describeOnEachSharedStore, type RecordPlace } from '../../support/stores.js';
 
-/** A command may take a third of it, on a busy machine. */
-const LEASE_MS = 3_000;
+const LEASE_MS = 600_000;
+/** What the test leaves of the killed process's leases. The store then expires them. */
+const REMAINING_MS = 200;
 const WAIT_MS = 20_000;
 
 type Policy = 'rerun' | 'reject' | 'hook';
@@ -54,6 +55,9 @@ describeOnEachSharedStore('a process that is killed (SIGKILL)', (start) => {
     await caller.until('stopped', calls.length);
     await caller.kill();
     expect(caller.news.filter(({ type }) => type === 'ended')).toEqual([]);
+    for (const news of caller.news)
+      if (news.type === 'stopped' && news.claim)
+        await store.renew({ ...news.claim, leaseMs: REMAINING_MS }, WAIT_MS);
   });
   afterAll(async () => {
     await caller.kill();

@@ -16,6 +16,7 @@ import { redisIdempotencyStore, redisStore, type RedisClient } from 'nestjs-dist
 import { createLockTables, guardDataSource, lockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { EntitySchema } from 'typeorm';
 
+import { useTimeWithoutStalls } from '../../support/clocks.js';
 import { testDatabase } from '../../support/databases.js';
 import { eventually, until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
@@ -70,6 +71,9 @@ class Billing {
 
 let billing: Billing;
 
+// The proxies run in this process, so its stall would look like an outage of the store.
+useTimeWithoutStalls();
+
 describeWithServers(['redis', 'postgres'], 'a call with @Idempotent and @Locked', () => {
   const opened = new Opened();
   const servers = {} as Record<'redis' | 'postgres', TestServer>;
@@ -101,7 +105,7 @@ describeWithServers(['redis', 'postgres'], 'a call with @Idempotent and @Locked'
       requests += 1;
       if (!loseResponseTo || !chunk.includes(loseResponseTo)) return;
       loseResponseTo = undefined;
-      proxy.dropReplies(1);
+      proxy.dropReplyToRequest();
       void until('the response is lost', () => !proxy.dropsReplies).then(() => proxy.heal());
     });
     return url.replace(String(port), String(opened.server(proxy).port));

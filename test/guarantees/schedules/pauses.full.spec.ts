@@ -14,7 +14,8 @@ import { databaseAt, lockStoreAt } from '../../support/store-places.js';
 import { lockServers, sessionLocks } from '../../support/stores.js';
 
 const SLOW_MS = 120_000;
-const EVERY_MS = 500;
+/** Longer than a busy machine needs to skip a tick. Otherwise the last tick would always be listed as running. */
+const EVERY_MS = 2_000;
 const NAMES = ['decorated', 'dynamic'];
 let cleanups: (() => unknown)[] = [];
 
