@@ -37,7 +37,7 @@ const WRITES = {
 
 /** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
 export async function measure({ bulkRows }) {
-  const rows = [];
+  const [rows, rates] = [[], []];
   const server = await startPostgres();
   try {
     limitMemory(server.pid, MOST_BYTES);
@@ -49,6 +49,7 @@ export async function measure({ bulkRows }) {
       const ratios = [fenced.cpuMs / plain.cpuMs, small.cpuMs / plainSmall.cpuMs].map((ratio) =>
         figureOf([ratio]),
       );
+      rates.push(sizes[1] / fenced.ms, sizes[1] / plain.ms);
       rows.push([name, sizes[1], ...['ms', 'nodeMb', 'serverMb'].map(both), ...ratios]);
     }
   } finally {
@@ -56,7 +57,7 @@ export async function measure({ bulkRows }) {
   }
   const ratios = ['CPU ratio', 'With a quarter of the rows'];
   const head = ['Write', 'Rows', 'Time, ms', 'Node, MB', 'Server, MB', ...ratios];
-  return [{ block: 'bulk', title: 'Bulk writes, fenced / plain', head, rows }];
+  return [{ block: 'bulk', title: 'Bulk writes, fenced / plain', head, rows, rates }];
 }
 
 async function run(contenderName, { url, pid }, name, sizes) {

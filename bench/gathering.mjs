@@ -6,7 +6,7 @@ const workload = { path: 'pay', lines: 0 };
 const TABLE = {
   title: 'The gathering of raises',
   hasDatabase: true,
-  warmUpFactor: 1,
+  warmUpFactor: 0.25,
   comparisons: [
     {
       workload,

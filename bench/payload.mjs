@@ -1,6 +1,6 @@
 // How the cost of an idempotent route grows with its payload. Ten times the bytes should cost at most ten times as much.
 import { withDeployments } from './requests/deployment.mjs';
-import { interleave, median, warmUp } from './setup/rounds.mjs';
+import { interleave, median } from './setup/rounds.mjs';
 
 const SIZES = [
   { name: '2 KB', lines: 20 },
@@ -12,7 +12,7 @@ export function measure(effort) {
   return withDeployments(['routes'], { hasDatabase: false }, async ({ routes }) => {
     const workloadOf = ({ lines }) => ({ path: 'idempotent', lines, isIdempotent: true });
     const run = (size, forMs) => routes.run(workloadOf(size), forMs);
-    for (const size of SIZES) await warmUp([size], effort, run);
+    for (const size of SIZES) await routes.send(workloadOf(size), effort.warmUpRequests);
     const samples = await interleave(SIZES, effort, run);
     for (const size of SIZES) await routes.verify(workloadOf(size));
     const rowOf = (label, counter) => {

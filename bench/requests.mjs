@@ -3,7 +3,7 @@
 import { TABLES } from './requests/comparisons.mjs';
 import { warmUpOnBothCpus, withDeployments } from './requests/deployment.mjs';
 import { generatePrismaClient } from './setup/prisma.mjs';
-import { figureOf, interleave, median, warmUp, warmUpText } from './setup/rounds.mjs';
+import { figureOf, interleave, median, warmUp } from './setup/rounds.mjs';
 
 /** @typedef {import('./setup/results.mjs').Result} Result */
 /** @typedef {import('./setup/rounds.mjs').Effort} Effort */
@@ -16,7 +16,6 @@ import { figureOf, interleave, median, warmUp, warmUpText } from './setup/rounds
  * @property {number} rate the median, rounded as the tables show it
  * @property {number} baselineRate
  * @property {number} cpuRatio the CPU time of Node and the servers, divided by that of the baseline
- * @property {import('./setup/rounds.mjs').WarmUp} warmUp
  */
 
 /** @param {Effort} effort @param {string} block the name of a table @returns {Promise<Result[]>} */
@@ -27,16 +26,22 @@ export async function measure(effort, block) {
 }
 
 /** @param {Table} table @param {Effort} effort @returns {Promise<Row[]>} */
-export function measureTable({ hasDatabase, warmUpFactor, variants, comparisons }, effort) {
+export function measureTable(table, effort) {
+  const { hasDatabase, variants, comparisons } = table;
   const names = comparisons.flatMap(({ labels }) => Object.keys(labels));
   // With a database, each round runs in one piece instead of several short slices. A client would spend a large part of
   // each slice waiting for its first response.
-  const own = { ...effort, warmUpMs: effort.warmUpMs * warmUpFactor, ...(hasDatabase && { slices: 1 }) };
+  const own = { ...effort, warmUpRequests: warmUpOf(table, effort), ...(hasDatabase && { slices: 1 }) };
   return withDeployments(names, { hasDatabase, variants }, async (deployments) => {
     const rows = [];
     for (const comparison of comparisons) rows.push(...(await compare(comparison, deployments, own)));
     return rows;
   });
+}
+
+/** @param {Table} table @param {Effort} effort @returns {number} */
+function warmUpOf({ warmUpFactor }, { warmUpRequests }) {
+  return Math.ceil(warmUpRequests * warmUpFactor);
 }
 
 /**
@@ -46,7 +51,9 @@ export function measureTable({ hasDatabase, warmUpFactor, variants, comparisons 
 async function compare({ workload, baseline, labels }, deployments, effort) {
   const contenders = Object.keys(labels).map((name) => deployments[name]);
   const run = (deployment, forMs) => deployment.run(workload, forMs);
-  const warmUps = await warmUpOnBothCpus(contenders, workload, () => warmUp(contenders, effort, run));
+  await warmUpOnBothCpus(contenders, workload, () =>
+    warmUp(contenders, effort.warmUpRequests, ({ send }, count) => send(workload, count)),
+  );
   const samples = await interleave(contenders, effort, run);
   for (const { verify } of contenders) await verify(workload);
   const rateOf = (name) => Math.round(median(samples[name].map(({ rate }) => rate)));
@@ -57,12 +64,12 @@ async function compare({ workload, baseline, labels }, deployments, effort) {
     rate: rateOf(name),
     baselineRate: rateOf(baseline),
     cpuRatio: cpuMsOf(name) / cpuMsOf(baseline),
-    warmUp: warmUps[name],
   }));
 }
 
 /** @param {Table} table @param {Row[]} rows @param {Effort} effort @returns {Result} */
-export function resultOf({ block, title, hasDatabase }, rows, { rounds, roundMs }) {
+export function resultOf(table, rows, effort) {
+  const { block, title, hasDatabase } = table;
   const costs = hasDatabase
     ? [
         ['Node, ms', 'nodeMs', 2],
@@ -77,15 +84,15 @@ export function resultOf({ block, title, hasDatabase }, rows, { rounds, roundMs 
   return {
     block,
     title,
-    method: `${rounds} rounds of ${roundMs} ms`,
-    head: ['Contender', 'Requests/s', 'Ratio', 'CPU ratio', ...costs.map(([head]) => head), 'Warm-up'],
+    method: `a warm-up of ${warmUpOf(table, effort).toLocaleString('en')} requests per contender, and ${effort.rounds} rounds of ${effort.roundMs} ms`,
+    rates: rows.map(({ rate }) => rate),
+    head: ['Contender', 'Requests/s', 'Ratio', 'CPU ratio', ...costs.map(([head]) => head)],
     rows: rows.map((row) => [
       row.label,
       ratesOf(row),
       figureOf([row.rate / row.baselineRate]),
       figureOf([row.cpuRatio]),
       ...costs.map(([, counter, digits]) => median(row.samples.map((one) => one[counter])).toFixed(digits)),
-      warmUpText(row.warmUp),
     ]),
   };
 }

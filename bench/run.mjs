@@ -1,6 +1,6 @@
-// npm run bench -- [measurement …] [--runs N] [--rounds N] [--round-ms MS] [--warm-up-ms MS] [--smoke] [--json FILE] [--write]
-// Runs measurements, prints their tables and writes a results file. Exits with 1 only for a wrong result.
-// --write runs each measurement three times, and puts the medians into the docs. --warm-up-ms sets the warm-up, and
+// npm run bench -- [measurement …] [--runs N] [--rounds N] [--round-ms MS] [--warm-up N] [--smoke] [--json FILE] [--write]
+// Runs measurements, prints their tables and writes a results file. Exits with 1 for a wrong result, or a refused table.
+// --write puts the medians of three undisturbed runs into the docs. --warm-up sets the requests of the warm-up, and
 // --smoke only checks that the benchmark runs. publish.mjs copies the file of --json into the docs.
 // A measurement such as route@1.0 runs the checkout beside that release.
 import { mkdirSync, writeFileSync } from 'node:fs';
@@ -9,10 +9,12 @@ import { parseArgs } from 'node:util';
 
 import { format } from 'prettier';
 
+import { undisturbedRuns } from './report/disturbance.mjs';
 import { ROOT, writePages } from './report/page.mjs';
 import { medianOfRuns, PUBLISHED_RUNS } from './report/runs.mjs';
 import { tableOf } from './report/tables.mjs';
 import { TABLES } from './requests/comparisons.mjs';
+import { watchForeignLoad } from './setup/foreign-load.mjs';
 import { describeMachine } from './setup/machine.mjs';
 import { installPeers } from './setup/peers.mjs';
 import { RELEASES } from './setup/releases.mjs';
@@ -21,35 +23,45 @@ import { SUITES } from './side-by-side.mjs';
 /** Each table of `requests.mjs` is a measurement. The name `requests` stands for all of them. */
 const REQUESTS = TABLES.map(({ block }) => block);
 /** The measurements whose results the documentation shows. They run by default. */
-const PUBLISHED = [...REQUESTS, 'ticks', 'bulk'];
+const PUBLISHED = [...REQUESTS, 'busy', 'ticks', 'bulk'];
 const SIDE_BY_SIDE = RELEASES.flatMap((release) => Object.keys(SUITES).map((suite) => `${suite}@${release}`));
 /**
  * The others run only if they are named: the comparisons with a release, the delay that batches fencing tokens, a
- * tenfold payload, and the memory of a million idempotent requests.
+ * tenfold payload, the memory of a million idempotent requests, and idle tenants.
  */
-const MEASUREMENTS = [...PUBLISHED, ...SIDE_BY_SIDE, 'gathering', 'payload', 'memory'];
+const MEASUREMENTS = [...PUBLISHED, ...SIDE_BY_SIDE, 'gathering', 'payload', 'memory', 'tenants'];
+/** With `--write`, this many further runs may replace disturbed ones. */
+const SPARE_RUNS = 2;
+/** Converts the deprecated `--warm-up-ms`. It is about the rate of a route. */
+const REQUESTS_PER_MS = 3;
 /** @type {import('./setup/rounds.mjs').Effort} */
 const EFFORT = {
-  rounds: 5,
+  rounds: 8,
   roundMs: 400,
   slices: 2,
-  warmUpMs: 3_600,
+  warmUpRequests: 20_000,
   sideBySideShare: 1,
+  busyWarmUpRequests: 2_000,
+  busyShare: 1,
   warmUpTicks: 22,
   ticks: 9,
   memoryRequests: 1_000_000,
   bulkRows: 20_000,
+  tenants: [1, 1_000, 5_000],
 };
 const SMOKE_TEST = {
   rounds: 2,
   roundMs: 100,
   slices: 2,
-  warmUpMs: 15,
+  warmUpRequests: 20,
   sideBySideShare: 0,
+  busyWarmUpRequests: 16,
+  busyShare: 0.02,
   warmUpTicks: 1,
   ticks: 2,
   memoryRequests: 2_000,
   bulkRows: 40,
+  tenants: [1, 20],
 };
 
 const { options, measurements, runs, effort } = readArguments();
@@ -62,11 +74,12 @@ installPeers();
 const report = { machine: describeMachine(), effort, isSmokeTest: options.smoke === true, tables: [] };
 for (const measurement of measurements) {
   const tables = await repeat(measurement);
-  if (runs === PUBLISHED_RUNS) for (const table of tables) await print(medianOfRuns(table), 'medians');
+  for (const table of tables)
+    if (table.length === PUBLISHED_RUNS) await print(medianOfRuns(table), 'medians');
   // Save after each measurement, so that an interrupted benchmark keeps its results.
   report.tables.push(...tables);
   writeFileSync(file, JSON.stringify(report, null, 2));
-  if (options.write && PUBLISHED.includes(measurement)) await writePages(report, ROOT);
+  if (options.write && PUBLISHED.includes(measurement)) await publish(tables);
 }
 
 console.log(report.machine);
@@ -79,16 +92,31 @@ console.log(`Took ${Math.round(process.uptime())} s. The results are in ${file}.
  */
 async function repeat(measurement) {
   const { measure, runsTogether } = await import(fileOf(measurement));
-  const start = () => measure(effort, measurement);
+  const start = async () => {
+    const foreignShare = watchForeignLoad();
+    const results = await measure(effort, measurement);
+    return results.map((result) => (result.rates ? { ...result, foreignShare: foreignShare() } : result));
+  };
   const finished = runsTogether ? await Promise.all(Array.from({ length: runs }, start)) : [];
   const tables = [];
-  for (let run = 1; run <= runs; run += 1) {
+  const spareRuns = () => (options.write && !tables.every(undisturbedRuns) ? SPARE_RUNS : 0);
+  for (let run = 1; run <= runs + spareRuns(); run += 1) {
     for (const [index, result] of (finished[run - 1] ?? (await start())).entries()) {
       (tables[index] ??= []).push(result);
-      await print(result, `run ${run} of ${runs}, after ${Math.round(process.uptime())} s`);
+      await print(result, `run ${run}, after ${Math.round(process.uptime())} s`);
     }
   }
   return tables;
+}
+
+/** A refused table does not stop the other measurements. @param {import('./setup/results.mjs').Result[][]} tables @returns {Promise<void>} */
+async function publish(tables) {
+  try {
+    await writePages({ ...report, tables }, ROOT);
+  } catch (error) {
+    console.error(error.message);
+    process.exitCode = 1;
+  }
 }
 
 /** @param {string} measurement @returns {string} */
@@ -104,7 +132,7 @@ async function print(result, remark) {
 
 /** Parses the command line. Exits with code 2 if an argument is invalid. */
 function readArguments() {
-  const texts = ['json', 'runs', 'rounds', 'round-ms', 'warm-up-ms'];
+  const texts = ['json', 'runs', 'rounds', 'round-ms', 'warm-up', 'warm-up-ms'];
   try {
     const { values, positionals } = parseArgs({
       allowPositionals: true,
@@ -127,7 +155,11 @@ function readArguments() {
     const measurements = named.length > 0 ? [...new Set(named)] : PUBLISHED;
     if (values.write && !measurements.some((name) => PUBLISHED.includes(name)))
       throw new Error(`--write needs one of these measurements: ${PUBLISHED.join(', ')}.`);
-    const { rounds, roundMs, warmUpMs, ...fixed } = values.smoke ? SMOKE_TEST : EFFORT;
+    const { rounds, roundMs, warmUpRequests, ...fixed } = values.smoke ? SMOKE_TEST : EFFORT;
+    if (values['warm-up-ms'] !== undefined) {
+      values['warm-up'] ??= positiveInteger('warm-up-ms', values['warm-up-ms']) * REQUESTS_PER_MS;
+      console.warn(`--warm-up-ms is deprecated. Use --warm-up ${values['warm-up']}, which counts requests.`);
+    }
     return {
       options: values,
       measurements,
@@ -135,7 +167,7 @@ function readArguments() {
       effort: {
         rounds: positiveInteger('rounds', values.rounds ?? rounds),
         roundMs: positiveInteger('round-ms', values['round-ms'] ?? roundMs),
-        warmUpMs: positiveInteger('warm-up-ms', values['warm-up-ms'] ?? warmUpMs),
+        warmUpRequests: positiveInteger('warm-up', values['warm-up'] ?? warmUpRequests),
         ...fixed,
       },
     };

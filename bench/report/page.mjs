@@ -4,10 +4,12 @@ import { join, resolve } from 'node:path';
 
 import { format, resolveConfig } from 'prettier';
 
+import { labelOf, LOADS } from '../busy/cases.mjs';
 import { TABLES } from '../requests/comparisons.mjs';
 import { chartOf } from './chart.mjs';
+import { requireUndisturbed } from './disturbance.mjs';
 import { medianOfRuns } from './runs.mjs';
-import { ratesIn, tableOf } from './tables.mjs';
+import { figureIn, ratesIn, tableOf } from './tables.mjs';
 
 export const ROOT = join(import.meta.dirname, '../..');
 const PAGE = 'docs/reference/benchmarks.md';
@@ -24,24 +26,33 @@ const BLOCK = /(<!-- ([\w-]+) -->)([^]*?)(<!-- end of \2 -->)/g;
 export async function writePages({ machine, isSmokeTest, tables }, root) {
   if (resolve(root) === ROOT && isSmokeTest)
     throw new Error('The times of a smoke test mean nothing, and cannot be published. Run without --smoke.');
-  const published = tables.map(medianOfRuns).filter(({ block }) => block);
+  const published = tables
+    .filter(([{ block }]) => block)
+    .map((runs) => medianOfRuns(requireUndisturbed(runs)));
   if (published.length === 0) throw new Error('The pages show none of these measurements.');
   const textOf = (result) =>
     `${tableOf(result)}\n\n${machine} Medians of three runs${result.method ? `, each with ${result.method}` : ''}.`;
   const page = await replaceBlocks(root, PAGE, new Map(published.map((one) => [one.block, textOf(one)])));
 
-  const rates = new Map([...page.matchAll(BLOCK)].map(([, , name, text]) => [name, ratesIn(text)]));
-  const groups = TABLES.map(({ block, title }) => ({ title, bars: [...rates.get(block)] }));
+  const blocks = new Map([...page.matchAll(BLOCK)].map(([, , name, text]) => [name, text]));
+  const rates = new Map([...blocks].map(([name, text]) => [name, ratesIn(text)]));
+  const groups = TABLES.filter(({ block }) => block !== 'noise').map(({ block, title }) => ({
+    title,
+    bars: [...rates.get(block)],
+  }));
   mkdirSync(join(root, CHART, '..'), { recursive: true });
   writeFileSync(
     join(root, CHART),
     chartOf('Requests per second', 'Whiskers show the ranges in the tables.', groups),
   );
-  await replaceBlocks(root, 'README.md', new Map([['cost', costTableOf(rates)]]));
+  await replaceBlocks(root, 'README.md', new Map([['cost', costTableOf(rates, blocks.get('busy'))]]));
 }
 
-/** @param {Map<string, Map<string, import('../setup/rounds.mjs').Figure>>} rates by block and label @returns {string} */
-function costTableOf(rates) {
+/**
+ * @param {Map<string, Map<string, import('../setup/rounds.mjs').Figure>>} rates by block and label
+ * @param {string} [busyTable] @returns {string}
+ */
+function costTableOf(rates, busyTable = '') {
   const rows = TABLES.flatMap(({ block, comparisons }) =>
     comparisons.flatMap(({ labels, readme = [] }) =>
       readme.map(([title, ...names]) => [
@@ -51,8 +62,19 @@ function costTableOf(rates) {
     ),
   );
   // A contender that the page does not show yet has no rate.
-  const measured = rows.filter((row) => !row.includes(undefined));
+  const measured = [...rows, ...busyRowsOf(busyTable)].filter((row) => !row.includes(undefined));
   return tableOf({ head: ['Requests/s', 'This library', 'Baseline'], rows: measured });
+}
+
+/** @param {string} table @returns {(string | undefined)[][]} */
+function busyRowsOf(table) {
+  const [load] = LOADS;
+  const both = (column) =>
+    ['library', 'semaphore'].map((name) => figureIn(table, labelOf(name, load), column));
+  return [
+    [`\`book()\`, ${load.clients} clients on one loan`, ...both('Payments/s')],
+    ['Its p99 latency (lower is better)', ...both('p99, ms').map((ms) => ms && `${ms} ms`)],
+  ];
 }
 
 /** @param {string} root @param {string} page @param {Map<string, string>} blocks @returns {Promise<string>} the new text */

@@ -28,6 +28,16 @@ export function ratesIn(markdown) {
   );
 }
 
+/**
+ * Reads one cell back from a table, without its range.
+ * @param {string} markdown @param {string} label @param {string} column @returns {string | undefined}
+ */
+export function figureIn(markdown, label, column) {
+  const lines = markdown.match(/(?<=^\|).+/gm) ?? [];
+  const [head, ...rows] = lines.map((line) => line.split('|').map((cell) => cell.trim()));
+  return rows.find(([first]) => first === label)?.[head.indexOf(column)].split(' ')[0];
+}
+
 /** @param {import('../setup/results.mjs').Cell} cell @returns {string} */
 function textOf(cell) {
   if (typeof cell === 'string') return cell;

@@ -13,7 +13,7 @@
  * @property {string} title
  * @property {boolean} hasDatabase
  * @property {boolean} [usesPrisma]
- * @property {number} warmUpFactor multiplies the time of the warm-up. Slow requests need longer to make their code hot
+ * @property {number} warmUpFactor multiplies the requests of the warm-up. A slow request runs most of its code several times
  * @property {Record<string, import('./deployment.mjs').Variant>} [variants]
  * @property {Comparison[]} comparisons
  */
@@ -37,7 +37,7 @@ export const TABLES = [
     block: 'route',
     title: 'Routes without a database',
     hasDatabase: false,
-    warmUpFactor: 1.25,
+    warmUpFactor: 1,
     comparisons: [
       {
         workload: WORKLOADS.locked,
@@ -62,7 +62,7 @@ export const TABLES = [
     block: 'update',
     title: 'A locked update',
     hasDatabase: true,
-    warmUpFactor: 1.5,
+    warmUpFactor: 0.75,
     comparisons: [
       {
         workload: WORKLOADS.update,
@@ -72,10 +72,7 @@ export const TABLES = [
           tuned_fence: 'Tuned hand-written fence',
           plain_update: 'redis-semaphore',
         },
-        readme: [
-          ['Fenced update, TypeORM', 'update', 'plain_update'],
-          ['The same, against a tuned fence', 'update', 'tuned_fence'],
-        ],
+        readme: [['Fenced update, TypeORM', 'update', 'plain_update']],
       },
     ],
   },
@@ -84,7 +81,7 @@ export const TABLES = [
     title: 'A fenced transaction',
     hasDatabase: true,
     usesPrisma: true,
-    warmUpFactor: 1.75,
+    warmUpFactor: 0.5,
     comparisons: [
       {
         workload: WORKLOADS.update,
@@ -106,7 +103,7 @@ export const TABLES = [
     block: 'payments',
     title: 'A payment',
     hasDatabase: true,
-    warmUpFactor: 2.5,
+    warmUpFactor: 0.25,
     comparisons: [
       {
         workload: WORKLOADS.payment,
@@ -116,10 +113,7 @@ export const TABLES = [
           pending_row: '**Pending row**',
           plain_pending_row: 'Hand-made pending row',
         },
-        readme: [
-          ['Payment with steps', 'steps', 'plain_pending_row'],
-          ['Pending payment', 'pending_row', 'plain_pending_row'],
-        ],
+        readme: [['Payment with steps', 'steps', 'plain_pending_row']],
       },
     ],
   },
@@ -127,7 +121,7 @@ export const TABLES = [
     block: 'no-locks',
     title: 'Code without locks',
     hasDatabase: true,
-    warmUpFactor: 1.5,
+    warmUpFactor: 0.5,
     variants: {
       no_locks_22: { contender: 'no_locks', nodeMajor: 22 },
     },
@@ -141,6 +135,20 @@ export const TABLES = [
           no_locks_22: '**Guarded, Node 22**',
         },
         readme: [['Read and `save()` without a lock', 'no_locks', 'plain_no_locks']],
+      },
+    ],
+  },
+  {
+    block: 'noise',
+    title: 'A contender against itself',
+    hasDatabase: true,
+    warmUpFactor: 0.75,
+    variants: { same_update: { contender: 'update' } },
+    comparisons: [
+      {
+        workload: WORKLOADS.update,
+        baseline: 'same_update',
+        labels: { update: '**Fenced update**', same_update: '**The same code**' },
       },
     ],
   },

@@ -7,7 +7,7 @@ const CHILD = new URL('./child.mjs', import.meta.url).pathname;
 /** See proc_pid_stat(5): ppid, then utime, stime, cutime and cstime. */
 const PARENT_FIELD = 1;
 const CPU_FIELDS = [11, 12, 13, 14];
-const TICK_MS = 10;
+export const TICK_MS = 10;
 
 /** Servers run on the first CPU that we may use, and what is measured on the last. Null: the system decides. */
 export const CPUS = findCpus();

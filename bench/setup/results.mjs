@@ -8,6 +8,8 @@
  * @property {string[]} head
  * @property {Cell[][]} rows
  * @property {string} [method] what one run consists of, if flags can change that
+ * @property {number[]} [rates] the speed of each contender, if the table is timed. See `disturbance.mjs`
+ * @property {number} [foreignShare] the share of the machine's CPU time that others took during the run
  */
 
 export {};

@@ -6,52 +6,33 @@
  * @property {number} rounds
  * @property {number} roundMs
  * @property {number} slices per round. The speed of a shared machine changes within a second, so contenders should alternate faster
- * @property {number} warmUpMs of one contender
+ * @property {number} warmUpRequests of one contender
  * @property {number} sideBySideShare multiplies the times of `side-by-side.mjs`
+ * @property {number} busyWarmUpRequests of one contender of `busy.mjs`
+ * @property {number} busyShare multiplies the times of `busy.mjs`
  * @property {number} warmUpTicks they fill a job's history, and outlast the boot's search for missed ticks
  * @property {number} ticks
  * @property {number} memoryRequests
  * @property {number} bulkRows
+ * @property {number[]} tenants the first is the baseline
  */
 /** @typedef {{ figure: number, low: number, high: number }} Figure A median with its quartiles. */
-/** @typedef {{ sent: number, nodeMs: number }} Cost The number of calls, and Node's CPU time for each. */
-/** @typedef {{ sent: number, isWarm: boolean }} WarmUp */
 
-const WARM_UP_TURNS = 6;
-/** A contender counts as warm if its cost per call falls by less than this fraction. */
-const TOLERANCE = 0.03;
+/** The contenders wait for each other after this many requests, so that none is idle for long. */
+const WARM_UP_STEP = 1_000;
 
 /**
- * Warms up the contenders together. That takes `warmUpMs` for each of them.
- * @template {{ name: string }} Contender
- * @param {Contender[]} contenders
- * @param {Effort} effort
- * @param {(contender: Contender, forMs: number) => Promise<Cost>} run
- * @returns {Promise<Record<string, WarmUp>>}
+ * Warms up the contenders together, with equal numbers of requests. V8 compiles a function after enough calls, so equal
+ * times would favour the faster contender.
+ * @template Contender
+ * @param {Contender[]} contenders @param {number} requests
+ * @param {(contender: Contender, count: number) => Promise<unknown>} send @returns {Promise<void>}
  */
-export async function warmUp(contenders, { warmUpMs }, run) {
-  const turnMs = (warmUpMs * contenders.length) / WARM_UP_TURNS;
-  const turns = Object.fromEntries(contenders.map(({ name }) => [name, []]));
-  for (let turn = 0; turn < WARM_UP_TURNS; turn += 1)
-    await Promise.all(contenders.map(async (one) => turns[one.name].push(await run(one, turnMs))));
-  const outcomeOf = (own) => ({ sent: sum(own.map(({ sent }) => sent)), isWarm: hasStoppedFalling(own) });
-  return Object.fromEntries(Object.entries(turns).map(([name, own]) => [name, outcomeOf(own)]));
-}
-
-/**
- * True if the mean cost in the last third of the warm-up turns is no longer clearly below that in the third before it.
- * @param {Cost[]} turns
- * @returns {boolean}
- */
-function hasStoppedFalling(turns) {
-  const costs = turns.map(({ nodeMs }) => nodeMs);
-  const third = Math.floor(costs.length / 3);
-  return mean(costs.slice(-third)) > (1 - TOLERANCE) * mean(costs.slice(-2 * third, -third));
-}
-
-/** @param {WarmUp} warmUp @returns {string} */
-export function warmUpText({ sent, isWarm }) {
-  return sent.toLocaleString('en') + (isWarm ? '' : ', still falling');
+export async function warmUp(contenders, requests, send) {
+  for (let sent = 0; sent < requests; sent += WARM_UP_STEP) {
+    const count = Math.min(WARM_UP_STEP, requests - sent);
+    await Promise.all(contenders.map((contender) => send(contender, count)));
+  }
 }
 
 /**
@@ -101,7 +82,7 @@ export function median(list) {
 }
 
 /** Interpolates between the two nearest values. @param {number[]} list @param {number} share @returns {number} */
-function quantile(list, share) {
+export function quantile(list, share) {
   const sorted = list.toSorted((a, b) => a - b);
   const position = (sorted.length - 1) * share;
   const [below, above] = [sorted[Math.floor(position)], sorted[Math.ceil(position)]];

@@ -9,10 +9,10 @@ describe('the published table of the benchmark', () => {
     const { rows } = medianOfRuns([
       runOf(['first', rate(900), '0.50', [3, 20], '9,000'], ['second', rate(20), 1]),
       runOf(['first', rate(1_100), '10.00', [1, 30], '12,000'], ['second', rate(10), 3]),
-      runOf(['first', rate(1_000), '2.00', [2, 10], '11,000, still falling'], ['second', rate(30), 2]),
+      runOf(['first', rate(1_000), '2.00', [2, 10], '11,000'], ['second', rate(30), 2]),
     ]);
     expect(rows).toEqual([
-      ['first', { figure: 1_000, low: 900, high: 1_100 }, '2.00', [2, 20], '11,000, still falling'],
+      ['first', { figure: 1_000, low: 900, high: 1_100 }, '2.00', [2, 20], '11,000'],
       ['second', { figure: 20, low: 10, high: 30 }, 2],
     ]);
   });
