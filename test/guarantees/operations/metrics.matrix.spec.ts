@@ -130,6 +130,13 @@ describe('the metrics of locks', () => {
     app = await boot({ registry });
   });
 
+  async function bootOnManualClock() {
+    const clock = new ManualClock();
+    registry = new Registry();
+    const { locks } = await boot({ registry }, [], LockTesting.module({ clock }));
+    return { clock, locks };
+  }
+
   it('count a lock that was acquired and released once each', async () => {
     expect(await changesOf(registry, () => app.billing.settle('42'))).toEqual({
       [acquired('acquired')]: 1,
@@ -167,20 +174,22 @@ describe('the metrics of locks', () => {
   });
 
   it('count a wait that timed out, and a caller that gave up, and show who waits meanwhile', async () => {
+    const { clock, locks } = await bootOnManualClock();
     const free = await LockTesting.holdElsewhere('invoice:42');
-    // `waitMs` must allow for the store's first response on a busy machine. Before that response, the call does not
-    // count as waiting.
     const timedOut = () =>
-      expect(app.locks.acquire(invoice, { waitMs: 300 })).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
+      Promise.all([
+        expect(locks.acquire(invoice, { waitMs: 300 })).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' }),
+        clock.advance(300),
+      ]);
     const waits = `distributed_lock_waits_total{${LOCK}}`;
     expect(await changesOf(registry, timedOut)).toEqual({ [waits]: 1, [acquired('LOCK_TIMEOUT')]: 1 });
 
     const caller = new AbortController();
     let waiting: Promise<unknown> | undefined;
     const wait = async (): Promise<void> => {
-      waiting = app.locks.acquire(invoice, { waitMs: 60_000, signal: caller.signal });
+      waiting = locks.acquire(invoice, { waitMs: 60_000, signal: caller.signal });
       waiting.catch(() => undefined);
-      await new Promise((resolve) => setTimeout(resolve, 50));
+      await clock.advance(50);
     };
     const now = `distributed_lock_waiting{${LOCK}}`;
     expect(await changesOf(registry, wait)).toEqual({ [waits]: 1, [now]: 1 });
@@ -193,32 +202,26 @@ describe('the metrics of locks', () => {
   });
 
   it('add up how long calls waited for a lock that another one held, however many wait', async () => {
+    const { clock, locks } = await bootOnManualClock();
     const free = await LockTesting.holdElsewhere('invoice:42');
-    const startedAtMs = performance.now();
-    const waits = [1, 2, 3].map(() => app.locks.acquire(invoice, { waitMs: 300 }).catch(() => undefined));
-    await Promise.all(waits);
-    const mostSeconds = (performance.now() - startedAtMs) / 1_000;
-    const awaited = await secondsIn(registry, 'distributed_lock_awaited_seconds_total');
-    expect(awaited).toBeGreaterThanOrEqual(0.29);
-    expect(awaited).toBeLessThanOrEqual(mostSeconds);
+    const waits = [1, 2, 3].map(() => locks.acquire(invoice, { waitMs: 300 }).catch(() => undefined));
+    await Promise.all([...waits, clock.advance(300)]);
+    expect(await secondsIn(registry, 'distributed_lock_awaited_seconds_total')).toBe(0.3);
     await free();
   });
 
   it('show for how long the oldest lock is held, and the first call waits, however many there are', async () => {
-    const { locks } = app;
-    const startedAtMs = performance.now();
+    const { clock, locks } = await bootOnManualClock();
     const leases: Lease[] = [];
     const waits: Promise<Lease>[] = [];
     for (const key of ['invoice:1', 'invoice:2']) {
       leases.push(await locks.acquire({ ...invoice, key }));
+      await clock.advance(100);
       waits.push(locks.acquire({ ...invoice, key }, { waitMs: 60_000 }));
-      await new Promise((resolve) => setTimeout(resolve, 300));
+      await clock.advance(200);
     }
-    for (const name of ['distributed_lock_oldest_hold_seconds', 'distributed_lock_oldest_wait_seconds']) {
-      const seconds = await secondsIn(registry, name);
-      expect(seconds).toBeGreaterThanOrEqual(0.59);
-      expect(seconds).toBeLessThanOrEqual((performance.now() - startedAtMs) / 1_000);
-    }
+    expect(await secondsIn(registry, 'distributed_lock_oldest_hold_seconds')).toBe(0.6);
+    expect(await secondsIn(registry, 'distributed_lock_oldest_wait_seconds')).toBe(0.5);
     for (const lease of leases) await lease.release();
     for (const lease of await Promise.all(waits)) await lease.release();
     expect(await secondsIn(registry, 'distributed_lock_oldest_hold_seconds')).toBe(0);
@@ -251,9 +254,7 @@ describe('the metrics of locks', () => {
   });
 
   it('count a lost lease, and no longer show it as held', async () => {
-    const clock = new ManualClock();
-    registry = new Registry();
-    const { locks } = await boot({ registry }, [], LockTesting.module({ clock }));
+    const { clock, locks } = await bootOnManualClock();
     const lease = await locks.acquire(invoice, { maxHoldMs: 500 });
     expect((await valuesOf(registry))[`distributed_lock_held{${LOCK}}`]).toBe(1);
     const lost = async (): Promise<void> => {
