@@ -23,6 +23,7 @@ export function retryClient(onWait: (waitMs: number) => unknown = () => undefine
   runCode(`${code}\nObject.assign(client, { classify, postWithRetries });`, {
     client,
     fetch,
+    Request,
     Math,
     Date: { now: () => nowMs, parse: Date.parse },
     setTimeout: (resolve: (waited: unknown) => void, waitMs: number) => {

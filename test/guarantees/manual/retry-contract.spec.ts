@@ -1,7 +1,7 @@
 // The table of docs/idempotency/clients.md, its loop, our responses and OpenAPI must give a client the same advice.
 import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
-import { createServer } from 'node:http';
+import { createServer, type IncomingHttpHeaders, type RequestListener } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { join } from 'node:path';
 
@@ -64,7 +64,8 @@ describe('the retry contract', () => {
   });
 
   it.each([
-    200, 201, 204, 302, 307, 400, 401, 402, 403, 404, 408, 409, 410, 422, 423, 429, 500, 502, 503, 504,
+    200, 201, 202, 203, 204, 302, 307, 400, 401, 402, 403, 404, 408, 409, 410, 422, 423, 429, 500, 502, 503,
+    504,
   ])('agrees on a %i of the application or a proxy', (status) => {
     const variants: Record<string, string>[] = [
       {},
@@ -78,16 +79,20 @@ describe('the retry contract', () => {
     }
   });
 
+  async function serve(listener: RequestListener) {
+    const server = createServer(listener);
+    await once(server.listen(0, '127.0.0.1'), 'listening');
+    opened.atEnd(async () => server.close().closeAllConnections());
+    return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  }
+
   /** The server sends these responses in turn, and repeats the last one. */
   async function postThrough(...responses: { status: number; headers?: object }[]) {
     const waitsMs: number[] = [];
-    const server = createServer((_, response) => {
+    const url = await serve((_, response) => {
       const next = responses[waitsMs.length] ?? responses.at(-1)!;
       response.writeHead(next.status, { ...JSON_TYPE, ...next.headers }).end(JSON.stringify(next));
     });
-    await once(server.listen(0, '127.0.0.1'), 'listening');
-    opened.atEnd(async () => server.close().closeAllConnections());
-    const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
     const { postWithRetries } = retryClient((waitMs) => waitsMs.push(waitMs));
     return { ...(await postWithRetries(url, 'key', {}, { isNewKey: true })), waitsMs };
   }
@@ -100,6 +105,44 @@ describe('the retry contract', () => {
   ])('reports a 402 after %s, %s, as %s', async (code, outcome, expected) => {
     const first = RESPONSES.find((one) => one.code === code && one.outcome === outcome)!;
     expect(await postThrough(first, { status: 402 })).toMatchObject({ outcome: expected, status: 402 });
+  });
+
+  it.each([200, 202, 203])(
+    "does not take a proxy's page with the status %i for a success",
+    async (status) => {
+      const page = { status, headers: { 'Content-Type': 'text/html' } };
+      expect(await postThrough(page, { status: 201 })).toMatchObject({ outcome: 'done', status: 201 });
+    },
+  );
+
+  it.each<{ mistake: string; key: unknown; path?: string }>([
+    { mistake: 'a missing key', key: undefined },
+    { mistake: 'an empty key', key: '' },
+    { mistake: 'a key that was not awaited', key: Promise.resolve('key') },
+    { mistake: 'a key that no header can hold', key: '50 €' },
+    { mistake: 'a URL without a host', key: 'key', path: '/pay' },
+  ])('throws for $mistake, and sends nothing', async ({ key, path }) => {
+    const listener = jest.fn<void, Parameters<RequestListener>>((_request, response) => {
+      response.writeHead(201, JSON_TYPE).end('{}');
+    });
+    const url = await serve(listener);
+    await expect(client.postWithRetries(path ?? url, key as string, {})).rejects.toMatchObject({
+      name: 'TypeError',
+    });
+    expect(listener).not.toHaveBeenCalled();
+  });
+
+  it.each([
+    ['an object', (headers: Record<string, string>) => headers],
+    ['Headers', (headers: Record<string, string>) => new Headers(headers)],
+  ])("sends the caller's headers from %s, and its own only once", async (_, wrap) => {
+    const received: IncomingHttpHeaders[] = [];
+    const url = await serve((request, response) => {
+      response.writeHead(received.push(request.headers) > 1 ? 201 : 503, JSON_TYPE).end('{}');
+    });
+    const headers = { authorization: 'valid', 'idempotency-key': 'key', 'content-type': 'application/json' };
+    await client.postWithRetries(url, 'key', {}, { headers: wrap(headers) });
+    expect(received).toMatchObject([headers, headers]);
   });
 
   it('adds backoff and jitter to Retry-After, and gives up with an unknown outcome', async () => {
