@@ -38,6 +38,7 @@ it('runs a batch with limited concurrency, and books each item once if it is rep
 
   expect(await run()).toMatchObject([{ item: 3 }, { item: 50 }]);
   expect(await run()).toEqual([]);
+  expect(await runBatch(ids, Infinity, (id: number) => service.book(id))).toEqual([]);
   await expect(runBatch(ids, NaN, run)).rejects.toThrow('concurrency must be at least 1');
   expect({ booked: booked.sort((a, b) => a - b), mostRunning }).toEqual({ booked: ids, mostRunning: 5 });
 });
