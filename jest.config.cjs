@@ -44,8 +44,9 @@ module.exports = {
   ...(process.env.TEST_SUITE ? QUIET : { reporters: ['default', SUMMARY] }),
   // Specs often wait for leases and servers, so two cores need more than two workers.
   maxWorkers: 4,
-  // A replaced worker must compile all modules and start its shared servers again.
-  workerIdleMemoryLimit: '1500MB',
+  // A replaced worker must compile all modules and start its shared servers again. The limit leaves room for one more file
+  // below the old space of scripts/test.mjs.
+  workerIdleMemoryLimit: '1200MB',
   // On a busy machine, a worker with a large heap needs more than Jest's half second to exit. That is no leak.
   workerGracefulExitTimeout: 10_000,
   // It only ends a test that hangs, so it leaves room for a busy machine.

@@ -14,6 +14,11 @@ import { VERSIONS } from './versions.mjs';
 const PLENTY_BYTES = 8 * 1024 ** 3;
 /** Tests leave much garbage that lives for a short time. With room for it, they need a tenth less of the processor. Jest's workers get it, too. */
 const LESS_GARBAGE = ['--max-semi-space-size=64', '--single-threaded-gc'];
+/**
+ * A full collection of a worker's large heap stops a test for seconds, which is longer than the timeout of a store's command. With these
+ * flags, the heap's growth causes none before Jest replaces the worker at its `workerIdleMemoryLimit`.
+ */
+const NO_LONG_PAUSES = ['--initial-old-space-size=2048', '--no-memory-reducer'];
 const LOAD_SPECS = 'guarantees/load/';
 
 const suite = ['matrix', 'full'].find((name) => process.argv.includes(`--${name}`)) ?? 'short';
@@ -40,7 +45,8 @@ if (suite === 'short') {
 if (isWindows) options.unshift(`--cacheDirectory=${join(tmpdir(), 'jest')}`);
 say('Running the tests. A line of progress follows each 20 files.');
 process.chdir(REPOSITORY);
-becomeNode([...LESS_GARBAGE, join(REPOSITORY, 'node_modules/jest/bin/jest.js'), ...options], {
+const jest = join(REPOSITORY, 'node_modules/jest/bin/jest.js');
+becomeNode([...LESS_GARBAGE, ...NO_LONG_PAUSES, jest, ...options], {
   TMPDIR: folderInMemory(),
   npm_config_before: VERSIONS['PACKAGES_BEFORE'],
   ...process.env,
