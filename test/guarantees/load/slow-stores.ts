@@ -93,7 +93,7 @@ export const redis: SlowStore = {
   },
 };
 
-/** These need little CPU, so CI can run them beside other specs. */
+/** CI runs one of these, because they need little CPU. */
 export const lightStores: readonly SlowStore[] = [sql('MariaDB', 'mariadb'), sql('MySQL', 'mysql'), redis];
 
 export const otherStores: readonly SlowStore[] = [
