@@ -24,6 +24,7 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
   '0.10': [],
   '1.0': [],
   '1.1': [],
+  '1.2': [],
 };
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');
