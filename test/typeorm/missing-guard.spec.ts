@@ -249,3 +249,31 @@ it('the audit does not take an idempotency key for a fence', async () => {
   const root = await application({ imports: [DistributedLockTypeOrmModule.forRoot()], providers: [Orders] });
   expect((await reportOn(root)).text).toMatch(/^- Orders\.place: it writes, and nothing rejects/m);
 });
+
+describe('a guard that Nest cannot create', () => {
+  beforeEach(async () => {
+    dataSource = await database.connect({ entities: [] });
+  });
+
+  async function bootWith({ imports = [], providers }: ModuleMetadata): Promise<void> {
+    @Module({ imports: [DistributedLockModule.forRoot({ store: memoryStore() }), ...imports], providers })
+    class AppModule {}
+    const app = await NestFactory.createApplicationContext(AppModule, { logger: false, abortOnError: false });
+    await app.close();
+  }
+
+  it('asks for forRoot() if the module is imported without it', async () => {
+    await expect(bootWith({ imports: [DistributedLockTypeOrmModule] })).rejects.toThrow(
+      'write DistributedLockTypeOrmModule.forRoot()',
+    );
+  });
+
+  it('asks for a global module if the root module provides the DataSource', async () => {
+    const booted = bootWith({
+      imports: [DistributedLockTypeOrmModule.forRoot()],
+      providers: [{ provide: DataSource, useFactory: () => dataSource }],
+    });
+    await expect(booted).rejects.toThrow('exports of a @Global() module');
+    await expect(booted).rejects.not.toThrow('write DistributedLockTypeOrmModule.forRoot()');
+  });
+});
