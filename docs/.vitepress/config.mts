@@ -196,6 +196,7 @@ export default defineConfig({
           page('Capacity', '/production/capacity'),
           page('Migrations and adoption', '/production/migrations'),
           page('Deploying', '/production/deploying'),
+          page('Changing your application', '/production/changes'),
           page('Monitoring', '/production/monitoring'),
           page('Dashboard', '/production/dashboard'),
           page('Runbook', '/production/runbook'),

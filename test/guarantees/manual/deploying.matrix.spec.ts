@@ -1,4 +1,4 @@
-// Runs the code and the command of docs/production/deploying.md.
+// Runs the code of docs/production/deploying.md, and the command of docs/production/changes.md.
 
 import { NestFactory } from '@nestjs/core';
 import { DistributedLockModule, IdempotencyService } from 'nestjs-distributed-lock';
@@ -42,7 +42,7 @@ describeWithServers(['redis'], 'the check before a method is deleted', () => {
 
   function check(env: Record<string, string>) {
     jest.replaceProperty(process, 'env', { ...process.env, ...env });
-    return runSuggested(codeBelow(PAGE, 'Unfinished calls'));
+    return runSuggested(codeBelow('docs/production/changes.md', 'Unfinished calls'));
   }
 
   it.each(['the lock store', 'another store'])('lists a call in %s until it has finished', async (where) => {

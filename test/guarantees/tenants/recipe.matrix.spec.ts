@@ -92,7 +92,7 @@ describeWithServers(['postgres', 'redis'], 'The recipe for a database per tenant
     ['TypeORM', 'src'],
     ['Knex', 'src/knex'],
   ])('with %s', (orm, folder) => {
-    async function startReplica({ hasWorker = false, charge = (): string => 'charged' } = {}) {
+    async function startReplica({ hasWorker = false, prefix = '', charge = (): string => 'charged' } = {}) {
       const recipe = loadRecipe(folder);
       const transaction = <T>(work: (tx: Tx) => Promise<T>): Promise<T> =>
         (tenants.database() as FencedDatabase<Tx>).transaction(work);
@@ -155,7 +155,7 @@ describeWithServers(['postgres', 'redis'], 'The recipe for a database per tenant
       let closing: Promise<void> | undefined;
       const stop = (): Promise<void> => (closing ??= app.close());
       opened.atEnd(stop);
-      await app.listen(0, '127.0.0.1');
+      await app.setGlobalPrefix(prefix).listen(0, '127.0.0.1');
       const url = await app.getUrl();
       /** Resolves with the body, or with the status of an error. */
       const request = (tenant: string, path = 'invoices/1'): Promise<unknown> =>
@@ -177,6 +177,7 @@ describeWithServers(['postgres', 'redis'], 'The recipe for a database per tenant
         transaction,
         request,
         lateFences,
+        warn,
         stop,
       };
     }
@@ -226,6 +227,13 @@ describeWithServers(['postgres', 'redis'], 'The recipe for a database per tenant
       expect([a, b].map(({ locks }) => locks.fences.guardedBy(lock).length)).toEqual([1, 1]);
     });
 
+    it('enters the tenant under a global prefix, without a warning about its route', async () => {
+      const [{ request, warn }, tenant] = [await startReplica({ prefix: 'api' }), await signUp()];
+      expect(await request(tenant, 'api/invoices/1')).toBe('true');
+      expect(await request('nobody', 'api/health')).toBe('up');
+      expect(warn.mock.calls.join()).not.toContain('Unsupported route path');
+    });
+
     it('opens the database for a queue job', async () => {
       const [{ app, lateFences }, tenant] = [await startReplica({ hasWorker: true }), await signUp()];
       await app.get<Queue>(getQueueToken('invoices')).add('pay', { tenant, id: '1' });
@@ -260,7 +268,7 @@ describeWithServers(['postgres', 'redis'], 'The recipe for a database per tenant
         'postgres',
         `SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE datname = 'tenant_${tenant}'`,
       );
-      expect([await a.request(tenant), await b.request(tenant)]).toEqual([503, orm === 'Knex' ? 503 : 500]);
+      expect([await a.request(tenant), await b.request(tenant)]).toEqual([503, 503]);
       expect([await a.request(other), await b.request(other), await b.request(tenant, 'health')]).toEqual([
         'true',
         'false',

@@ -69,7 +69,7 @@ describe('the boot of an application without tenants', () => {
   });
 });
 
-describeWithServers(['redis', 'postgres'], 'adding tenants as docs/locks/tenants.md says', () => {
+describeWithServers(['redis', 'postgres'], 'adding tenants as docs/production/changes.md says', () => {
   describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
     const apps = new Applications(adapter);
     const order = async (app: HttpApp, org: string, key: string) =>

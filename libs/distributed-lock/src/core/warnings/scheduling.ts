@@ -141,7 +141,8 @@ export const SCHEDULING_WARNINGS = {
       `A scheduled run called ${call}, which did nothing: it replayed a result from before this tick.`,
     fix:
       'If it should work in every tick, give it { perTick: true }. Or put the period into its key, and set retentionMs to ' +
-      'the time for which a tick can be repeated.',
+      'the time for which a tick can be repeated. If its key has the period already, and the schedule has changed, ' +
+      'keep that key: it has prevented a duplicate.',
   },
   RUN_SHARED: {
     message: ({ job, plannedAt }: Values<'job' | 'plannedAt'>) =>

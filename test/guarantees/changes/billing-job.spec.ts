@@ -1,0 +1,97 @@
+// The billing job of docs/locks/scheduled-jobs.md, while deploys change its schedule.
+import type { Type } from '@nestjs/common';
+
+import { advance, cluster, DAILY, settled, TICK, until, useJobCluster } from '../../nest/jobs/job-cluster.js';
+import { exportsOf } from '../payments/recipe-files.js';
+
+const CUSTOMERS = ['41', '42', '43'];
+const versions = new Map<number, Type>();
+let bills: string[];
+let failingCustomer: string | undefined;
+
+const billingAt = (hour: number): Type => versions.get(hour)!;
+
+beforeAll(async () => {
+  for (const hour of [4, 6, 8]) {
+    const { Billing } = await exportsOf('docs/locks/scheduled-jobs.md', (code) =>
+      code
+        .replace(DAILY, `0 ${hour} * * *`)
+        .replace(/(async bill\(.*\)) \{\}/, '$1 { this.charge(customerId); }'),
+    );
+    Billing.prototype.charge = (customerId: string): void => {
+      if (customerId === failingCustomer) throw new Error('The bank is down');
+      bills.push(customerId);
+    };
+    versions.set(hour, Billing);
+  }
+});
+useJobCluster();
+beforeEach(() => {
+  bills = [];
+  failingCustomer = undefined;
+});
+
+describe("The manual's billing job", () => {
+  it.each([
+    { hour: 8, deploy: '03:00', rollback: '09:00' },
+    { hour: 8, deploy: '03:00', rollback: '07:00' },
+    { hour: 8, deploy: '07:00', rollback: '09:00' },
+    { hour: 4, deploy: '03:00', rollback: '05:00' },
+    { hour: 4, deploy: '03:00', rollback: '07:00' },
+    { hour: 4, deploy: '07:00', rollback: '09:00' },
+  ])(
+    'bills a day once if it moves to hour $hour at $deploy, and back at $rollback',
+    async ({ hour, deploy, rollback }) => {
+      await cluster.boot(billingAt(6));
+      await until(`03-02T${deploy}`);
+      await cluster.restartAt(`03-02T${deploy}:30`, billingAt(hour));
+      await until(`03-02T${rollback}`);
+      await cluster.restartAt(`03-02T${rollback}:30`, billingAt(6));
+      await until('03-02T10:00');
+      expect(bills).toEqual([...CUSTOMERS, ...CUSTOMERS]);
+    },
+  );
+
+  it('skips a day if it moves to a time that has passed, before its old time', async () => {
+    await cluster.boot(billingAt(8));
+    await cluster.restartAt('03-01T07:00', billingAt(4));
+    await until('03-01T10:00');
+    expect(bills).toEqual([]);
+  });
+
+  it('bills a day once if replicas have different schedules', async () => {
+    for (const hour of [6, 8]) await cluster.boot(billingAt(hour));
+    await until('03-01T09:00');
+    expect(bills).toEqual(CUSTOMERS);
+  });
+
+  describe('after a failure', () => {
+    beforeEach(async () => {
+      failingCustomer = '42';
+      await cluster.boot(billingAt(6));
+      await advance(20_000);
+      failingCustomer = undefined;
+    });
+
+    it.each(['03-01T13:00', '03-03T13:00', '03-09T05:00'])(
+      'bills only the rest in a repeat at %s',
+      async (time) => {
+        const { jobs } = await cluster.restartAt(time, billingAt(6));
+        await settled(jobs.repeat('billing', TICK));
+        expect(bills).toEqual(['41', '43', '42']);
+      },
+    );
+
+    it('cannot be repeated once its records have expired, even if a late repeat has failed', async () => {
+      failingCustomer = '42';
+      const earlier = await cluster.restartAt('03-08T13:00', billingAt(6));
+      await expect(settled(earlier.jobs.repeat('billing', TICK))).rejects.toThrow(AggregateError);
+
+      const { jobs } = await cluster.restartAt('03-10T13:00', billingAt(6));
+      await expect(settled(jobs.repeat('billing', TICK, { confirmed: true }))).rejects.toThrow(
+        'its markers have expired',
+      );
+      expect(bills).toEqual(['41', '43']);
+    });
+  });
+});
