@@ -21,6 +21,7 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   OPTION_UNKNOWN: 'An option is unknown, and has no effect',
   OPTION_VALUE_INVALID: 'An option has an invalid value',
   PACKAGE_TOO_OLD: 'A feature that you use needs a newer version of a package',
+  PRISMA_CLOSES_EARLY: 'A Prisma client disconnects before a shutdown has finished the running calls',
   QUEUE_HOOK_MISSING: 'The shutdown cannot stop the workers of this version of your queue library',
   QUEUE_JOB_LOST: 'An error of this library has failed the last attempt of a queue job',
   REDIS_NOT_CHECKED: 'Redis does not report its eviction policy, so it may evict locks and records',
@@ -129,6 +130,8 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   ENTITY_CHANGE_NOT_SAVED:
     'A change to an entity of MikroORM was not saved, because another entity manager has it',
   FENCE_CREATED_LATE: "A fence was created under one of its locks, so that call's earlier reads may be stale",
+  FENCE_KEYS_DIFFER:
+    'Two programs fence one table by different keys, so their locks do not exclude each other',
   GUARD_MISSING: 'A fenced entity has no guard, so its stale writes are not rejected',
   IDLE_LIMIT_UNAVAILABLE: 'The idle limit cannot be set, so a frozen owner can block the next ones',
   MYSQL_TLS_IGNORED: 'A MySQL URL asks for TLS, but TypeORM connects without it',

@@ -1,16 +1,16 @@
-/* The replicas and the command line of 0.7 work on a `lock_fence` that has the rows of the namespace check. */
+/* The replicas and the command line of earlier releases work on a `lock_fence` that has our signatures. */
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 
 import { describeWithServers } from '../support/servers/index.js';
 import { deploy } from './deployment.js';
-import { Replica, REPOSITORY, sourcesOf } from './releases.js';
+import { type Release, Replica, REPOSITORY, sourcesOf } from './releases.js';
 
-const runOldCommand = (...args: string[]) =>
+const runOldCommand = (release: Release, ...args: string[]) =>
   promisify(execFile)(process.execPath, [
     join(REPOSITORY, 'test/support/processes/run-typescript.mjs'),
-    join(sourcesOf('0.7'), 'libs/distributed-lock/src/cli/main.ts'),
+    join(sourcesOf(release), 'libs/distributed-lock/src/cli/main.ts'),
     ...args,
   ]);
 
@@ -20,9 +20,9 @@ describeWithServers(['postgres'], 'the signatures of a namespace', () => {
     for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
   });
 
-  it('do not disturb 0.7, which leaves them as they are', async () => {
+  it.each(['0.7', '1.2'] as const)('do not disturb %s, which leaves them as they are', async (release) => {
     const deployment = await deploy('postgres');
-    const [old, present] = [new Replica('0.7'), new Replica('present')];
+    const [old, present] = [new Replica(release), new Replica('present')];
     cleanups.push(
       () => deployment.stop(),
       () => old.kill(),
@@ -32,8 +32,8 @@ describeWithServers(['postgres'], 'the signatures of a namespace', () => {
     const signatures = () =>
       sql.query("SELECT key, owner_id FROM lock_fence WHERE store_id = 'namespace' ORDER BY key");
     await deployment.migrate(await old.do('schema', 'postgres'));
-    await present.do('setNodeEnv', 'production');
     for (const replica of [present, old]) {
+      await replica.do('setNodeEnv', 'production');
       await replica.do('open', places);
       await replica.do('hold', '1', { writer: 'owner' });
       await replica.do('resume', '1');
@@ -41,8 +41,9 @@ describeWithServers(['postgres'], 'the signatures of a namespace', () => {
 
     const token = await old.do('hold', '1', { writer: 'stale' });
     const flags = ['--store', places.locks, '--namespace', 'shop', '--fence', places.database];
-    await runOldCommand('doctor', ...flags);
+    await runOldCommand(release, 'doctor', ...flags);
     await runOldCommand(
+      release,
       'release',
       'account:1',
       '--token',
@@ -58,6 +59,7 @@ describeWithServers(['postgres'], 'the signatures of a namespace', () => {
     expect(await sql.query('SELECT writer FROM account')).toEqual([{ writer: 'owner' }]);
     expect(await signatures()).toEqual([
       { key: '\\@keys account:<>', owner_id: 'shop' },
+      { key: '\\@lock of public.account', owner_id: 'account:<id>' },
       { key: '\\@table public.account', owner_id: 'shop' },
     ]);
   });

@@ -1,4 +1,4 @@
-/* Locks of two namespaces do not exclude each other, so a program warns if another namespace fences its table. */
+/* A program warns if another one fences its table with another namespace or key, because those locks do not exclude its own. */
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { LockService, type LockServiceOptions, memoryStore } from 'nestjs-distributed-lock';
@@ -18,9 +18,9 @@ import { Column, type DataSource, Entity, PrimaryColumn } from 'typeorm';
 import { logWarningsWith, SignatureRows } from '../../../libs/distributed-lock/test/setup-internals.js';
 import { describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
 
-function entityOf(table: string, schema?: string) {
+function entityOf(table: string, schema?: string, key = 'account:<id>') {
   @Entity(table, { schema })
-  @FencedBy('account:<id>')
+  @FencedBy(key)
   class Account {
     @PrimaryColumn('int') id!: number;
     @Column('int') balance!: number;
@@ -52,7 +52,7 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
     jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'development' });
     reads = jest.spyOn(SignatureRows.prototype, 'read');
     warnings = [];
-    logWarningsWith(({ code, message }) => void (code === 'NAMESPACES_DIFFER' && warnings.push(message)));
+    logWarningsWith(({ code, message }) => void (code.endsWith('_DIFFER') && warnings.push(message)));
     await admin.query('DELETE FROM lock_fence');
   });
   afterEach(() => stopAll().finally(() => jest.restoreAllMocks()));
@@ -70,9 +70,9 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
     await Promise.allSettled(reads.mock.results.map(({ value }) => value));
   }
 
-  async function boot(options: Partial<LockServiceOptions>, entity = Account) {
+  async function boot(options: Partial<LockServiceOptions>, ...entities: (new () => object)[]) {
     const locks = locksOf(options);
-    const dataSource = await database.connect({ entities: [entity] });
+    const dataSource = await database.connect({ entities: entities.length > 0 ? entities : [Account] });
     cleanups.push(() => dataSource.destroy());
     guardDataSource(dataSource, locks);
     await lock(locks);
@@ -105,6 +105,32 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
   ] as const)('do not warn with %s', async (_, options, entity) => {
     const before = await boot(options, entity);
     await runFor2Minutes(before, await boot({ namespace: LONG }), await boot(options, entity));
+    expect(reads).toHaveBeenCalled();
+    expect(warnings).toEqual([]);
+  });
+
+  it.each(['credit:<id>', 'account:<balance>', `${'long-'.repeat(20)}:<id>`])(
+    'warn once if the later one has the key %s',
+    async (key) => {
+      const shop = { namespace: 'shop' };
+      const old = await boot(shop);
+      const next = await boot(shop, entityOf('account', undefined, key), Login);
+      await runFor2Minutes(old, next);
+      expect(warnings).toEqual([
+        expect.stringContaining(`account by "account:<id>", and another one by "${key.slice(0, 48)}`),
+      ]);
+    },
+  );
+
+  it('do not warn if they know different entities of that table, with other property names', async () => {
+    @Entity('account')
+    @FencedBy('account:<accountId>')
+    class Summary {
+      @PrimaryColumn('int', { name: 'id' }) accountId!: number;
+      @LockTokenColumn() lockToken!: number;
+    }
+    const shop = { namespace: 'shop' };
+    await runFor2Minutes(await boot(shop, Account, entityOf('account'), Login), await boot(shop, Summary));
     expect(reads).toHaveBeenCalled();
     expect(warnings).toEqual([]);
   });

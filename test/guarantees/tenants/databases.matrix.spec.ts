@@ -260,7 +260,7 @@ describeWithServers(['postgres', 'mongodb'], 'The databases of tenants', () => {
       expect(warningsIn(emitted, 'FENCE_CREATED_LATE')).toEqual([]);
       await locks.withLock('invoice:1', create);
       expect(warningsIn(emitted, 'FENCE_CREATED_LATE')).toEqual([
-        expect.stringContaining('tenants.md#one-database-per-tenant'),
+        expect.stringMatching(/"invoice:1" of the tenant "acme".*tenants\.md#one-database-per-tenant/),
       ]);
     },
   );

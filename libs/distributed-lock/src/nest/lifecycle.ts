@@ -16,6 +16,7 @@ import { HttpAdapterHost, ModulesContainer } from '@nestjs/core';
 
 import { LeaderElection, LockService, systemClock, warn } from '../core/index.js';
 import { Campaigns } from './boot/campaigns.js';
+import { warnOfEarlyDisconnects } from './diagnostics/early-disconnects.js';
 import { UnguardedEntities } from './diagnostics/unguarded-entities.js';
 import { logOutages } from './errors/store-outages.js';
 import { isUnderTest } from './framework/nest-internals.js';
@@ -73,6 +74,8 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
     admitDisconnects(this.modules, this.locks.lifecycle);
     this.#workers.checkHooks(this.modules, this.locks.strict);
     this.#warnWithoutHooks();
+    // A script or a test closes its application after its work.
+    if (!this.locks.lifecycle.isScript && !isUnderTest(this.modules)) warnOfEarlyDisconnects(this.modules);
   }
 
   /**

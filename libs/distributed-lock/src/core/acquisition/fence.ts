@@ -368,12 +368,16 @@ export class Fences {
     const held = contextLeases().filter(
       ({ over, state, hold }) => !over && isLive(state) && hold.fences === this,
     );
+    let late: Lease | undefined;
     try {
-      this.#hasWarned = held.some((lease) => fence.concerns?.(lease) ?? true);
+      late = held.find((lease) => fence.concerns?.(lease) ?? true);
     } catch {
       // A custom fence that adds itself in its constructor may not be ready. A warning must not fail it.
     }
-    if (this.#hasWarned) warn('FENCE_CREATED_LATE');
+    if (!late) return;
+    this.#hasWarned = true;
+    const ofTenant = late.hold.tenant ? ` of the tenant "${late.hold.tenant}"` : '';
+    warn('FENCE_CREATED_LATE', { lock: `"${late.key}"${ofTenant}` });
   }
 
   #raiseInTurn(

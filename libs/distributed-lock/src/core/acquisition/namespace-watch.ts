@@ -1,5 +1,5 @@
-// Warns if programs with different namespaces fence the same data, because their locks do not exclude each other. Each
-// fence has one `NamespaceWatch`, and stores its signatures in the fenced database.
+// Warns if programs with different namespaces or keys fence the same data, because their locks do not exclude each
+// other. Each fence has one `NamespaceWatch`, and stores its signatures in the fenced database.
 
 import { runOutside } from '../context/async-context.js';
 import type { KeyTemplate } from '../keys/key-template.js';
@@ -7,11 +7,11 @@ import type { Clock } from '../runtime/clock.js';
 import { nodeEnv, sha256 } from '../runtime/platform.js';
 import { warn } from '../warnings/index.js';
 
-/** Says which namespace has booted last with a table or a key template. */
+/** Describes the program that has booted last with a table or a key template. */
 export interface Signature {
-  /** Such as `table public.account` or `keys account:<>`. */
+  /** Such as `table public.account`, `keys account:<>` or `lock of public.account`. */
   readonly subject: string;
-  /** At most 64 bytes. Empty for a program without a namespace. */
+  /** At most 64 bytes. Empty for a program without a namespace. A subject `lock of` has the table's key here. */
   readonly namespace: string;
   /** Set on the signature of a key template, if the program has also signed its tables. */
   readonly hasTables: boolean;
@@ -27,6 +27,8 @@ interface FencedData {
   readonly template: KeyTemplate;
   /** The qualified name. Undefined if the fence does not know what the application writes. */
   readonly table?: string | undefined;
+  /** The column of that table for each placeholder. */
+  readonly keyColumns?: readonly { readonly databaseName: string }[];
 }
 
 interface Application {
@@ -34,13 +36,14 @@ interface Application {
   readonly watchedNamespace: string | undefined;
 }
 
+const LOCK_OF = 'lock of ';
 const FIRST_PAUSE_MS = 1_000;
 const LONGEST_PAUSE_MS = 60_000;
 const MAX_NAME_BYTES = 64;
 
 /**
  * A program signs once. If it later finds another name, that program has booted while this one was running. What was
- * signed earlier is overwritten unread, so a renamed namespace or a restored dump causes no warning.
+ * signed earlier is overwritten unread, so a rename or a restored dump causes no warning.
  */
 export class NamespaceWatch {
   /** Our signatures that have had no warning yet, by subject. */
@@ -58,12 +61,14 @@ export class NamespaceWatch {
     this.#clock = clock;
     // Parallel tests often share a database, with a namespace each.
     if (watchedNamespace === undefined || nodeEnv() === 'test') return;
-    const namespace = shortened(watchedNamespace);
-    const watch = (subject: string, hasTables: boolean): unknown =>
-      this.#watched.set(subject, { subject, namespace, hasTables });
-    for (const { template, table } of fenced) {
+    const watch = (subject: string, hasTables: boolean, name = watchedNamespace): unknown =>
+      this.#watched.set(subject, { subject, namespace: shortened(name), hasTables });
+    for (const { template, table, keyColumns } of fenced) {
       watch(`keys ${template.literals.join('<>')}`, table !== undefined);
-      if (table !== undefined) watch(`table ${table}`, false);
+      if (table === undefined) continue;
+      watch(`table ${table}`, false);
+      // The guard requires one key for all entities of a table.
+      watch(LOCK_OF + table, false, keyByColumns(template, keyColumns));
     }
   }
 
@@ -91,9 +96,22 @@ export class NamespaceWatch {
       // If both programs know their tables, those decide: equal keys may protect different tables.
       return ours !== undefined && ours.namespace !== namespace && !(ours.hasTables && hasTables);
     });
+    this.#warnOfNamespaces(foreign.filter(({ subject }) => !subject.startsWith(LOCK_OF)));
+    this.#warnOfKeys(foreign.filter(({ subject }) => subject.startsWith(LOCK_OF)));
+  }
+
+  #warnOfKeys(foreign: readonly Signature[]): void {
+    for (const { subject, namespace: theirs } of foreign) {
+      const { namespace: ours } = this.#watched.get(subject) as Signature;
+      this.#watched.delete(subject);
+      warn('FENCE_KEYS_DIFFER', { table: subject.slice(LOCK_OF.length), ours, theirs });
+    }
+  }
+
+  #warnOfNamespaces(foreign: readonly Signature[]): void {
     for (const other of new Set(foreign.map(({ namespace }) => namespace))) {
       const subjects = foreign.filter(({ namespace }) => namespace === other).map(({ subject }) => subject);
-      const [ours] = this.#watched.values();
+      const ours = this.#watched.get(subjects[0] as string);
       for (const subject of subjects) this.#watched.delete(subject);
       warn('NAMESPACES_DIFFER', {
         ours: described(ours?.namespace),
@@ -102,6 +120,13 @@ export class NamespaceWatch {
       });
     }
   }
+}
+
+/** Names each placeholder by its column, because two programs may map one column to different properties. */
+function keyByColumns({ literals }: KeyTemplate, columns: FencedData['keyColumns']): string {
+  return literals.reduce(
+    (key, literal, index) => `${key}<${columns?.[index - 1]?.databaseName ?? ''}>${literal}`,
+  );
 }
 
 function shortened(name: string): string {

@@ -100,6 +100,12 @@ export const SETUP_WARNINGS = {
     fix: ({ name, oldest }: Values<'name' | 'oldest'>) => `Run: npm install "${name}@^${oldest}"`,
     level: 'error',
   },
+  PRISMA_CLOSES_EARLY: {
+    message: ({ client, hook }: Values<'client' | 'hook'>) =>
+      `${client} calls $disconnect() in ${hook}(), before a shutdown waits for running calls. At a deploy, they can ` +
+      'fail or hang between two writes.',
+    fix: 'Disconnect in onApplicationShutdown() instead.',
+  },
   QUEUE_HOOK_MISSING: {
     message: ({ library, member }: Values<'library' | 'member'>) =>
       `This version of ${library} has no ${member}, which the shutdown needs. So its workers keep fetching jobs during a ` +
@@ -130,7 +136,7 @@ export const SETUP_WARNINGS = {
     message: ({ template }: Values<'template'>) =>
       `Nothing closes this application when it gets SIGTERM, so a deploy cuts off running work, and its keys ("${template}") ` +
       'stay taken until their ttl expires.',
-    fix: 'Call app.enableShutdownHooks() in main.ts.',
+    fix: 'Call app.enableShutdownHooks() in main.ts, and close your database in onApplicationShutdown().',
   },
   STORE_IN_MEMORY: {
     message: ({ evidence, options }: Values<'evidence' | 'options'>) =>
