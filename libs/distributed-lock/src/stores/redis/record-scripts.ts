@@ -11,6 +11,9 @@ import { script } from './server/index.js';
  * - `how` is the outcome and the codec, separated by a space. It is omitted for the default ones, so that the reply to
  * a replay is just the body.
  *
+ * A script deletes the fields of a running record before it adds the result. With a ninth field, Redis would allocate
+ * a larger table, and keep it. A full Redis accepts the deletion, and lets a script finish once it has written.
+ *
  * Scripts return words and decimal strings, for the reasons given in redis-store.ts.
  */
 const PRELUDE = `
@@ -139,9 +142,9 @@ const SETTLE_RECORD = `
     if found[1] ~= 'running' then return 'refused' end
     local attempt = found[3] - uncounted
     if ending == 'done' then
+      redis.call('HDEL', key, 'leaseEndsMs', 'takenOver')
       redis.call('HSET', key, 'state', 'done', 'answer', answer)
       if how then redis.call('HSET', key, 'how', how) end
-      redis.call('HDEL', key, 'leaseEndsMs')
     elseif ending == 'abandoned' then
       redis.call('HSET', key, 'state', 'abandoned')
       redis.call('HDEL', key, 'owner', 'leaseEndsMs')
@@ -208,9 +211,9 @@ export const RESOLVE = script(`${PRELUDE}
   local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs')
   local lapsed = found[1] == 'running' and tonumber(found[2]) <= nowMs
   if not lapsed and found[1] ~= 'abandoned' then return 'refused' end
+  redis.call('HDEL', KEYS[1], 'owner', 'leaseEndsMs', 'takenOver')
   redis.call('HSET', KEYS[1], 'state', 'done', 'answer', ARGV[2])
   if ARGV[3] then redis.call('HSET', KEYS[1], 'how', ARGV[3]) end
-  redis.call('HDEL', KEYS[1], 'owner', 'leaseEndsMs')
   redis.call('PEXPIRE', KEYS[1], ARGV[1])
   return 'resolved'
 `);
