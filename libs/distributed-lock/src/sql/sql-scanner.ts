@@ -6,7 +6,7 @@ import type { Dialect } from './dialect.js';
 export interface Token {
   /**
    * `text` is a string literal, `name` a quoted identifier, `word` a keyword or unquoted identifier, and `sign` any
-   * other character.
+   * other character. Outside MySQL, a run of digits or a placeholder such as `$12` is one sign.
    */
   readonly kind: 'word' | 'name' | 'text' | 'sign';
   /** Without quotes. */
@@ -17,7 +17,11 @@ export interface Token {
 type ScannedDialect = Exclude<Dialect, 'mysql'>;
 
 /** The most common punctuation characters. They mean the same in every dialect. */
-const PUNCTUATION = '(),.=';
+const PUNCTUATION: ReadonlyMap<string, Token> = new Map(
+  ['(', ')', ',', '.', '='].map((text) => [text, { kind: 'sign', text }]),
+);
+/** A number or a placeholder is one token, because a bulk insert consists of little else. */
+const DIGITS = /\$?\d+/y;
 const COMMENT_MARK = /\/\*|\*\//g;
 const WORD = /[\p{L}_][\p{L}\p{N}_$]*/uy;
 const DOLLAR_QUOTE = /\$(?:[\p{L}_][\p{L}\p{N}_]*)?\$/uy;
@@ -67,7 +71,9 @@ function* scanStandard(dialect: ScannedDialect, sql: string): Generator<Token> {
     const sign = sql[at] as string;
     const next = sql[at + 1];
     if (sign <= ' ') at += 1;
-    else if (PUNCTUATION.includes(sign)) yield { kind: 'sign', text: through(at + 1) };
+    else if (PUNCTUATION.has(sign)) yield PUNCTUATION.get(through(at + 1)) as Token;
+    else if (sign <= '9' && endOf(DIGITS, sql, at) > at)
+      yield { kind: 'sign', text: through(DIGITS.lastIndex) };
     else if (sign === '-' && next === '-') at = endOf(LINE_COMMENT[dialect], sql, at);
     else if (sign === '/' && next === '*') at = isPostgres ? endOfNested(sql, at) : after(sql, '*/', at + 2);
     else if (sign === "'") yield { kind: 'text', text: unquoted(through(endOfQuoted(sql, at, "'")), "'") };
@@ -130,7 +136,7 @@ function* scanMysql(sql: string, { escapes }: Backslashes): Generator<Token> {
   while (at < sql.length) {
     const sign = sql[at] as string;
     if (sign <= ' ' || (sign > '~' && /\s/.test(sign))) at += 1;
-    else if (PUNCTUATION.includes(sign)) yield { kind: 'sign', text: through(at + 1) };
+    else if (PUNCTUATION.has(sign)) yield PUNCTUATION.get(through(at + 1)) as Token;
     else if (sign === '/' && sql[at + 1] === '*') {
       const end = endOf(CODE_COMMENT, sql, at);
       inCodeComment ||= end > at;

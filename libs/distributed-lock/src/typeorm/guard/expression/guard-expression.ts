@@ -97,6 +97,15 @@ interface Guard {
   readonly insert: InsertCheck | undefined;
 }
 
+/** A statement that TypeORM is building. */
+interface Draft {
+  readonly guards: Guard[];
+  /** The tokens that the guards of its new rows check, by lock key. */
+  insertTokens?: Map<string, number>;
+  /** True if a new row relies on the guard of an earlier row. */
+  sharesGuard: boolean;
+}
+
 /** From 1,000 values on, MariaDB turns a list into a join, which may scan and share-lock the whole fence table. */
 const MOST_KEYS_IN_LIST = 500;
 /** A longer statement is not worth preparing. */
@@ -121,8 +130,7 @@ export class GuardExpressions {
   /** An unfinished guard is this, its index, and the end of the comment. */
   readonly #unfinished = `NULL/*${this.#nonce}_`;
   readonly #literals: ValueWriter;
-  /** The guards of the statement that TypeORM is building. */
-  #building: Guard[] | undefined;
+  #building: Draft | undefined;
 
   constructor(
     private readonly dialect: Dialect,
@@ -179,6 +187,7 @@ export class GuardExpressions {
 
   /** Returns the guard for a new row whose lock is held. */
   forInsert(writeToken: WriteToken): string {
+    if (this.#building) (this.#building.insertTokens ??= new Map()).set(writeToken.key, writeToken.token);
     return this.#guard(
       this.#held,
       (values) =>
@@ -186,6 +195,19 @@ export class GuardExpressions {
         ` WHEN ${this.#fenceIs(writeToken, values)} THEN ${values.token(writeToken.token)}`,
       { writeToken },
     );
+  }
+
+  /**
+   * Lets a new row rely on the guard of an earlier row of its statement, and returns the token to write. Undefined if no
+   * earlier row has a guard for this key.
+   *
+   * @internal
+   */
+  shareInsertGuard(key: string): number | undefined {
+    const draft = this.#building;
+    const token = draft?.insertTokens?.get(key);
+    if (draft && token !== undefined) draft.sharesGuard = true;
+    return token;
   }
 
   /** Returns the guard for a new row whose lock is not held. It passes only if none of these keys has a row in the fence. */
@@ -231,10 +253,10 @@ export class GuardExpressions {
    */
   buildGuarded(build: () => string, parameters: Record<string, unknown>): string {
     const around = this.#building;
-    const guards: Guard[] = (this.#building = []);
+    const draft: Draft = (this.#building = { guards: [], sharesGuard: false });
     try {
       const built = build();
-      return guards.length === 0 ? built : this.#finish(built, guards, parameters);
+      return draft.guards.length === 0 ? built : this.#finish(built, draft, parameters);
     } finally {
       this.#building = around;
     }
@@ -242,28 +264,32 @@ export class GuardExpressions {
 
   #guard(mark: string, cases: Cases, insert?: InsertCheck): string {
     if (!this.#building) return `${mark} ${this.#case(cases(this.#literals))}`;
-    return `${mark}${this.#unfinished}${this.#building.push({ mark, cases, insert }) - 1}*/`;
+    return `${mark}${this.#unfinished}${this.#building.guards.push({ mark, cases, insert }) - 1}*/`;
   }
 
   /** With parameters, no key appears in the SQL of logs and traces, and the text is the same under every lock. */
-  #finish(sql: string, guards: readonly Guard[], parameters: Record<string, unknown>): string {
+  #finish(sql: string, draft: Draft, parameters: Record<string, unknown>): string {
     // mysql2 may take a question mark in the application's own SQL for a placeholder.
-    if (this.dialect === 'mysql' && sql.includes('?')) return this.#put(guards, this.#literals, sql);
+    if (this.dialect === 'mysql' && sql.includes('?')) return this.#put(draft, this.#literals, sql);
     const given = Object.values(parameters);
     let count = 0;
     for (const value of given) count += Array.isArray(value) ? value.length : 1;
     const isPrepared =
-      this.prepared && guards.length === 1 && count < MOST_PREPARED_PARAMETERS && !given.flat().some(isDate);
+      this.prepared &&
+      draft.guards.length === 1 &&
+      count < MOST_PREPARED_PARAMETERS &&
+      !given.flat().some(isDate);
     const own = new GuardParameters(this.dialect);
-    const guarded = this.#put(guards, own, sql, isPrepared ? this.prepared.mark : '');
+    const guarded = this.#put(draft, own, sql, isPrepared ? this.prepared.mark : '');
     if (count + own.placeholders > MOST_PARAMETERS[this.dialect])
-      return this.#put(guards, this.#literals, sql);
+      return this.#put(draft, this.#literals, sql);
     own.addTo(parameters);
     return guarded;
   }
 
-  #put(guards: readonly Guard[], values: ValueWriter, sql: string, preparedMark = ''): string {
-    const inserts = guards.length > 1 ? guards.flatMap(({ insert }) => insert ?? []) : [];
+  #put({ guards, sharesGuard }: Draft, values: ValueWriter, sql: string, preparedMark = ''): string {
+    const inserts = sharesGuard || guards.length > 1 ? guards.flatMap(({ insert }) => insert ?? []) : [];
+    const isBulk = sharesGuard || inserts.length > 1;
     let isChecked = false;
     let finished = '';
     let rest = 0;
@@ -271,7 +297,7 @@ export class GuardExpressions {
       const end = sql.indexOf('*/', at + this.#unfinished.length);
       const { mark, cases, insert } = guards[Number(sql.slice(at + this.#unfinished.length, end))] as Guard;
       finished += sql.slice(rest, at - mark.length);
-      if (!insert || inserts.length < 2) finished += mark + preparedMark + this.#case(cases(values));
+      if (!insert || !isBulk) finished += mark + preparedMark + this.#case(cases(values));
       else {
         // The token is a literal, because a parameter in each row could exceed the limit of the server.
         const token = 'writeToken' in insert ? insert.writeToken.token : 0;

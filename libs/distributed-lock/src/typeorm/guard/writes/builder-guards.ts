@@ -19,7 +19,7 @@ import {
 import type { AttemptedWrite } from '../policy/violations.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 import type { JunctionGuard } from './junction-guard.js';
-import type { WriteAccess } from './write-access.js';
+import type { TokenValue, WriteAccess } from './write-access.js';
 import { copyUpdatedValues, type TokenValues } from './write-guard.js';
 
 type Build = () => string;
@@ -213,15 +213,20 @@ export class BuilderGuards {
     // The guard assigns the token column. PostgreSQL rejects a second assignment, and SQLite lets it replace the guard.
     if (Array.isArray(onUpdate?.overwrite))
       onUpdate.overwrite = onUpdate.overwrite.filter((name) => name !== entity.tokenColumn.databaseName);
+    const tokenValueOf = (values: object): TokenValue => {
+      const value = this.access.forInsert(entity, values);
+      return onIgnore && !onUpdate ? { sql: this.#guardIgnoring(value.sql), token: null } : value;
+    };
+    const checkedKeys = new Set<string | null>();
     for (const row of rows) {
       const key = this.access.keyOf(entity, row);
-      const tokens = writeTokens.forRow(entity, key);
-      transactions.checkWrite(statement.runner as QueryRunner, entity, tokens);
-      if (key !== null) fence.commits.requestForGuard(entity, tokens);
-      this.tokenValues.set(row, (values) => {
-        const { sql, token } = this.access.forInsert(entity, values);
-        return onIgnore && !onUpdate ? { sql: this.#guardIgnoring(sql), token: null } : { sql, token };
-      });
+      if (!checkedKeys.has(key)) {
+        checkedKeys.add(key);
+        const tokens = writeTokens.forRow(entity, key);
+        transactions.checkWrite(statement.runner as QueryRunner, entity, tokens);
+        if (key !== null) fence.commits.requestForGuard(entity, tokens);
+      }
+      this.tokenValues.set(row, tokenValueOf);
     }
     const sql = build();
     // If the new row has no guard, no token was demanded.

@@ -165,9 +165,12 @@ export class WriteAccess {
   forInsert(entity: FencedEntity, values: object): TokenValue {
     const { writeTokens, expressions, policy, readings } = this.shared;
     const key = this.keyOf(entity, values);
+    const isUpsert = currentStatement()?.builder.expressionMap.onUpdate !== undefined;
+    // An upsert must check each row for stale values.
+    const sharedToken = key === null || isUpsert ? undefined : expressions.shareInsertGuard(key);
+    if (sharedToken !== undefined) return { sql: String(sharedToken), token: sharedToken };
     const unchecked = { sql: expressions.forGeneratedKey(), token: null };
     if (key === null && entity.hasGeneratedKey(values)) return unchecked;
-    const isUpsert = currentStatement()?.builder.expressionMap.onUpdate !== undefined;
     const write = { entity, path: isUpsert ? 'upsert()' : 'insert', key };
     const writeToken = key === null ? null : writeTokens.forKey(entity, key);
     if (!writeToken) return { sql: this.#insertWithoutLock(write, values, isUpsert), token: null };
