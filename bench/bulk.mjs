@@ -1,13 +1,8 @@
 // What the guard adds to a write of many rows, at two sizes. Each contender has a new process, for its peak memory.
-import { LockService, memoryStore } from 'nestjs-distributed-lock';
-import {
-  createLockTables,
-  FencedBy,
-  guardDataSource,
-  LockTokenColumn,
-} from 'nestjs-distributed-lock/typeorm';
+// As `bulk@1.2`, it compares the fenced `insert()` with that of a release.
 import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
 
+import { load, OPTIONS } from './setup/measured-build.mjs';
 import { startPostgres } from './setup/postgres-server.mjs';
 import {
   cpuMsOf,
@@ -15,10 +10,17 @@ import {
   limitMemory,
   resetPeakMemory,
   peakMemoryOf,
-  startProcess,
+  startProcessWith,
 } from './setup/processes.mjs';
-import { README_OPTIONS } from './setup/readme-options.mjs';
+import { buildRelease } from './setup/releases.mjs';
 import { figureOf } from './setup/rounds.mjs';
+
+const { LockService, memoryStore } = load('nestjs-distributed-lock');
+const { createLockTables, FencedBy, guardDataSource, LockTokenColumn } = load(
+  'nestjs-distributed-lock/typeorm',
+);
+
+/** @typedef {import('./setup/results.mjs').Result} Result */
 
 /** For each process. A write whose memory grows with the square of its rows then fails, and the machine does not. */
 const MOST_BYTES = 2 * 2 ** 30;
@@ -35,33 +37,61 @@ const WRITES = {
   '`save()`, changed rows': { write: save, exist: true, divisor: 10 },
 };
 
-/** @param {import('./setup/rounds.mjs').Effort} effort @returns {Promise<import('./setup/results.mjs').Result[]>} */
-export async function measure({ bulkRows }) {
-  const [rows, rates] = [[], []];
+/** @param {import('./setup/rounds.mjs').Effort} effort @param {string} measurement @returns {Promise<Result[]>} */
+export async function measure({ bulkRows }, measurement) {
+  const [, release] = measurement.split('@');
   const server = await startPostgres();
   try {
     limitMemory(server.pid, MOST_BYTES);
-    for (const [name, { divisor = 1 }] of Object.entries(WRITES)) {
-      const sizes = [bulkRows / divisor / 4, bulkRows / divisor];
-      const [plainSmall, plain] = await run('plain', server, name, sizes);
-      const [small, fenced] = await run('fenced', server, name, sizes);
-      const both = (figure) => [fenced[figure], plain[figure]].map(Math.round);
-      const ratios = [fenced.cpuMs / plain.cpuMs, small.cpuMs / plainSmall.cpuMs].map((ratio) =>
-        figureOf([ratio]),
-      );
-      rates.push(sizes[1] / fenced.ms, sizes[1] / plain.ms);
-      rows.push([name, sizes[1], ...['ms', 'nodeMb', 'serverMb'].map(both), ...ratios]);
-    }
+    return [
+      await (release ? compareWithRelease(server, bulkRows, release) : compareWithPlain(server, bulkRows)),
+    ];
   } finally {
     await server.stop();
   }
-  const ratios = ['CPU ratio', 'With a quarter of the rows'];
-  const head = ['Write', 'Rows', 'Time, ms', 'Node, MB', 'Server, MB', ...ratios];
-  return [{ block: 'bulk', title: 'Bulk writes, fenced / plain', head, rows, rates }];
 }
 
-async function run(contenderName, { url, pid }, name, sizes) {
-  const child = await startProcess(CPUS?.client ?? null, import.meta.url, contenderName, url, name);
+/** @param {object} server @param {number} bulkRows @returns {Promise<Result>} */
+async function compareWithPlain(server, bulkRows) {
+  const [rows, rates] = [[], []];
+  for (const [name, { divisor = 1 }] of Object.entries(WRITES)) {
+    const sizes = [bulkRows / divisor / 4, bulkRows / divisor];
+    const [plainSmall, plain] = await run('plain', server, name, sizes);
+    const [small, fenced] = await run('fenced', server, name, sizes);
+    const both = (figure) => [fenced[figure], plain[figure]].map(Math.round);
+    const ratios = [fenced.cpuMs / plain.cpuMs, small.cpuMs / plainSmall.cpuMs].map((ratio) =>
+      figureOf([ratio]),
+    );
+    rates.push(sizes[1] / fenced.ms, sizes[1] / plain.ms);
+    rows.push([name, sizes[1], ...['ms', 'nodeMb', 'serverMb'].map(both), ...ratios]);
+  }
+  const ratios = ['CPU ratio', 'With a quarter of the rows'];
+  const head = ['Write', 'Rows', 'Time, ms', 'Node, MB', 'Server, MB', ...ratios];
+  return { block: 'bulk', title: 'Bulk writes, fenced / plain', head, rows, rates };
+}
+
+/** @param {object} server @param {number} bulkRows @param {string} release @returns {Promise<Result>} */
+async function compareWithRelease(server, bulkRows, release) {
+  const name = '`insert()`';
+  const sizes = [bulkRows / 4, bulkRows];
+  const [, earlier] = await run('fenced', server, name, sizes, buildRelease(release));
+  const [, own] = await run('fenced', server, name, sizes);
+  const rowOf = (label, field) => [
+    label,
+    figureOf([own[field] / earlier[field]]),
+    Math.round(own[field]),
+    Math.round(earlier[field]),
+  ];
+  return {
+    title: `The CPU time of ${name} with ${bulkRows.toLocaleString('en')} rows, against ${release}`,
+    head: ['CPU of', 'Ratio', 'Checkout, ms', `${release}, ms`],
+    rows: [rowOf('Node', 'nodeMs'), rowOf('Node and PostgreSQL', 'cpuMs')],
+  };
+}
+
+async function run(contenderName, { url, pid }, name, sizes, library) {
+  const options = { cpu: CPUS?.client ?? null, env: { BENCH_LIBRARY: library } };
+  const child = await startProcessWith(options, import.meta.url, contenderName, url, name);
   try {
     const results = [];
     for (const size of [Math.min(WARM_UP_ROWS, ...sizes), ...sizes]) {
@@ -71,6 +101,7 @@ async function run(contenderName, { url, pid }, name, sizes) {
       const { cpuMs, ...others } = await child.call('write');
       results.push({
         ...others,
+        nodeMs: cpuMs,
         cpuMs: cpuMs + cpuMsOf(pid) - serverCpuMs,
         serverMb: peakMemoryOf(pid) / 2 ** 20,
       });
@@ -90,7 +121,7 @@ export async function contender(contenderName, url, name) {
   const options = { type: 'postgres', url, entities: [Row], dropSchema: true, synchronize: true };
   const dataSource = await new DataSource(options).initialize();
   const { manager } = dataSource;
-  const locks = new LockService({ stores: { default: memoryStore() }, strict: README_OPTIONS.strict });
+  const locks = new LockService({ stores: { default: memoryStore() }, strict: OPTIONS.strict });
   await createLockTables(dataSource);
   if (isFenced) guardDataSource(dataSource, locks);
   let orderId = 0;

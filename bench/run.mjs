@@ -2,7 +2,7 @@
 // Runs measurements, prints their tables and writes a results file. Exits with 1 for a wrong result, or a refused table.
 // --write puts the medians of three undisturbed runs into the docs. --warm-up sets the requests of the warm-up, and
 // --smoke only checks that the benchmark runs. publish.mjs copies the file of --json into the docs.
-// A measurement such as route@1.0 runs the checkout beside that release.
+// A measurement such as route@1.0 runs the checkout beside that release. --time-percent N scales its duration.
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { parseArgs } from 'node:util';
@@ -23,8 +23,10 @@ import { SUITES } from './side-by-side.mjs';
 /** Each table of `requests.mjs` is a measurement. The name `requests` stands for all of them. */
 const REQUESTS = TABLES.map(({ block }) => block);
 /** The measurements whose results the documentation shows. They run by default. */
-const PUBLISHED = [...REQUESTS, 'busy', 'ticks', 'bulk'];
-const SIDE_BY_SIDE = RELEASES.flatMap((release) => Object.keys(SUITES).map((suite) => `${suite}@${release}`));
+const PUBLISHED = ['book', ...REQUESTS, 'busy', 'ticks', 'bulk'];
+const SIDE_BY_SIDE = RELEASES.flatMap((release) =>
+  [...Object.keys(SUITES), 'bulk'].map((suite) => `${suite}@${release}`),
+);
 /**
  * The others run only if they are named: the comparisons with a release, the delay that batches fencing tokens, a
  * tenfold payload, the memory of a million idempotent requests, and idle tenants.
@@ -122,7 +124,8 @@ async function publish(tables) {
 /** @param {string} measurement @returns {string} */
 function fileOf(measurement) {
   if (REQUESTS.includes(measurement)) return './requests.mjs';
-  return SIDE_BY_SIDE.includes(measurement) ? './side-by-side.mjs' : `./${measurement}.mjs`;
+  const [name] = measurement.split('@');
+  return name in SUITES ? './side-by-side.mjs' : `./${name}.mjs`;
 }
 
 /** @param {import('./setup/results.mjs').Result} result @param {string} remark @returns {Promise<void>} */
@@ -132,7 +135,7 @@ async function print(result, remark) {
 
 /** Parses the command line. Exits with code 2 if an argument is invalid. */
 function readArguments() {
-  const texts = ['json', 'runs', 'rounds', 'round-ms', 'warm-up', 'warm-up-ms'];
+  const texts = ['json', 'runs', 'rounds', 'round-ms', 'warm-up', 'warm-up-ms', 'time-percent'];
   try {
     const { values, positionals } = parseArgs({
       allowPositionals: true,
@@ -155,7 +158,7 @@ function readArguments() {
     const measurements = named.length > 0 ? [...new Set(named)] : PUBLISHED;
     if (values.write && !measurements.some((name) => PUBLISHED.includes(name)))
       throw new Error(`--write needs one of these measurements: ${PUBLISHED.join(', ')}.`);
-    const { rounds, roundMs, warmUpRequests, ...fixed } = values.smoke ? SMOKE_TEST : EFFORT;
+    const { rounds, roundMs, warmUpRequests, sideBySideShare, ...fixed } = values.smoke ? SMOKE_TEST : EFFORT;
     if (values['warm-up-ms'] !== undefined) {
       values['warm-up'] ??= positiveInteger('warm-up-ms', values['warm-up-ms']) * REQUESTS_PER_MS;
       console.warn(`--warm-up-ms is deprecated. Use --warm-up ${values['warm-up']}, which counts requests.`);
@@ -168,6 +171,8 @@ function readArguments() {
         rounds: positiveInteger('rounds', values.rounds ?? rounds),
         roundMs: positiveInteger('round-ms', values['round-ms'] ?? roundMs),
         warmUpRequests: positiveInteger('warm-up', values['warm-up'] ?? warmUpRequests),
+        sideBySideShare:
+          (sideBySideShare * positiveInteger('time-percent', values['time-percent'] ?? 100)) / 100,
         ...fixed,
       },
     };

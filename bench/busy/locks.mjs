@@ -1,5 +1,5 @@
 // How each contender locks a loan, for `replica.mjs`. Each responds with 423 if its wait times out.
-import { HttpException } from '@nestjs/common';
+import { HttpException, UseInterceptors } from '@nestjs/common';
 import { Redis } from 'ioredis';
 
 import { requirePeer } from '../setup/peers.mjs';
@@ -13,6 +13,7 @@ import { WAIT_MS } from './cases.mjs';
  * @typedef {object} Lock
  * @property {(manager: EntityManager, loanId: string, work: Work) => Promise<object>} around
  * @property {MethodDecorator[]} [decorators]
+ * @property {MethodDecorator[]} [routeDecorators]
  * @property {unknown[]} [imports]
  * @property {import('pg').PoolConfig} [poolOptions]
  */
@@ -21,24 +22,32 @@ import { WAIT_MS } from './cases.mjs';
 const TTL_MS = 15_000;
 const LOCK_NOT_AVAILABLE = '55P03';
 
+/** A restarted application has the same entity class, which must be decorated only once. @type {Set<Function>} */
+const fencedEntities = new Set();
+
 const timedOut = () => new HttpException('The loan is locked', 423);
 
 /** @type {Record<string, (context: { redisUrl: string, Loan: Function }) => Lock | Promise<Lock>>} */
 export const LOCKS = {
   async library({ redisUrl, Loan }) {
-    // Imported here, so that the baselines are measured without it.
-    const { DistributedLockModule, Idempotent, Locked } = await import('nestjs-distributed-lock');
     const { DistributedLockTypeOrmModule, FencedBy, LockTokenColumn } =
       await import('nestjs-distributed-lock/typeorm');
-    LockTokenColumn()(Loan.prototype, 'lockToken');
-    FencedBy('loan:<id>')(Loan);
+    if (!fencedEntities.has(Loan)) {
+      fencedEntities.add(Loan);
+      LockTokenColumn()(Loan.prototype, 'lockToken');
+      FencedBy('loan:<id>')(Loan);
+    }
+    return libraryLock(redisUrl, 'bank', [DistributedLockTypeOrmModule.forRoot()]);
+  },
+  unfenced: ({ redisUrl }) => libraryLock(redisUrl, 'unfenced', []),
+  hand_made({ redisUrl }) {
+    const { NodeIdempotencyInterceptor, NodeIdempotencyModule } = requirePeer('@node-idempotency/nestjs');
     return {
+      ...lockOf('hand-made', mutexOn(redisUrl)),
       imports: [
-        DistributedLockModule.forRoot({ store: redisUrl, namespace: 'bank', ...README_OPTIONS }),
-        DistributedLockTypeOrmModule.forRoot(),
+        NodeIdempotencyModule.forRootAsync({ storage: { adapter: 'redis', options: { url: redisUrl } } }),
       ],
-      decorators: [Idempotent('instalment:<loanId>:<paymentId>'), Locked('loan:<loanId>')],
-      around: (manager, _loanId, work) => work(manager),
+      routeDecorators: [UseInterceptors(NodeIdempotencyInterceptor)],
     };
   },
   semaphore: ({ redisUrl }) => lockOf('plain', mutexOn(redisUrl)),
@@ -55,6 +64,17 @@ export const LOCKS = {
         }),
   }),
 };
+
+/** @param {string} store @param {string} namespace @param {unknown[]} imports @returns {Promise<Lock>} */
+async function libraryLock(store, namespace, imports) {
+  // Imported here, so that the baselines are measured without it.
+  const { DistributedLockModule, Idempotent, Locked } = await import('nestjs-distributed-lock');
+  return {
+    imports: [DistributedLockModule.forRoot({ store, namespace, ...README_OPTIONS }), ...imports],
+    decorators: [Idempotent('instalment:<loanId>:<paymentId>'), Locked('loan:<loanId>')],
+    around: (manager, _loanId, work) => work(manager),
+  };
+}
 
 /** @param {string} prefix all contenders share one Redis @param {WithLock} withLock @returns {Lock} */
 function lockOf(prefix, withLock) {

@@ -1,4 +1,4 @@
-// One replica of the README's application "Book once", under the lock of one contender. `deployment.mjs` starts it.
+// One replica of the README's application "Book once", under the lock of one contender. The tables `busy` and `book` run it.
 import 'reflect-metadata';
 
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -13,6 +13,7 @@ import { BUSY_LOAN } from './cases.mjs';
 import { nowMs } from './holds.mjs';
 import { LOCKS } from './locks.mjs';
 
+/** @typedef {{ database: string, redis: string }} Urls */
 /** @typedef {{ loanId: string, paymentId: string, cents: number }} Payment */
 
 class Loan {}
@@ -31,10 +32,37 @@ let holdMs = 0;
 /** @type {import('./holds.mjs').Hold[]} */
 let holds = [];
 
-/** @param {string} name of a lock @param {{ database: string, redis: string }} urls */
-export async function contender(name, urls) {
+/** @param {string} name of a lock */
+export function contender(name) {
+  let app;
+  return {
+    /**
+     * Starts the application, in place of an earlier one.
+     * @param {Urls} urls @param {boolean} synchronize whether it creates the tables @returns {Promise<number>} the port
+     */
+    async listen(urls, synchronize) {
+      await app?.close();
+      app = await createApplication(name, urls, synchronize);
+      const server = await app.listen(0, '127.0.0.1');
+      server.keepAliveTimeout = 0;
+      return server.address().port;
+    },
+    /** @param {import('./cases.mjs').Load} load @returns {void} */
+    prepare(load) {
+      [holdMs, holds] = [load.holdMs, []];
+    },
+    holds: () => holds,
+    /** @returns {number} */
+    cpuMs() {
+      const { user, system } = process.cpuUsage();
+      return (user + system) / 1_000;
+    },
+  };
+}
+
+/** @param {string} name @param {Urls} urls @param {boolean} synchronize @returns {Promise<import('@nestjs/common').INestApplication>} */
+async function createApplication(name, urls, synchronize) {
   const lock = await LOCKS[name]({ redisUrl: urls.redis, Loan });
-  let manager, loans;
 
   class Loans {
     async book(loanId, paymentId, cents) {
@@ -49,33 +77,21 @@ export async function contender(name, urls) {
     }
   }
   const parameters = [Param('id'), Headers('Idempotency-Key'), Body('cents', ParseIntPipe)];
-  decorate(Routes, 'pay', [Post('loans/:id/instalments')], parameters);
+  decorate(Routes, 'pay', [Post('loans/:id/instalments'), ...(lock.routeDecorators ?? [])], parameters);
   Controller()(Routes);
 
-  return {
-    /** @param {boolean} synchronize whether it creates the tables @returns {Promise<number>} the port */
-    async listen(synchronize) {
-      const typeOrm = TypeOrmModule.forRoot({
-        type: 'postgres',
-        url: urls.database,
-        entities: [Loan, Instalment],
-        synchronize,
-        extra: { idleTimeoutMillis: 0, ...lock.poolOptions }, // the pool stays open while the other contenders run
-      });
-      const imports = [typeOrm, ...(lock.imports ?? [])];
-      const root = { module: class Bank {}, imports, controllers: [Routes], providers: [Loans] };
-      const app = await NestFactory.create(root, { logger: ['error'] });
-      [manager, loans] = [app.get(DataSource).manager, app.get(Loans)];
-      const server = await app.listen(0, '127.0.0.1');
-      server.keepAliveTimeout = 0;
-      return server.address().port;
-    },
-    /** @param {import('./cases.mjs').Load} load @returns {void} */
-    prepare(load) {
-      [holdMs, holds] = [load.holdMs, []];
-    },
-    holds: () => holds,
-  };
+  const typeOrm = TypeOrmModule.forRoot({
+    type: 'postgres',
+    url: urls.database,
+    entities: [Loan, Instalment],
+    synchronize,
+    extra: { idleTimeoutMillis: 0, ...lock.poolOptions }, // the pool stays open while the other contenders run
+  });
+  const imports = [typeOrm, ...(lock.imports ?? [])];
+  const root = { module: class Bank {}, imports, controllers: [Routes], providers: [Loans] };
+  const app = await NestFactory.create(root, { logger: ['error'] });
+  const [manager, loans] = [app.get(DataSource).manager, app.get(Loans)];
+  return app;
 }
 
 /**

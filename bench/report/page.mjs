@@ -4,12 +4,12 @@ import { join, resolve } from 'node:path';
 
 import { format, resolveConfig } from 'prettier';
 
-import { labelOf, LOADS } from '../busy/cases.mjs';
 import { TABLES } from '../requests/comparisons.mjs';
 import { chartOf } from './chart.mjs';
+import { costTableOf } from './cost-table.mjs';
 import { requireUndisturbed } from './disturbance.mjs';
 import { medianOfRuns } from './runs.mjs';
-import { figureIn, ratesIn, tableOf } from './tables.mjs';
+import { ratesIn, tableOf } from './tables.mjs';
 
 export const ROOT = join(import.meta.dirname, '../..');
 const PAGE = 'docs/reference/benchmarks.md';
@@ -18,7 +18,7 @@ const BLOCK = /(<!-- ([\w-]+) -->)([^]*?)(<!-- end of \2 -->)/g;
 
 /**
  * The pages have a block between `<!-- NAME -->` and `<!-- end of NAME -->` for each table. A block states how it was
- * measured, so those without a result can stay as they are. The chart and the README then copy their rates from the page.
+ * measured, so those without a result can stay as they are. The chart and the README then copy their figures from the page.
  *
  * @param {import('./tables.mjs').Report} report @param {string} root the repository, or a folder with copies of the pages
  * @returns {Promise<void>}
@@ -35,46 +35,16 @@ export async function writePages({ machine, isSmokeTest, tables }, root) {
   const page = await replaceBlocks(root, PAGE, new Map(published.map((one) => [one.block, textOf(one)])));
 
   const blocks = new Map([...page.matchAll(BLOCK)].map(([, , name, text]) => [name, text]));
-  const rates = new Map([...blocks].map(([name, text]) => [name, ratesIn(text)]));
   const groups = TABLES.filter(({ block }) => block !== 'noise').map(({ block, title }) => ({
     title,
-    bars: [...rates.get(block)],
+    bars: [...ratesIn(blocks.get(block))],
   }));
   mkdirSync(join(root, CHART, '..'), { recursive: true });
   writeFileSync(
     join(root, CHART),
     chartOf('Requests per second', 'Whiskers show the ranges in the tables.', groups),
   );
-  await replaceBlocks(root, 'README.md', new Map([['cost', costTableOf(rates, blocks.get('busy'))]]));
-}
-
-/**
- * @param {Map<string, Map<string, import('../setup/rounds.mjs').Figure>>} rates by block and label
- * @param {string} [busyTable] @returns {string}
- */
-function costTableOf(rates, busyTable = '') {
-  const rows = TABLES.flatMap(({ block, comparisons }) =>
-    comparisons.flatMap(({ labels, readme = [] }) =>
-      readme.map(([title, ...names]) => [
-        title,
-        ...names.map((name) => rates.get(block).get(labels[name])?.figure),
-      ]),
-    ),
-  );
-  // A contender that the page does not show yet has no rate.
-  const measured = [...rows, ...busyRowsOf(busyTable)].filter((row) => !row.includes(undefined));
-  return tableOf({ head: ['Requests/s', 'This library', 'Baseline'], rows: measured });
-}
-
-/** @param {string} table @returns {(string | undefined)[][]} */
-function busyRowsOf(table) {
-  const [load] = LOADS;
-  const both = (column) =>
-    ['library', 'semaphore'].map((name) => figureIn(table, labelOf(name, load), column));
-  return [
-    [`\`book()\`, ${load.clients} clients on one loan`, ...both('Payments/s')],
-    ['Its p99 latency (lower is better)', ...both('p99, ms').map((ms) => ms && `${ms} ms`)],
-  ];
+  await replaceBlocks(root, 'README.md', new Map([['cost', costTableOf(blocks)]]));
 }
 
 /** @param {string} root @param {string} page @param {Map<string, string>} blocks @returns {Promise<string>} the new text */

@@ -5,7 +5,7 @@
  * @property {import('./deployment.mjs').Workload} workload
  * @property {string} baseline
  * @property {Record<string, string>} labels by the names of `application.mjs`. Those of this library are bold
- * @property {[title: string, contender: string, baseline: string][]} [readme] its rows in the README
+ * @property {[title: string, contender: string][]} [readme] its rows in the README
  */
 /**
  * @typedef {object} Table Its comparisons share their applications and servers.
@@ -43,13 +43,13 @@ export const TABLES = [
         workload: WORKLOADS.locked,
         baseline,
         labels: { routes: '**`@Locked`**', plain_routes: 'redis-semaphore' },
-        readme: [['Locked method', 'routes', baseline]],
+        readme: [['Locked method', 'routes']],
       },
       {
         workload: WORKLOADS.idempotent,
         baseline,
         labels: { routes: '**`@Idempotent`**', plain_routes: 'node-idempotency' },
-        readme: [['Idempotent route', 'routes', baseline]],
+        readme: [['Idempotent route', 'routes']],
       },
       {
         workload: WORKLOADS.replay,
@@ -72,7 +72,7 @@ export const TABLES = [
           tuned_fence: 'Tuned hand-written fence',
           plain_update: 'redis-semaphore',
         },
-        readme: [['Fenced update, TypeORM', 'update', 'plain_update']],
+        readme: [['Fenced update, TypeORM', 'update']],
       },
     ],
   },
@@ -90,12 +90,13 @@ export const TABLES = [
           fenced_pg: '**`pg`, fenced**',
           plain_pg: '`pg`, redis-semaphore',
         },
+        readme: [['Fenced transaction, `pg`', 'fenced_pg']],
       },
       {
         workload: WORKLOADS.update,
         baseline: 'plain_prisma',
         labels: { fenced_prisma: '**Prisma, fenced**', plain_prisma: 'Prisma, redis-semaphore' },
-        readme: [['Fenced transaction, Prisma', 'fenced_prisma', 'plain_prisma']],
+        readme: [['Fenced transaction, Prisma', 'fenced_prisma']],
       },
     ],
   },
@@ -113,7 +114,7 @@ export const TABLES = [
           pending_row: '**Pending row**',
           plain_pending_row: 'Hand-made pending row',
         },
-        readme: [['Payment with steps', 'steps', 'plain_pending_row']],
+        readme: [['Payment with steps', 'steps']],
       },
     ],
   },
@@ -134,7 +135,7 @@ export const TABLES = [
           plain_no_locks: 'Without this library',
           no_locks_22: '**Guarded, Node 22**',
         },
-        readme: [['Read and `save()` without a lock', 'no_locks', 'plain_no_locks']],
+        readme: [['Read and `save()` without a lock', 'no_locks']],
       },
     ],
   },

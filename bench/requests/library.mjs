@@ -1,33 +1,21 @@
 // The benchmarked implementations that use this library, written as the documentation recommends. `application.mjs`
 // serves them.
-import { createRequire } from 'node:module';
-import { join } from 'node:path';
-
 import { Injectable } from '@nestjs/common';
 import { DataSource } from 'typeorm';
 
 import { decorate } from '../setup/decorate.mjs';
-import { README_OPTIONS } from '../setup/readme-options.mjs';
+import { load, OPTIONS } from '../setup/measured-build.mjs';
 import { pgLayer, prismaLayer } from './data-layers.mjs';
 import { chargeCard, markPaid, order, payWithPendingRow, readAndSave, reserve } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
 /** @typedef {import('./application.mjs').Urls} Urls */
 
-// A package can load itself by its name. `deployment.mjs` says which build that is.
-const load = createRequire(
-  join(process.env.BENCH_LIBRARY ?? join(import.meta.dirname, '../..'), 'package.json'),
-);
 const { CurrentAttempt, DistributedLockModule, Idempotent, Locked, lockKey, LockService } =
   load('nestjs-distributed-lock');
 const { FencedDatabase, pgAdapter, prismaAdapter } = load('nestjs-distributed-lock/orm');
 const { sqlDatabase } = load('nestjs-distributed-lock/sql');
 const { DistributedLockTypeOrmModule, lockTokenColumn } = load('nestjs-distributed-lock/typeorm');
-/** The README of 0.10 has the newest `strict` of its time. */
-const OPTIONS = {
-  ...README_OPTIONS,
-  ...(load('./package.json').version.startsWith('0.') && { strict: '0.8' }),
-};
 
 const HOUR = 3_600_000;
 const [OTHER_MODULES, PROVIDERS_PER_MODULE] = [100, 10];

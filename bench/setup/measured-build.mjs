@@ -1,0 +1,16 @@
+// Loads the build of the library that a process measures: the one in the folder BENCH_LIBRARY, or else the checkout.
+import { createRequire } from 'node:module';
+import { join } from 'node:path';
+
+import { README_OPTIONS } from './readme-options.mjs';
+
+/** A package can load itself by its name. */
+export const load = createRequire(
+  join(process.env.BENCH_LIBRARY ?? join(import.meta.dirname, '../..'), 'package.json'),
+);
+
+/** The README of 0.10 has the newest `strict` of its time. */
+export const OPTIONS = {
+  ...README_OPTIONS,
+  ...(load('./package.json').version.startsWith('0.') && { strict: '0.8' }),
+};
