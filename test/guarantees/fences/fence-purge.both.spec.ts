@@ -1,5 +1,5 @@
 import { LockService, type Lease, type LockStore } from 'nestjs-distributed-lock';
-import { guardDataSource } from 'nestjs-distributed-lock/typeorm';
+import { guardDataSource, withExpectedLockToken } from 'nestjs-distributed-lock/typeorm';
 
 import { setTimeout as pause } from 'node:timers/promises';
 
@@ -139,6 +139,30 @@ describeOnEachDatabase('Fence rows of keys that are no longer locked', (start, d
     await expect(accept(late)).rejects.toMatchObject({ code: 'FENCED_OUT', statusCode: 409 });
     await forgetFloor();
     await expect(accept(control)).resolves.toBeUndefined();
+  });
+
+  it('are named as a cause when an old token without a successor is rejected', async () => {
+    const id = `${++lastId}`;
+    const key = `invoice:${id}`;
+    await seed(owner, id);
+    const token = await owner.locks.withLock(key, (lease) => lease.token);
+    await aDayPasses();
+    await isGone(key);
+    const later = await owners.add();
+    const invoices = later.repository(Invoice);
+    const uses = [
+      () => invoices.save({ id, paid: 1 }, { data: { expectedLockToken: token } }),
+      () => withExpectedLockToken({ [key]: token }, () => invoices.update({ id }, { paid: 1 })),
+      () => later.locks.acceptToken({ key, token }),
+    ];
+    for (const use of uses)
+      await expect(use()).rejects.toMatchObject({
+        code: 'FENCED_OUT',
+        message: expect.stringContaining('old fences are purged'),
+      });
+    await expect(
+      later.locks.withLock(key, () => invoices.update({ id }, { paid: 1 })),
+    ).resolves.toMatchObject({ affected: 1 });
   });
 
   it('do not block a long-running owner that still has the lock and writes for the first time', async () => {

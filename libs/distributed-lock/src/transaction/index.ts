@@ -18,6 +18,7 @@ export {
   isNewestToken,
   ownerRejection,
   type PinOwner,
+  PURGED_FENCE_HINT,
   requireFromThePast,
   staleTokenError,
   staleWriteEvent,

@@ -2,6 +2,7 @@ export type { FenceRow, PinOwner } from './owner.js';
 export {
   isNewestToken,
   ownerRejection,
+  PURGED_FENCE_HINT,
   requireFromThePast,
   staleTokenError,
   voidTransaction,

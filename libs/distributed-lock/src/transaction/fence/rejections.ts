@@ -8,13 +8,21 @@ import {
   type TokenCheck,
   TokenInvalidError,
 } from '../../core/index.js';
-import type { FenceRow } from './owner.js';
+import type { FenceRow, PinOwner } from './owner.js';
 
 /**
  * Clocks of servers may differ by a minute. A token from further ahead would lock out all owners until the clock
  * reaches it.
  */
 const FURTHEST_AHEAD_MICROS = 60_000_000;
+
+/**
+ * Ends the rejection of a token that is used without its lease. Once its fence row is gone, nothing shows whether it has
+ * had a successor.
+ */
+export const PURGED_FENCE_HINT =
+  ' If the token is over 12 hours old, there may be no newer owner: old fences are purged, and their tokens are rejected. ' +
+  'Acquire the lock again.';
 
 /** The error for an owner that could not raise the fence, which has `row` instead. */
 export function ownerRejection(
@@ -35,12 +43,11 @@ export function ownerRejection(
   );
 }
 
-export function voidTransaction(
-  owner: Pick<Lease, 'key' | 'token'> & { readonly store?: string },
-): FencedOutError {
+export function voidTransaction(owner: Omit<PinOwner, 'qualifiedKey'>): FencedOutError {
+  const hint = owner.ownerId === undefined ? PURGED_FENCE_HINT : '';
   return new FencedOutError(
     `A transaction under "${owner.key}" (token ${owner.token}) is void: a newer owner has the lock. It will not commit. ` +
-      'Stop here and read the data again.',
+      `Stop here and read the data again.${hint}`,
     { key: owner.key, store: owner.store },
   );
 }
@@ -49,7 +56,7 @@ export function voidTransaction(
 export function isNewestToken(row: FenceRow | null, token: TokenCheck): boolean {
   if (!row) return false;
   if (row.storeId !== token.storeId) throw otherStoreError(token, row);
-  if (row.token > token.token) throw staleTokenError(token);
+  if (row.token > token.token) throw staleTokenError(token, row);
   return row.token === token.token;
 }
 
@@ -66,10 +73,11 @@ export function requireFromThePast({ key, store, token }: TokenCheck, databaseMi
   );
 }
 
-export function staleTokenError({ key, store, token }: TokenCheck): StaleTokenError {
+export function staleTokenError({ key, store, token }: TokenCheck, row?: FenceRow): StaleTokenError {
+  const hint = row ? '' : PURGED_FENCE_HINT;
   return new StaleTokenError(
     `Token ${token} of "${key}" is stale, because another owner has acquired the lock since. The work did not start. Stop the work that ` +
-      'sent it, and read the data again.',
+      `sent it, and read the data again.${hint}`,
     { key, store, outcome: 'not-started' },
   );
 }

@@ -12,6 +12,7 @@ import {
 import {
   type CallSite,
   type FenceRow,
+  PURGED_FENCE_HINT,
   staleWriteEvent,
   type TenantKeys,
 } from '../../../transaction/index.js';
@@ -136,7 +137,7 @@ export class Violations {
     this.emitStaleWrite(entity, writeToken);
     return new FencedOutError(
       `The lock ${listed([writeToken])} has a newer owner, so what was read of ${entity.name} under it may be old. ${outcomeOf(isInTransaction)} ` +
-        `Stop here and read the data again.${fix ? ` ${fix}` : ''}`,
+        `Stop here and read the data again.${fix ? ` ${fix}` : ''}${purgeHint([writeToken])}`,
       { key: writeToken.key, store: writeToken.lease?.store },
     );
   }
@@ -204,7 +205,7 @@ export class Violations {
     return new FencedOutError(
       `The database rejected a write to ${entity.name} under ${listed(tokens)}: a newer owner has the lock, or the statement ` +
         `reached a row that the lock does not protect. That statement changed nothing. ${outcomeOf(isInTransaction)} ` +
-        'Stop here and read the data again.',
+        `Stop here and read the data again.${purgeHint(tokens)}`,
       { key: tokens[0]?.key, store: tokens[0]?.lease?.store, cause },
     );
   }
@@ -294,6 +295,10 @@ function outcomeOf(isInTransaction: boolean): string {
   return isInTransaction
     ? 'Its transaction will not commit.'
     : 'The call has no transaction, so any other rows that it has written stay.';
+}
+
+function purgeHint(tokens: readonly WriteToken[]): string {
+  return tokens.some(({ lease }) => !lease) ? PURGED_FENCE_HINT : '';
 }
 
 function listed(tokens: readonly WriteToken[]): string {
