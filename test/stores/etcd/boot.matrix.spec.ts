@@ -5,6 +5,8 @@ import type { AddressInfo } from 'node:net';
 import { LockService, type LockStore } from 'nestjs-distributed-lock';
 import { etcdStore } from 'nestjs-distributed-lock/etcd';
 
+import { eventually } from '../../support/eventually.js';
+import { runCommand } from '../../support/processes/command-line.js';
 import { freePort } from '../../support/servers/free-port.js';
 import { describeWithServers, startEtcd } from '../../support/servers/index.js';
 
@@ -42,6 +44,28 @@ describeWithServers(['etcd'], 'the etcd store at boot', () => {
     });
     await (await service.acquire('k', { ttlMs: 3_000 })).release();
     await service.close(0);
+  });
+
+  it('lets doctor name the cure of a full server, after which tokens still rise', async () => {
+    const server = await startEtcd({ quotaBytes: 2 ** 20 });
+    ends.push(() => server.stop());
+    const service = new LockService({ stores: { default: storeAt(server.port) } });
+    ends.push(() => service.close(0));
+    const nextToken = () => service.withLock('k', ({ token }) => token);
+    const doctor = () => runCommand(['doctor'], `etcd:${server.url}`);
+    const before = await nextToken();
+    const filler = { key: btoa('filler'), value: btoa('x'.repeat(100_000)) };
+    await eventually(() => expect(server.send('kv/put', filler)).rejects.toThrow('space exceeded'));
+    const { said, complained } = await doctor();
+    expect(said + complained).toMatch(/compact.*defrag.*alarm disarm.*--auto-compaction-retention/);
+
+    const { header } = await server.send('maintenance/status', {});
+    const { revision, member_id: memberID } = header as Record<string, string>;
+    await server.send('kv/compaction', { revision, physical: true });
+    await server.send('maintenance/defragment', {});
+    await server.send('maintenance/alarm', { action: 'DEACTIVATE', alarm: 'NOSPACE', memberID });
+    expect(await doctor()).toMatchObject({ code: 0 });
+    expect(await nextToken()).toBeGreaterThan(before);
   });
 
   function storeAt(port: number): LockStore {

@@ -11,6 +11,8 @@ export interface EtcdServer extends TestServer {
 export interface EtcdServerOptions {
   /** The election timeout, of which the shortest lease is three halves. Default 500: the shortest is one second. */
   readonly electionMs?: number;
+  /** The size at which it rejects writes. Default 0, which is etcd's own default. */
+  readonly quotaBytes?: number;
 }
 
 /** Speed, at the price of losing data when the machine (not the server) crashes. */
@@ -39,7 +41,7 @@ async function startMember(
   name: string,
   peer: string,
   cluster: string,
-  { electionMs = 500 }: EtcdServerOptions,
+  { electionMs = 500, quotaBytes = 0 }: EtcdServerOptions,
 ): Promise<EtcdServer> {
   const server = await startServer({
     kind: 'etcd',
@@ -56,6 +58,7 @@ async function startMember(
         `--initial-cluster=${cluster}`,
         `--heartbeat-interval=${electionMs / 10}`,
         `--election-timeout=${electionMs}`,
+        `--quota-backend-bytes=${quotaBytes}`,
         ...SETTINGS,
       ],
     }),

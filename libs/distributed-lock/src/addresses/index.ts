@@ -6,6 +6,7 @@ export {
   type OwnFence,
   type ServerReport,
   type StoresAt,
+  type TableReport,
   type StoresAtOptions,
   type StoreUrl,
   type StoreUrlOptions,

@@ -16,6 +16,8 @@ export interface StoresAt {
    * checks.
    */
   readonly inspect?: (terms: InspectionTerms) => Promise<readonly ServerReport[]>;
+  /** @internal For a SQL database: reports the missing tables and privileges of `records`. */
+  readonly inspectRecords?: () => Promise<TableReport>;
   /** For a database: rejects the previous holder's writes after `forceRelease()`. */
   readonly fence?: () => OwnFence;
 }
@@ -40,6 +42,9 @@ export interface ConnectionTerms {
   /** Whether the guarded tables are in this database. */
   readonly hasFence: boolean;
 }
+
+/** The result of inspecting the tables of one database. */
+export type TableReport = Required<Pick<ServerReport, 'findings' | 'notes'>>;
 
 /** The result of inspecting one server. */
 export interface ServerReport {

@@ -27,7 +27,7 @@ import {
 } from '../core/index.js';
 import { stepsOnRedis } from '../idempotency/index.js';
 import { UsageError, type CliArgs } from './args.js';
-import { hasRecords, withRecords } from './open-records.js';
+import { hasRecords, inspectRecordStore, withRecords } from './open-records.js';
 import { withFence, type OpenStore } from './open-store.js';
 import { describePlace, locationFlags, table } from './output.js';
 
@@ -277,7 +277,8 @@ async function doctor(args: CliArgs, store: OpenStore): Promise<CommandResult> {
     ...inspected,
     ...(database ? await reportsAt(database, { keeps: 'fences', connections: ofFence }) : []),
   ];
-  findings.push(...findingsIn(reports));
+  const records = await inspectRecordStore(args);
+  findings.push(...findingsIn(reports), ...(records?.findings ?? []));
   if (await keepsStepsOnRedis(args, store))
     findings.push(`${warningText(stepsOnRedis())} Then add --idempotency-store URL here.`);
   const inspectedAddresses = [...new Set([address, ...(database ? [withoutPassword(fence)] : [])])].join(
@@ -290,7 +291,7 @@ async function doctor(args: CliArgs, store: OpenStore): Promise<CommandResult> {
     findings.length > 0
       ? findings.map((each) => `- ${each}`).join('\n')
       : `${inspectedAddresses}: ${verdict}.`;
-  const notes = [...unchecked, ...reports.flatMap((report) => report.notes ?? [])].filter(
+  const notes = [...unchecked, ...[...reports, records].flatMap((report) => report?.notes ?? [])].filter(
     (note) => !findings.includes(note),
   );
   return {

@@ -1,10 +1,10 @@
-// Opens the idempotency store for the commands in `calls.ts`.
+// Opens the idempotency store for the commands in `calls.ts`, and for `doctor`.
 
 import { existsSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { pathToFileURL } from 'node:url';
 
-import { withoutPassword } from '../addresses/index.js';
+import { type TableReport, withoutPassword } from '../addresses/index.js';
 import { IdempotencyService, type ResultEncryption } from '../idempotency/index.js';
 import { UsageError, type CliArgs } from './args.js';
 import { storesAtExisting, type OpenStore } from './open-store.js';
@@ -40,6 +40,18 @@ export async function withRecords<T>(
     return await work(new IdempotencyService({ store, locks, namespace, encryption, ...ofTenant }));
   } finally {
     await Promise.all([store?.close(), other?.locks.close()]);
+  }
+}
+
+/** Undefined unless `--idempotency-store` names a SQL database other than that of the locks. */
+export async function inspectRecordStore(args: CliArgs): Promise<TableReport | undefined> {
+  const { store, idempotencyStore, idempotencyKeyPrefix: keyPrefix } = args;
+  if (idempotencyStore === undefined || idempotencyStore === store) return undefined;
+  const at = await storesAtExisting(idempotencyStore, { keyPrefix });
+  try {
+    return await at.inspectRecords?.();
+  } finally {
+    await at.locks.close();
   }
 }
 

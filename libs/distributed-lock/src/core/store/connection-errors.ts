@@ -57,6 +57,12 @@ const DIAGNOSES: readonly (readonly [pattern: RegExp, problem: string, advice: s
     'Create it, or correct its name',
   ],
   [/no (?:cluster )?leader/i, UNAVAILABLE, 'Check that its servers have a leader'],
+  [
+    /mvcc: database space exceeded/,
+    UNAVAILABLE,
+    'Its quota is full. Run etcdctl compact REVISION, etcdctl defrag --cluster and etcdctl alarm disarm. ' +
+      'Then start etcd with --auto-compaction-retention=1h. See node_modules/nestjs-distributed-lock/docs/production/database.md#etcd',
+  ],
   [/cluster support disabled/, 'is not in cluster mode', 'Connect with redis:// or rediss://'],
 ];
 

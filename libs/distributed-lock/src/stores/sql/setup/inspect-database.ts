@@ -1,7 +1,7 @@
 // Finds settings, missing tables and missing privileges that make locks or fences unsafe in a database. It is the
 // `inspect()` of `storesInDatabase()`.
 
-import type { InspectionTerms, ServerReport } from '../../../addresses/index.js';
+import type { InspectionTerms, ServerReport, TableReport } from '../../../addresses/index.js';
 import { systemClock } from '../../../core/index.js';
 import { FENCE_TABLE } from '../../../sql/fence/index.js';
 import {
@@ -15,16 +15,20 @@ import {
   type SqlDatabase,
 } from '../../../sql/index.js';
 import { DEFAULT_IDEMPOTENCY_TABLE, journalTableOf } from '../idempotency-table/index.js';
-import { PROCESS_TABLE } from '../lease-table/index.js';
+import { DEFAULT_LEASE_TABLE, PROCESS_TABLE } from '../lease-table/index.js';
 import { connectionBudget } from './connection-budget.js';
 import { triggerNote } from './trigger-note.js';
 
 const QUERY_TIMEOUT_MS = 5_000;
 
-/** The lease table is absent, because the store's `open()` checks it. */
+/** The tables that a database needs for each role, and the check of the table that only some programs need. */
 const TABLES = {
-  locks: [PROCESS_TABLE, FENCE_TABLE, DEFAULT_IDEMPOTENCY_TABLE],
-  fences: [FENCE_TABLE],
+  locks: {
+    required: [DEFAULT_LEASE_TABLE, PROCESS_TABLE, FENCE_TABLE, DEFAULT_IDEMPOTENCY_TABLE],
+    noteOn: journalNote,
+  },
+  records: { required: [DEFAULT_IDEMPOTENCY_TABLE], noteOn: journalNote },
+  fences: { required: [FENCE_TABLE], noteOn: markerNote },
 } as const;
 
 /** The settings to read from a server. `lax` means that it corrects invalid values instead of rejecting them. */
@@ -35,14 +39,28 @@ const SETTINGS: Readonly<Record<Dialect, string>> = {
 };
 
 /** Reports only problems that the store's `open()` does not already reject. */
-export async function inspectDatabase(
+export function inspectDatabase(
   database: SqlDatabase,
   address: string,
   terms: InspectionTerms,
 ): Promise<ServerReport> {
+  return inSession(database, (session) => inspect(session, database, address, terms));
+}
+
+/** For a database that stores the idempotency records, but not the locks. */
+export function inspectRecordTables(database: SqlDatabase, address: string): Promise<TableReport> {
+  return inSession(database, async (session) => {
+    const [settings] = (await session.query(`SELECT ${SETTINGS[database.dialect]}`)) as Readonly<
+      Record<string, unknown>
+    >[];
+    return inspectTables(session, database, address, 'records', Number(settings?.['standby']) === 1);
+  });
+}
+
+async function inSession<T>(database: SqlDatabase, work: (session: OwnSession) => Promise<T>): Promise<T> {
   const own = new OwnConnections(database, 1);
   try {
-    return await own.run(QUERY_TIMEOUT_MS, (session) => inspect(session, database, address, terms));
+    return await own.run(QUERY_TIMEOUT_MS, work);
   } finally {
     await own.close();
   }
@@ -76,27 +94,57 @@ async function inspect(
         'STRICT_TRANS_TABLES to sql_mode.',
     );
   }
-  const missing = await missingTables(session, database, TABLES[keeps]);
+  const tables = await inspectTables(session, database, address, keeps, Number(settings['standby']) === 1);
+  findings.push(...tables.findings);
+  const notes = [...tables.notes];
+  const budget = connections && (await connectionBudget(session, database, keeps, connections));
+  if (budget) (budget.isExceeded ? findings : notes).push(`${address} ${budget.text}`);
+  if (connections?.hasFence) notes.push(`${address} ${await triggerNote(session, dialect)}`);
+  return { address, findings, clockAheadMs, ...(notes.length > 0 && { notes }) };
+}
+
+async function inspectTables(
+  session: OwnSession,
+  database: SqlDatabase,
+  address: string,
+  role: keyof typeof TABLES,
+  isStandby: boolean,
+): Promise<TableReport> {
+  const { dialect } = database;
+  const { required, noteOn } = TABLES[role];
+  const findings: string[] = [];
+  const unreadable = await missingTables(session, database, required);
+  const missing = unreadable.filter((table) => table !== DEFAULT_LEASE_TABLE); // the store's `open()` reports that one
   if (missing.length > 0) {
     findings.push(
       `${address} has no table ${missing.join(', ')} that this user can read. Calls that need it fail. Create it in a migration: ` +
         `await createLockTables(runner), or the SQL of: npx nestjs-distributed-lock schema ${dialect}`,
     );
   }
-  const isWritable = dialect !== 'sqlite' && Number(settings['standby']) !== 1;
-  for (const table of isWritable ? TABLES[keeps].filter((each) => !missing.includes(each)) : []) {
+  const isWritable = dialect !== 'sqlite' && !isStandby;
+  for (const table of isWritable ? required.filter((each) => !unreadable.includes(each)) : []) {
     const denied = await deniedPrivileges(session, database, table);
     if (denied.length > 0)
       findings.push(
         `${address} denies this user ${denied.join(', ')} on ${table}. Grant the privileges listed in node_modules/nestjs-distributed-lock/docs/production/store/.`,
       );
   }
-  const note = keeps === 'locks' && (await journalNote(session, database, isWritable));
-  const notes = note ? [`${address} ${note}`] : [];
-  const budget = connections && (await connectionBudget(session, database, keeps, connections));
-  if (budget) (budget.isExceeded ? findings : notes).push(`${address} ${budget.text}`);
-  if (connections?.hasFence) notes.push(`${address} ${await triggerNote(session, dialect)}`);
-  return { address, findings, clockAheadMs, ...(notes.length > 0 && { notes }) };
+  const note = await noteOn(session, database, isWritable);
+  return { findings, notes: note ? [`${address} ${note}`] : [] };
+}
+
+/** Undefined unless this user can read the table of markers, but not write it. Many programs do not have that table. */
+async function markerNote(
+  session: OwnSession,
+  database: SqlDatabase,
+  isWritable: boolean,
+): Promise<string | undefined> {
+  const name = DEFAULT_IDEMPOTENCY_TABLE;
+  if (!isWritable || (await missingTables(session, database, [name])).length > 0) return undefined;
+  const denied = await deniedPrivileges(session, database, name);
+  return denied.length > 0
+    ? `denies this user ${denied.join(', ')} on ${name}. attempt.transaction() needs it.`
+    : undefined;
 }
 
 /** Undefined if the table of the journal is usable. */
@@ -124,7 +172,7 @@ async function deniedPrivileges(
   name: string,
 ): Promise<readonly string[]> {
   const table = tableIn(database, name);
-  const column = name === FENCE_TABLE ? 'token' : 'id';
+  const column = name === FENCE_TABLE || name === DEFAULT_LEASE_TABLE ? 'token' : 'id';
   const writes = {
     INSERT: `INTO ${table} SELECT * FROM ${table}`,
     UPDATE: `${table} SET ${column} = ${column}`,

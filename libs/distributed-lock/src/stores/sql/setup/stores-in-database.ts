@@ -8,7 +8,7 @@ import { type DatabaseAddress, databaseAt } from '../../../sql/drivers/index.js'
 import { countdown, POOL_SIZE_RULE } from '../../../sql/index.js';
 import { recordTableStore } from '../idempotency-table/index.js';
 import { ForceReleaseFence } from './force-release-fence.js';
-import { inspectDatabase } from './inspect-database.js';
+import { inspectDatabase, inspectRecordTables } from './inspect-database.js';
 import { lockStoreIn } from './sql-stores.js';
 
 const RULES = {
@@ -36,6 +36,7 @@ export function storesInDatabase(place: DatabaseAddress, options: StoresAtOption
       return opensWhenMigrated(store, migrationMs);
     },
     inspect: async (terms) => [await inspectDatabase(database, withoutLogin(place), terms)],
+    inspectRecords: () => inspectRecordTables(database, withoutLogin(place)),
     fence: () => new ForceReleaseFence(database),
   };
 }
