@@ -189,4 +189,6 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   RUN_SHARED: 'A method of another name has run the tick, as happens while a rename is deployed',
   SCHEDULER_UNKNOWN: 'This version of `@nestjs/schedule` is not supported, so every replica runs each job',
   SCHEDULE_UNREADABLE: 'The schedule of a locked job cannot be read, so every replica runs it',
+  // Background work
+  BACKGROUND_TASK_FAILED: 'A purge, the search for calls to recover or the update of a gauge has failed',
 };

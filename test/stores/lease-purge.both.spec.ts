@@ -65,6 +65,22 @@ describeOnEachDatabase('Lease rows of keys that are no longer locked', (start, d
     const store = oldProcess();
     for (let i = 0; i < 10; i += 1) await lock(store, 'busy');
   };
+  const [key, expiry, past] = (
+    {
+      postgres: ['key', 'expires_at', 'to_timestamp(0)'],
+      mysql: ['`key`', 'expires_at_us', 0],
+      sqlite: ['key', 'expires_at_ms', 0],
+    } as const
+  )[dialect];
+  const nextPurgeInMs = async (): Promise<number> => {
+    const all = await users.query<Record<string, unknown>[]>('SELECT * FROM lock_lease');
+    const untilMs = Number(all.find((row) => String(row['key']) === '\\purge')?.[expiry]);
+    return untilMs / (dialect === 'mysql' ? 1_000 : 1) - Date.now();
+  };
+  const insertOldRows = async (length: number): Promise<void> => {
+    const rows = Array.from({ length }, (_, i) => `('old:${i}', 1, ${past})`);
+    await users.query(`INSERT INTO lock_lease (${key}, token, ${expiry}) VALUES ${rows.join(', ')}`);
+  };
 
   it('are removed after a day, unless they are held or in a minimum hold, and tokens keep rising', async () => {
     const store = process();
@@ -104,20 +120,7 @@ describeOnEachDatabase('Lease rows of keys that are no longer locked', (start, d
 
   it('are left to another process after 15 minutes, unless the purge has reached its end', async () => {
     const stopped = oldProcess();
-    const [key, expiry, past] = (
-      {
-        postgres: ['key', 'expires_at', 'to_timestamp(0)'],
-        mysql: ['`key`', 'expires_at_us', 0],
-        sqlite: ['key', 'expires_at_ms', 0],
-      } as const
-    )[dialect];
-    const nextPurgeInMs = async (): Promise<number> => {
-      const all = await users.query<Record<string, unknown>[]>('SELECT * FROM lock_lease');
-      const untilMs = Number(all.find((row) => String(row['key']) === '\\purge')?.[expiry]);
-      return untilMs / (dialect === 'mysql' ? 1_000 : 1) - Date.now();
-    };
-    const rows = Array.from({ length: 1_001 }, (_, i) => `('old:${i}', 1, ${past})`);
-    await users.query(`INSERT INTO lock_lease (${key}, token, ${expiry}) VALUES ${rows.join(', ')}`);
+    await insertOldRows(1_001);
     // The process stops in the pause after the first batch.
     const paused = new Promise<void>((resolve) =>
       jest.spyOn(timers, 'setTimeout').mockImplementationOnce(() => stopped.close().then(resolve)),
@@ -128,6 +131,23 @@ describeOnEachDatabase('Lease rows of keys that are no longer locked', (start, d
     expect(await nextPurgeInMs()).toBeLessThanOrEqual(15 * MINUTE_MS);
     await users.query('DELETE FROM lock_lease');
     await purge();
+    await eventually(async () => expect(await nextPurgeInMs()).toBeGreaterThan(11 * 60 * MINUTE_MS));
+  });
+
+  it('are not purged again for half a day after a purge that took longer than 15 minutes', async () => {
+    await insertOldRows(2_001);
+    const tenMinutes = { postgres: "interval '10 minutes'", mysql: 600_000_000, sqlite: 600_000 }[dialect];
+    const tenMinutesPass = () =>
+      users.query(`UPDATE lock_lease SET ${expiry} = ${expiry} - ${tenMinutes} WHERE token > 1`);
+    const store = oldProcess();
+    await new Promise((resolve, reject) => {
+      jest
+        .spyOn(timers, 'setTimeout')
+        .mockImplementationOnce(tenMinutesPass)
+        .mockImplementationOnce(() => tenMinutesPass().then(resolve));
+      acquire(store, 'busy').catch(reject);
+    });
+    jest.restoreAllMocks();
     await eventually(async () => expect(await nextPurgeInMs()).toBeGreaterThan(11 * 60 * MINUTE_MS));
   });
 

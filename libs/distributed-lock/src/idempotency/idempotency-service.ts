@@ -460,7 +460,8 @@ export class IdempotencyService {
    * itself and no call has steps.
    *
    * The first purge comes within two minutes. Then each pause is half to all of `everyMs`, so that not all processes purge
-   * at once. If a purge fails, there is an event, and the next one tries again. The timer does not keep the process alive.
+   * at once. If a purge fails, there is an event and a warning, and the next one tries again.
+   * The timer does not keep the process alive.
    */
   purgeEvery(everyMs: number, locks: LockService, options: PurgeOptions = {}): void {
     PURGE_PERIOD_RULE.check(everyMs);

@@ -9,6 +9,7 @@ import {
   type OptionRules,
   pause,
   runOutside,
+  TaskFailures,
   withinTime,
   type Clock,
   type Lease,
@@ -53,6 +54,7 @@ const FIRST_PURGE_MS = 120_000;
 export type Purgeable = Partial<Pick<IdempotencyStore, 'purge'>>;
 
 export class Purges {
+  readonly #failures: TaskFailures;
   #timer: Timer | undefined;
 
   constructor(
@@ -60,7 +62,13 @@ export class Purges {
     private readonly clock: Clock,
     private readonly listeners: IdempotencyListeners,
     private readonly closing: AbortSignal,
-  ) {}
+  ) {
+    this.#failures = new TaskFailures({
+      name: 'purge of expired records',
+      clock,
+      isStopping: () => closing.aborted,
+    });
+  }
 
   /** Only one process purges at a time. The others do not wait for it. */
   async purge(locks: LockService, options: PurgeOptions): Promise<number> {
@@ -95,9 +103,10 @@ export class Purges {
   ): void {
     if (this.closing.aborted) return;
     const run = async (): Promise<void> => {
-      await purge().catch((cause: unknown) =>
-        this.listeners.emit(PURGE_SUBJECT, { type: 'purge-failed', cause }),
-      );
+      await purge().catch((cause: unknown) => {
+        this.listeners.emit(PURGE_SUBJECT, { type: 'purge-failed', cause });
+        this.#failures.noteFailure(cause);
+      });
       this.planEvery(everyMs, purge, everyMs);
     };
     this.#timer?.cancel();

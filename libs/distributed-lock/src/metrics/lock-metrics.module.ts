@@ -12,7 +12,7 @@ import {
   LockService,
 } from '../core/index.js';
 import { DecoratedProviders, idempotencyOf, LockEvents, ScheduledJobs } from '../nest/index.js';
-import { jobStatesOf } from './job-states.js';
+import { gaugeReader } from './gauge-reader.js';
 import { globalMeter, openTelemetry, type OpenTelemetryMeter } from './open-telemetry.js';
 import { overdueCallsOf } from './overdue-calls.js';
 import { prometheus, type PrometheusRegistry } from './prometheus.js';
@@ -81,10 +81,8 @@ export class LockMetricsModule implements OnApplicationShutdown {
         scheduledJobs: ScheduledJobs,
       ) => {
         const idempotency = idempotencyOf(locks)?.service;
-        const overdueCalls = idempotency
-          ? overdueCallsOf(idempotency, locks.clock)
-          : () => Promise.resolve([]);
-        const jobs = jobStatesOf(scheduledJobs, locks.clock);
+        const overdueCalls = idempotency ? overdueCallsOf(idempotency, locks) : () => Promise.resolve([]);
+        const jobs = gaugeReader('jobs', locks, () => scheduledJobs.listLocal());
         const state = (): LockState => ({ ...stateOf(locks, elections), overdueCalls, jobs });
         const made = new SignalRecorder(await backendFor(options), state, knownLocks, options.tenants);
         events.subscribe((event) => made.record(event));

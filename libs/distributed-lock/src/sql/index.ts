@@ -45,7 +45,7 @@ export {
   withPlaceholders,
 } from './dialect.js';
 export { asLoginUser } from './login-user.js';
-export { FIRST_PURGE_CHECK_MS, type OldRows, removeOldRows } from './old-rows.js';
+export { FIRST_PURGE_CHECK_MS, inKeyList, inKeyQuery, type OldRows, removeOldRows } from './old-rows.js';
 export {
   createOnce,
   createUnlessPresent,

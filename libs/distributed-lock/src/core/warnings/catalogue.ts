@@ -1,5 +1,6 @@
 // The catalogue of all warnings. docs/reference/warnings.md is generated from it. A released code never changes.
 
+import { BACKGROUND_WARNINGS } from './background.js';
 import { DATABASE_WARNINGS } from './database.js';
 import { IDEMPOTENCY_WARNINGS } from './idempotency.js';
 import { LOCK_WARNINGS } from './locks.js';
@@ -14,6 +15,7 @@ export const WARNINGS = {
   ...STEP_WARNINGS,
   ...DATABASE_WARNINGS,
   ...SCHEDULING_WARNINGS,
+  ...BACKGROUND_WARNINGS,
 };
 
 /** The chapters of the reference page. */
@@ -24,4 +26,5 @@ export const WARNING_GROUPS = {
   'Steps and unfinished calls': STEP_WARNINGS,
   'Databases and transactions': DATABASE_WARNINGS,
   'Scheduled jobs and leaders': SCHEDULING_WARNINGS,
+  'Background work': BACKGROUND_WARNINGS,
 };

@@ -8,6 +8,7 @@ import {
   isLockError,
   jittered,
   runOutside,
+  TaskFailures,
   warn,
   WarnOnce,
   withinTime,
@@ -91,6 +92,7 @@ export class Sweeps {
    * fencing token. Seeing the same pair in a later sweep shows that no attempt has run in between.
    */
   readonly #withoutMethod = new WarnOnce(10_000);
+  readonly #failures: TaskFailures;
   #periodMs: number;
   #timer: Timer | undefined;
   #isStopped = false;
@@ -100,6 +102,12 @@ export class Sweeps {
     private readonly defaults: MethodLimits,
   ) {
     this.#periodMs = sweepPeriodMs(defaults.leaseMs);
+    this.#failures = new TaskFailures({
+      name: 'search for calls to recover',
+      clock: dependencies.clock,
+      isStopping: () => this.#isStopped || dependencies.lifecycle.closing.aborted,
+      isFrequent: true,
+    });
   }
 
   add(
@@ -117,8 +125,12 @@ export class Sweeps {
     const { clock, listeners } = this.dependencies;
     const run = (): Promise<void> =>
       this.#sweep()
-        .catch((cause: unknown) =>
-          listeners.emit(SUBJECT, { type: 'store-unanswered', step: 'journal', cause }),
+        .then(
+          () => this.#failures.noteSuccess(),
+          (cause: unknown) => {
+            listeners.emit(SUBJECT, { type: 'store-unanswered', step: 'journal', cause });
+            this.#failures.noteFailure(cause);
+          },
         )
         .then(() => this.plan());
     this.#timer = runOutside(() => clock.schedule(jittered(this.#periodMs), () => void run()));

@@ -1,7 +1,7 @@
 // Removes old rows from `lock_fence` without letting a stale owner back in. `FenceRows` calls it before and after each
 // raise.
 
-import { isLive, type Lease, runOutside } from '../../core/index.js';
+import { isLive, type Lease, runOutside, systemClock, TaskFailures } from '../../core/index.js';
 import {
   countdown,
   type Dialect,
@@ -84,6 +84,8 @@ export class FencePurge {
   readonly #text: (text: string) => string;
   /** Holds that may last so long that their rows have to be spared. */
   readonly #longHolds = new WeakSet<Lease['hold']>();
+  readonly #purgeFailures: TaskFailures;
+  readonly #sparingFailures: TaskFailures;
   #raises = 0;
   /** If locks are rare, the first raise after this countdown also checks whether a purge is due. */
   #nextCheckInMs = countdown(FIRST_PURGE_CHECK_MS);
@@ -101,6 +103,12 @@ export class FencePurge {
     this.dialect = dialect;
     this.#name = (name) => quoteName(dialect, name);
     this.#text = (text) => textLiteral(dialect, text);
+    const task = { clock: systemClock, isStopping: (): boolean => !isOpen() };
+    this.#purgeFailures = new TaskFailures({ ...task, name: 'purge of old fences' });
+    this.#sparingFailures = new TaskFailures({
+      ...task,
+      name: "exemption of a held lock's fence from the purge",
+    });
   }
 
   /** Undefined if the floor is not cached, and has to be read. */
@@ -133,7 +141,7 @@ export class FencePurge {
     this.#nextCheckInMs = countdown(HOUR_MS);
     this.#isPurging = true;
     void runOutside(() => this.#purge(token, continues))
-      .catch(() => undefined) // the next purge removes the same rows
+      .catch((cause: unknown) => this.#purgeFailures.noteFailure(cause)) // the next purge removes the same rows
       .finally(() => (this.#isPurging = false));
   }
 
@@ -172,7 +180,7 @@ export class FencePurge {
         void own
           .run(STEP_TIMEOUT_MS, spare)
           .finally(() => own.close())
-          .catch(() => undefined); // there are hours left to try again
+          .catch((cause: unknown) => this.#sparingFailures.noteFailure(cause)); // there are hours left to try again
         if (isLive(hold.state)) timer = inAnHour();
       }, HOUR_MS).unref();
     let timer = inAnHour();
@@ -213,8 +221,10 @@ export class FencePurge {
     const afterNext = `${Math.min(newest, nowMicros)} ${nowMicros}`;
     if (token === null) {
       const columns = ['key', 'store_id', 'token', 'owner_id'].map(this.#name).join(', ');
+      const unlessPresent =
+        this.dialect === 'mysql' ? 'ON DUPLICATE KEY UPDATE token = token' : 'ON CONFLICT DO NOTHING';
       await session.query(
-        `INSERT INTO ${this.table} (${columns}) VALUES (${this.#text(FLOOR + storeId)}, ${this.#text(storeId)}, 0, ${this.#text(afterNext)})`,
+        `INSERT INTO ${this.table} (${columns}) VALUES (${this.#text(FLOOR + storeId)}, ${this.#text(storeId)}, 0, ${this.#text(afterNext)}) ${unlessPresent}`,
       );
       return false;
     }
@@ -288,7 +298,8 @@ export class FencePurge {
     return {
       dialect,
       table,
-      isOld: `${isExpiredExemption} OR (${isBelow} AND NOT EXISTS (${isSpared}))`,
+      // For NOT EXISTS, PostgreSQL may hash the whole table in each batch. A scalar subquery looks up one row.
+      isOld: `${isExpiredExemption} OR (${isBelow} AND (${isSpared}) IS NULL)`,
       isStillOld: `(${isExpiredExemption} OR (${isBelow}))`,
     };
   }

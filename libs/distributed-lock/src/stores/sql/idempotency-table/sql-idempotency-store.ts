@@ -34,7 +34,6 @@ import {
   type TablePlace,
   type SqlDatabase,
   resetTable,
-  withPlaceholders,
 } from '../../../sql/index.js';
 import { LeaseTableStore } from '../lease-table/index.js';
 import { JournalTable } from './journal-table.js';
@@ -85,7 +84,7 @@ export function recordTableStore(database: SqlDatabase, options: RecordTableOpti
   );
 }
 
-const IDS_PER_SCAN = 500;
+const ROWS_PER_SCAN = 5_000;
 
 export class RecordTableStore implements IdempotencyStore, PairableStore {
   readonly minLeaseMs = MIN_LEASE_MS;
@@ -192,19 +191,27 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     return this.pool.run(timeoutMs, (session) => this.statements.read(session, id));
   }
 
+  /**
+   * MySQL and SQLite store rows in the order of their ids, so each statement reads one page of the table. On PostgreSQL,
+   * that order would cost a random read for each row, so one statement reads the whole table.
+   */
   async *scan(timeoutMs: number): AsyncIterable<readonly string[]> {
-    const sql = withPlaceholders(
-      this.database.dialect,
-      `SELECT id FROM ${tableIn(this.database, this.table)} WHERE id > ? AND state IN ('running', 'abandoned') ORDER BY id LIMIT ${IDS_PER_SCAN}`,
-    );
-    for (let last: string | undefined = ''; last !== undefined;) {
-      const parameters = [last];
-      const rows: readonly { id: unknown }[] = await this.pool.run(timeoutMs, (session) =>
-        rowsOf(session, sql, parameters),
-      );
-      const ids = rows.map(({ id }) => String(id));
-      yield ids;
-      last = ids[IDS_PER_SCAN - 1];
+    type Row = { readonly id: unknown; readonly unfinished?: unknown };
+    const table = tableIn(this.database, this.table);
+    const isUnfinished = "state IN ('running', 'abandoned')";
+    const select = (sql: string, parameters: unknown[] = []): Promise<readonly Row[]> =>
+      this.pool.run(timeoutMs, (session) => rowsOf<Row>(session, sql, parameters));
+    const idOf = ({ id }: Row): string => String(id);
+    if (this.database.dialect === 'postgres') {
+      // No index serves this statement, so it is a sequential scan even with `enable_seqscan = off`.
+      yield (await select(`SELECT id FROM ${table} WHERE ${isUnfinished}`)).map(idOf);
+      return;
+    }
+    const page = `SELECT id, ${isUnfinished} AS unfinished FROM ${table} WHERE id > ? ORDER BY id LIMIT ${ROWS_PER_SCAN}`;
+    for (let last: Row | undefined = { id: '' }; last;) {
+      const rows: readonly Row[] = await select(page, [idOf(last)]);
+      yield rows.filter(({ unfinished }) => Number(unfinished) === 1).map(idOf);
+      last = rows[ROWS_PER_SCAN - 1];
     }
   }
 

@@ -11,6 +11,7 @@ import type {
 import {
   type Batcher,
   type BatchRow,
+  inKeyList,
   isMissingOrDenied,
   type OwnConnections,
   requireUsableTable,
@@ -160,7 +161,9 @@ export class SqlJournal implements JournalStore {
     let deleted = 0;
     for (let first = 0; first < rows.length; first += IDS_PER_STATEMENT) {
       const ids = rows.slice(first, first + IDS_PER_STATEMENT).map((row) => String(row['id']));
-      const sql = `DELETE ${from} WHERE id IN (${ids.map(() => '?').join(', ')}) AND ${isExpired}`;
+      const placeholders = ids.map(() => '?');
+      // IS TRUE keeps PostgreSQL from using the index of expiry, which would read all expired entries in each batch.
+      const sql = `DELETE ${from} WHERE id ${inKeyList(dialect, placeholders)} AND (${isExpired}) IS TRUE`;
       deleted += await this.#table.change(session, sql, ids);
     }
     return deleted;

@@ -13,6 +13,7 @@ import {
 import {
   type BatchRow,
   matchItems,
+  inKeyQuery,
   NOW_MICROS,
   NOW_MS,
   type PostgresOperation,
@@ -36,6 +37,7 @@ import {
 const NOW = 'statement_timestamp()';
 
 const POSTGRES: SqlSyntax = {
+  dialect: 'postgres',
   now: NOW,
   nowMicros: `floor(extract(epoch FROM ${NOW}) * 1000000)::bigint`,
   larger: 'greatest',
@@ -179,6 +181,7 @@ function lockNumber(id: string): string {
 const TIME = 'timestamp with time zone';
 
 const SQLITE: SqlSyntax = {
+  dialect: 'sqlite',
   now: NOW_MS.sqlite,
   nowMicros: NOW_MICROS.sqlite,
   larger: 'max',
@@ -274,6 +277,7 @@ interface SqlSyntax {
   /** The current time. It is constant within a statement, so that all its clauses agree. */
   readonly now: string;
   readonly nowMicros: string;
+  readonly dialect: 'postgres' | 'sqlite';
   readonly larger: 'greatest' | 'max';
   /** The SQL placeholder for the parameter at this position, typed as text. `number` below types it as a number. */
   readonly text: (number: number) => string;
@@ -441,7 +445,8 @@ class RecordSql {
     // Select the ids in a CTE with the locking clause, which PostgreSQL runs only once. It may run a plain subquery
     // again for each row, and would then delete more rows than the limit.
     const batch = `WITH batch AS (${oldest} ${locking}) SELECT id FROM batch`;
-    return `DELETE FROM ${this.table} WHERE ${expired} AND id IN (${batch}) RETURNING id`;
+    // IS TRUE keeps the DELETE from using the index of expiry, which would read all expired rows in each batch.
+    return `DELETE FROM ${this.table} WHERE (${expired}) IS TRUE AND id ${inKeyQuery(this.syntax.dialect, batch)} RETURNING id`;
   }
 
   get #owned(): string {

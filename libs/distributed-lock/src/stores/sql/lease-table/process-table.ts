@@ -6,6 +6,8 @@ import {
   LockConfigInvalidError,
   type PostedReport,
   type ProcessReport,
+  systemClock,
+  TaskFailures,
 } from '../../../core/index.js';
 import {
   type Dialect,
@@ -46,14 +48,21 @@ function asReport(note: string): string {
 
 export class ProcessTable implements ProcessRegistry {
   readonly #table: string;
+  readonly #purgeFailures: TaskFailures;
   #posts = 0;
 
   /** @param run runs statements that autocommit */
   constructor(
     private readonly place: TablePlace,
     private readonly run: <T>(timeoutMs: number, work: (session: Session) => Promise<T>) => Promise<T>,
+    isClosed: () => boolean,
   ) {
     this.#table = tableIn(place, PROCESS_TABLE);
+    this.#purgeFailures = new TaskFailures({
+      name: 'purge of old process reports',
+      clock: systemClock,
+      isStopping: isClosed,
+    });
   }
 
   async post({ id, text, keepForMs }: ProcessReport, timeoutMs: number): Promise<void> {
@@ -74,7 +83,7 @@ export class ProcessTable implements ProcessRegistry {
     if (this.#posts % POSTS_PER_PURGE > 0) return;
     await this.#run(timeoutMs, (session) =>
       session.query(`DELETE FROM ${this.#table} WHERE until_us < ${now}`),
-    );
+    ).catch((cause: unknown) => this.#purgeFailures.noteFailure(cause));
   }
 
   async read(timeoutMs: number): Promise<readonly PostedReport[]> {

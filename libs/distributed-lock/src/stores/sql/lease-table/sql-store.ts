@@ -97,7 +97,11 @@ export class LeaseTableStore implements LockStore {
     this.triesAtOnce = this.batcher.callsAtOnce;
     this.#statements = leaseStatements(database, table);
     this.#purge = new LeasePurge(database, this.#statements);
-    this.board = new ProcessTable(database, (timeoutMs, work) => this.#pool.run(timeoutMs, work));
+    this.board = new ProcessTable(
+      database,
+      (timeoutMs, work) => this.#pool.run(timeoutMs, work),
+      () => this.#purge.isClosed,
+    );
     if (this.kind !== 'postgres') return;
     this.mark = (markers, timeoutMs) => Promise.all(markers.map((marker) => this.#mark(marker, timeoutMs)));
     chainingStores.set(this, this.#pool);

@@ -81,7 +81,11 @@ export class SessionLockStore implements LockStore {
     this.#leases = setup.leases;
     this.#purge = new LeasePurge(setup.database, setup.leases);
     this.#queryPool = new OwnConnections(setup.database, 1);
-    this.board = new ProcessTable(setup.database, (timeoutMs, work) => this.#queryPool.run(timeoutMs, work));
+    this.board = new ProcessTable(
+      setup.database,
+      (timeoutMs, work) => this.#queryPool.run(timeoutMs, work),
+      () => this.#purge.isClosed,
+    );
     this.#locks = setup.locks;
     this.#pin = new SessionPin(setup.database, setup.locks, (session, name, grant) => {
       const step = (): Promise<void> => this.#drop(session, name, grant);
