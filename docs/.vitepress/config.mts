@@ -194,6 +194,7 @@ export default defineConfig({
           page('MongoDB', '/production/store/mongodb'),
           page('etcd, ZooKeeper and Consul', '/production/store/consensus'),
           page('Capacity', '/production/capacity'),
+          page('Database maintenance', '/production/database'),
           page('Migrations and adoption', '/production/migrations'),
           page('Deploying', '/production/deploying'),
           page('Changing your application', '/production/changes'),
