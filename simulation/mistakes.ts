@@ -211,7 +211,7 @@ export const MISTAKES: readonly Mistake[] = [
     rule: 'a lock is released at the end of its work',
     firstSeed: 6,
     file: 'core/renewal/releases.ts',
-    instead: 'return withinTime(this.clock, timeoutMs, send, { read, recover });',
+    instead: 'return limit.run(timeoutMs, send, { read, recover });',
     write: "return Promise.resolve(read('released' as never));",
   },
   {

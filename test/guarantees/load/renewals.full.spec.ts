@@ -1,4 +1,5 @@
-// While a server responds, none of the library's own queues may delay a renewal past its lease.
+// While a server responds, none of the library's own queues may delay a renewal past its lease. That holds until
+// the result of a call is stored.
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Injectable } from '@nestjs/common';
@@ -28,6 +29,10 @@ const ARRIVALS_PER_SECOND = 40;
 const WAVE = 50;
 /** The record's lease is as short as the lock's default, so both end while the store is slow. */
 const RECORD = { leaseMs: 15_000, waitMs: 250_000 };
+/** No SQL batch takes a result of this size. Storing all of them lasts longer than a lease. */
+const LARGE_RESULT = 'x'.repeat(20_000);
+const resultOf = (id: number) => (id % 4 === 0 ? LARGE_RESULT : 'booked');
+const hasStep = (id: number) => id % 10 === 5;
 
 interface OwnedRecord {
   id: string;
@@ -42,17 +47,20 @@ class Loans {
     { record: OwnedRecord; lease: Lease | undefined; end: ReturnType<typeof deferred> }
   >();
   reruns = 0;
+  usesSteps = false;
+  /** True once every call has had its first run. */
+  expectsReplays = false;
 
   @Idempotent('instalment:<id>', RECORD)
   @Locked('loan:<id>', { maxHoldMs: 300_000 })
-  async book(id: number) {
-    await this.#work(id);
+  book(id: number) {
+    return this.#work(id);
   }
 
   /** Only its record keeps a duplicate from running. */
   @Idempotent('mail:<id>', RECORD)
-  async mail(id: number) {
-    await this.#work(id);
+  mail(id: number) {
+    return this.#work(id);
   }
 
   @Idempotent('fee:<id>', RECORD)
@@ -62,18 +70,20 @@ class Loans {
   }
 
   async #work(id: number) {
-    if (this.open.has(id)) return void (this.reruns += 1);
+    if (this.expectsReplays || this.open.has(id)) return void (this.reruns += 1);
     // A parameter for the attempt would declare steps, which `strict` rejects on Redis.
     const record = currentAttempt() as unknown as OwnedRecord;
     const call = { record, lease: currentLease(), end: deferred() };
     this.open.set(id, call);
     await call.end.promise;
+    if (!this.usesSteps || !hasStep(id)) return resultOf(id);
+    return currentAttempt()!.step('charge', id, resultOf, { onUnknown: 'reject' });
   }
 }
 
 const range = (length: number, from = 0) => Array.from({ length }, (_, i) => from + i);
 
-for (const { title, kind, start, openCalls = 2_000 } of [
+for (const { title, kind, start, hasSteps = false, openCalls = 2_000 } of [
   postgres,
   ...inRotation(lightStores),
   ...inRotation(otherStores, 0),
@@ -84,13 +94,21 @@ for (const { title, kind, start, openCalls = 2_000 } of [
     /** Three calls that are renewed in different batches. */
     const fewCalls = (offset: number) => range(3).map((i) => Math.floor((lockedCalls * i) / 3) + offset);
 
-    it('keeps the locks and records of all healthy calls', async () => {
-      const { options, proxies, block } = await start(opened);
+    it('keeps the locks and records of all healthy calls, until their results are stored', async () => {
+      const { options, directOptions, proxies, block } = await start(opened);
       const { app, service: loans, outages } = await boot(opened, Loans, options);
+      const other = directOptions ? (await boot(opened, Loans, directOptions)).service : loans;
+      loans.usesSteps = hasSteps;
       const records = app.get(IdempotencyService).store;
       const locks = app.get(LockService).storeNamed(undefined);
       const ids = range(lockedCalls + WAVE);
-      const call = (id: number) => outcomeOf(id < lockedCalls ? loans.book(id) : loans.mail(id));
+      const callOn = (replica: Loans, id: number) => {
+        const result = id < lockedCalls ? replica.book(id) : replica.mail(id);
+        return outcomeOf(
+          result.then((value) => value === resultOf(id) || Promise.reject(new Error('wrong result'))),
+        );
+      };
+      const call = (id: number) => callOn(loans, id);
       const open = (id: number) => loans.open.get(id)!;
 
       const calls: Promise<string>[] = [];
@@ -134,23 +152,33 @@ for (const { title, kind, start, openCalls = 2_000 } of [
         healthy: lossesOf(healthy),
         provoked: { locks: lossesOf(lostLocks).locks, records: lossesOf(lostRecords).records },
       };
-      for (let first = ids.length - WAVE; first >= 0; first -= WAVE) {
-        for (const id of range(WAVE, first)) open(id).end.resolve();
-        await Promise.all(calls.slice(first, first + WAVE));
-      }
+      // From here on, callers return before their results are confirmed, which is logged.
+      const outagesWhileOpen = [...outages];
+
+      for (const proxy of proxies) proxy.delayReplies(DELAY_MS);
+      for (const id of ids) open(id).end.resolve();
+      await Promise.all([...calls, sleep(RECORD.leaseMs)]);
+      other.expectsReplays = true;
+      const retries = await countOutcomes(healthy.map((id) => callOn(other, id)));
+      const newCall = await outcomeOf(loans.charge(arrivals.length));
+      for (const proxy of proxies) proxy.delayReplies(0);
 
       expect({
         losses,
         calls: await countOutcomes(healthy.map((id) => calls[id]!)),
         duplicates: await countOutcomes(duplicates),
         arrivals: await countOutcomes(arrivals),
-        reruns: loans.reruns,
-        outages,
+        retries,
+        newCall,
+        reruns: loans.reruns + other.reruns,
+        outages: outagesWhileOpen,
       }).toEqual({
         losses: { healthy: { locks: 0, records: 0 }, provoked: { locks: 3, records: 3 } },
         calls: { ok: healthy.length },
         duplicates: { ok: duplicates.length },
         arrivals: { ok: SLOW_SECONDS * ARRIVALS_PER_SECOND },
+        retries: { ok: healthy.length },
+        newCall: 'ok',
         reruns: 0,
         outages: [],
       });

@@ -9,6 +9,8 @@ import { lockServers, sessionLocks, type LockServer } from '../../support/stores
 
 export interface StartedStore {
   readonly options: DistributedLockOptions;
+  /** For a second replica, without the proxies. Absent if the records are in memory. */
+  readonly directOptions?: DistributedLockOptions;
   readonly proxies: readonly TcpProxy[];
   /** Locks these records in a transaction, and returns a function that ends it. */
   readonly block?: (ids: string[]) => Promise<() => Promise<void>>;
@@ -18,6 +20,8 @@ export interface SlowStore {
   readonly title: string;
   readonly kind: LockServer['kind'];
   readonly openCalls?: number;
+  /** True if `strict` allows steps on this store. */
+  readonly hasSteps?: boolean;
   readonly start: (opened: Opened) => Promise<StartedStore>;
 }
 
@@ -44,9 +48,14 @@ function sql(title: string, kind: LockServer['kind'], poolSize?: number): SlowSt
       return () => runner.rollbackTransaction().then(() => runner.release());
     };
     // With one connection, new calls do wait while a statement waits for a locked row.
-    return { options: { store: { url, poolSize } }, proxies: [proxy], ...(poolSize !== 1 && { block }) };
+    return {
+      options: { store: { url, poolSize } },
+      directOptions: { store: directUrl },
+      proxies: [proxy],
+      ...(poolSize !== 1 && { block }),
+    };
   };
-  return { title, kind, start };
+  return { title, kind, start, hasSteps: true };
 }
 
 function withoutRecords(
@@ -66,7 +75,7 @@ function withoutRecords(
 
 async function startMongo(opened: Opened): Promise<StartedStore> {
   const { members } = opened.server(await startMongoReplicaSet());
-  const urlAt = (port: number) => `mongodb://127.0.0.1:${port}/app?directConnection=true&maxPoolSize=40`;
+  const urlAt = (port: number) => `mongodb://127.0.0.1:${port}/app?directConnection=true&maxPoolSize=10`;
   const proxy = opened.server(await startProxy(members[0]!.port));
   const direct = new MongoClient(urlAt(members[0]!.port));
   opened.atEnd(() => direct.close());
@@ -77,9 +86,16 @@ async function startMongo(opened: Opened): Promise<StartedStore> {
     await records.updateMany({ _id: { $in: ids } }, { $set: { isBlocked: true } }, { session });
     return () => session.endSession();
   };
-  const place = urlAt(proxy.port);
-  const options = { store: lockStoreAt({ place }), idempotency: { store: idempotencyStoreAt(place) } };
-  return { options, proxies: [proxy], block };
+  const optionsAt = (place: string) => ({
+    store: lockStoreAt({ place }),
+    idempotency: { store: idempotencyStoreAt(place) },
+  });
+  return {
+    options: optionsAt(urlAt(proxy.port)),
+    directOptions: optionsAt(urlAt(members[0]!.port)),
+    proxies: [proxy],
+    block,
+  };
 }
 
 export const postgres = sql('PostgreSQL', 'postgres');
@@ -88,8 +104,8 @@ export const redis: SlowStore = {
   title: 'Redis',
   kind: 'redis',
   async start(opened) {
-    const { proxy, url } = await behindProxy('redis', opened);
-    return { options: { store: url }, proxies: [proxy] };
+    const { proxy, url, directUrl } = await behindProxy('redis', opened);
+    return { options: { store: url }, directOptions: { store: directUrl }, proxies: [proxy] };
   },
 };
 
@@ -99,7 +115,7 @@ export const lightStores: readonly SlowStore[] = [sql('MariaDB', 'mariadb'), sql
 export const otherStores: readonly SlowStore[] = [
   sql('PostgreSQL with poolSize 1', 'postgres', 1),
   sql('MariaDB with poolSize 1', 'mariadb', 1),
-  { title: 'MongoDB', kind: 'mongodb', start: startMongo },
+  { title: 'MongoDB', kind: 'mongodb', start: startMongo, hasSteps: true },
   withoutRecords(
     'Redlock',
     'redis',

@@ -52,6 +52,7 @@ export {
   type RecordTransactions,
   type StoredRecord,
   type StoredResult,
+  type StoreWrite,
 } from './store/idempotency-store.js';
 export { PURGE_PERIOD_RULE, type PurgeOptions } from './purging.js';
 export { blameOversizedData, dataProblemOf } from './outcomes/rejected-data.js';

@@ -3,6 +3,7 @@
 
 import { Backoff, jittered, type BackoffPolicy } from '../runtime/backoff.js';
 import type { Clock } from '../runtime/clock.js';
+import { ConcurrencyLimit } from '../runtime/concurrency-limit.js';
 import { commandTimeoutMs, Wait, withinTime } from '../runtime/wait.js';
 import type { ReleaseAnswer, ReleaseRequest } from '../store/store.js';
 
@@ -12,6 +13,7 @@ const MAX_CONCURRENT = 1_000;
 /** Where releases are sent: the store of a lock, or that of an idempotent call. */
 export interface ReleaseTarget<Request, Response> {
   readonly answersAtOnce?: boolean;
+  readonly triesAtOnce?: number;
   release(request: Request, timeoutMs: number): Promise<Response>;
 }
 
@@ -20,6 +22,8 @@ export interface ReleaseAttemptOptions<Response> {
   readonly forMs?: number;
   /** Called with the store's response, if one ever arrives. */
   readonly onResponse?: (response: Response) => void;
+  /** Called after each attempt that has failed or timed out. */
+  readonly onFailure?: (cause: unknown) => void;
   /** A command in flight that may still take the key after the release. When it settles, the release is sent again. */
   readonly underWay?: Promise<unknown>;
 }
@@ -31,6 +35,7 @@ interface PendingRelease<Request, Response> {
   /** The monotonic time at which retries stop. */
   readonly untilMs: number;
   readonly onResponse: ((response: Response) => void) | undefined;
+  readonly onFailure: ((cause: unknown) => void) | undefined;
 }
 
 /** The pending releases of one key. */
@@ -49,14 +54,22 @@ interface KeyQueue<Request, Response> {
  *
  * The pending releases of one key form a queue, and only the first is retried until the store responds. So an outage
  * does not cause a retry storm.
+ *
+ * First attempts and retries share a {@link ConcurrencyLimit}. Without it, each release of a backlog would get a
+ * connection just before its timeout, fail, and be sent again.
  */
 export class Releases<Request extends { readonly key: string } = ReleaseRequest, Response = ReleaseAnswer> {
   readonly #queues = new Map<ReleaseTarget<Request, Response>, Map<string, KeyQueue<Request, Response>>>();
   readonly #pending = new Set<Promise<void>>();
   readonly #giveUp = new AbortController();
   readonly #signals = [this.#giveUp.signal];
+  readonly #limits = new Map<ReleaseTarget<Request, Response>, ConcurrencyLimit>();
 
-  constructor(private readonly clock: Clock) {}
+  /** @param chooseLimit replaces the limit of the store's `triesAtOnce` */
+  constructor(
+    private readonly clock: Clock,
+    private readonly chooseLimit?: (request: Request) => ConcurrencyLimit,
+  ) {}
 
   /** The number of keys with pending releases. */
   get size(): number {
@@ -64,11 +77,12 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
   }
 
   /**
-   * Sends a release and waits for the response.
+   * Sends a release and waits for the response. The caller waits for one timeout at most. A release that is still queued
+   * by then keeps its place.
    *
    * @param read converts the response to the result
    * @param onFailure returns the result after an error or a timeout. {@link sendInBackground} then retries in the background
-   * @param command replaces `store.release` in the first attempt
+   * @param command replaces `store.release` in the first attempt, unless that has to queue
    */
   send<Result>(
     store: ReleaseTarget<Request, Response>,
@@ -79,12 +93,20 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
     command?: ReleaseTarget<Request, Response>['release'],
   ): Promise<Result> {
     const timeoutMs = store.answersAtOnce ? Infinity : commandTimeoutMs(ttlMs);
+    const limit = this.#limitOf(store, request);
+    if (limit.isFull) {
+      const enqueue = (): Promise<Response> =>
+        new Promise((onResponse, reject) =>
+          this.sendInBackground(store, request, ttlMs, { onResponse, onFailure: reject }),
+        );
+      return withinTime(this.clock, timeoutMs, enqueue, { read, recover: onFailure });
+    }
     const recover = (cause: unknown): Result => {
       this.sendInBackground(store, request, ttlMs);
       return onFailure(cause);
     };
     const send = (): Promise<Response> => command?.(request, timeoutMs) ?? store.release(request, timeoutMs);
-    return withinTime(this.clock, timeoutMs, send, { read, recover });
+    return limit.run(timeoutMs, send, { read, recover });
   }
 
   /** Sends a release in the background, and retries it until the store responds or `forMs` has passed. */
@@ -92,14 +114,14 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
     store: ReleaseTarget<Request, Response>,
     request: Request,
     ttlMs: number,
-    { forMs = ttlMs, onResponse, underWay }: ReleaseAttemptOptions<Response> = {},
+    { forMs = ttlMs, onResponse, onFailure, underWay }: ReleaseAttemptOptions<Response> = {},
   ): void {
     if (this.#giveUp.signal.aborted) return;
     const again = (): void => this.sendInBackground(store, request, ttlMs, { forMs, onResponse });
     underWay?.then(again, again);
     const keys = this.#queues.get(store) ?? new Map<string, KeyQueue<Request, Response>>();
     this.#queues.set(store, keys);
-    const release = { request, ttlMs, untilMs: this.clock.monotonicMs() + forMs, onResponse };
+    const release = { request, ttlMs, untilMs: this.clock.monotonicMs() + forMs, onResponse, onFailure };
     const queue = keys.get(request.key);
     if (queue) return void queue.releases.push(release);
     const newQueue: KeyQueue<Request, Response> = {
@@ -143,6 +165,12 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
     return queues.flatMap(({ releases }) => releases.map(({ request }) => request));
   }
 
+  #limitOf(store: ReleaseTarget<Request, Response>, request: Request): ConcurrencyLimit {
+    let limit = this.chooseLimit?.(request) ?? this.#limits.get(store);
+    if (!limit) this.#limits.set(store, (limit = new ConcurrencyLimit(this.clock, store.triesAtOnce)));
+    return limit;
+  }
+
   async #serve(queue: KeyQueue<Request, Response>, onEnd: () => void): Promise<void> {
     const { releases } = queue;
     for (let first = releases[0]; first && !this.#giveUp.signal.aborted; first = releases[0]) {
@@ -174,15 +202,18 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
 
   async #trySend(
     { store }: KeyQueue<Request, Response>,
-    { request, ttlMs, onResponse }: PendingRelease<Request, Response>,
+    { request, ttlMs, onResponse, onFailure }: PendingRelease<Request, Response>,
   ): Promise<boolean> {
     const timeoutMs = commandTimeoutMs(ttlMs);
-    const command = (): Promise<Response> => store.release(request, timeoutMs);
+    const untilClosed = { signals: this.#signals };
+    const command = (): Promise<Response> =>
+      withinTime(this.clock, Infinity, () => store.release(request, timeoutMs), untilClosed);
     try {
-      const response = await withinTime(this.clock, timeoutMs, command, { signals: this.#signals });
+      const response = await this.#limitOf(store, request).run(timeoutMs, command, untilClosed);
       onResponse?.(response);
       return true;
-    } catch {
+    } catch (cause) {
+      onFailure?.(cause);
       return false; // the store is still unavailable, so the caller retries
     }
   }

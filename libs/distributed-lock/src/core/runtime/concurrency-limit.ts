@@ -1,5 +1,5 @@
 // Limits concurrency inside this process: a FIFO semaphore, a limit on commands in flight, and a pacer for bursts. Lock
-// acquisition, fences and the claim queue use them.
+// acquisition, releases, fences and the commands of idempotent calls use them.
 
 import { systemClock, type Clock, type Timer } from './clock.js';
 import { nextTurn } from './platform.js';
@@ -133,6 +133,11 @@ export class ConcurrencyLimit {
     limit: number | undefined,
   ) {
     if (limit !== undefined) this.#turns = new TurnQueue(limit);
+  }
+
+  /** True if a further command would have to wait. */
+  get isFull(): boolean {
+    return this.#turns?.isFull ?? false;
   }
 
   /**

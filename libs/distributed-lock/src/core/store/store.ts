@@ -63,8 +63,8 @@ export interface LockStore {
   /** True if the store counts permits: see {@link LockClaim.permits}. A custom store without it has no semaphores. */
   readonly offersPermits?: boolean;
   /**
-   * The maximum of concurrent `tryAcquire` calls. The others wait, and their timeout starts when they are sent. Absent:
-   * no limit.
+   * The maximum of concurrent `tryAcquire` calls. The others wait, and their timeout starts when they are sent. Releases
+   * have a limit of the same size. Absent: no limit.
    */
   readonly triesAtOnce?: number;
   /** @internal True if concurrent calls of `tryAcquire` share round trips. A call with many keys then sends several at once. */

@@ -1,12 +1,11 @@
 // Encodes a result for its record, and decodes it for a replay. `IdempotencyService` and the attempts call it, and the
 // Nest layer uses `SentResponseStore` to store HTTP responses.
 
-import { systemClock, withinTime, type Clock } from '../../core/index.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
 import { resultOmitted } from '../outcomes/idempotency-errors.js';
 import { resolveDefaults, type Attempt, type IdempotencyDefaults } from '../options/idempotency-options.js';
 import type { ResultEncryption } from '../serialization/encryption.js';
-import type { FinalAnswer, IdempotencyStore, RecordOwner, StoredResult } from '../store/idempotency-store.js';
+import type { FinalAnswer, RecordOwner, StoredResult } from '../store/idempotency-store.js';
 import { knownClassesOf } from '../result-classes/known-classes.js';
 import { fromTypedJson, toTypedJson, type ResultClasses } from '../serialization/typed-json.js';
 
@@ -135,8 +134,14 @@ async function decrypted(encryption: ResultEncryption, body: string, recordId: s
  */
 const TIMEOUT_MS = 2_000;
 
-/** Keeps sending a response to the store in the background. */
+/** Sends a response to the store: once, or in the background until it is confirmed. */
 export interface ResponseResender {
+  sendOnce(
+    id: string,
+    ownerId: string,
+    ending: FinalAnswer,
+    timeoutMs: number,
+  ): Promise<'settled' | 'refused'>;
   resendResponse(id: string, ownerId: string, ending: FinalAnswer, leaseMs: number): void;
 }
 
@@ -151,10 +156,8 @@ export class SentResponseStore {
 
   constructor(
     private readonly options: {
-      readonly store: IdempotencyStore;
       readonly defaults?: IdempotencyDefaults;
       readonly encryption?: ResultEncryption;
-      readonly clock?: Clock;
     },
     private readonly resender: ResponseResender,
   ) {
@@ -185,16 +188,14 @@ export class SentResponseStore {
     classes?: ResultClasses,
     keepsTrying = false,
   ): Promise<void> {
-    const { store, encryption, clock = systemClock } = this.options;
+    const { encryption } = this.options;
     // At runtime every attempt has `id` and `ownerId`, although the public `Attempt` type omits them.
     const { id, ownerId } = attempt as RecordOwner;
     const rules = { options: { classes, maxResultBytes: Infinity }, encryption };
     const { result } = await encodeResult(id, outcome, value, rules);
     const ending = { kind: 'answered', result } as const;
     try {
-      const settlement = await withinTime(clock, TIMEOUT_MS, () =>
-        store.settle(id, ownerId, ending, TIMEOUT_MS),
-      );
+      const settlement = await this.resender.sendOnce(id, ownerId, ending, TIMEOUT_MS);
       if (settlement !== 'settled')
         throw new Error('the record of this call is not complete yet, or is gone');
     } catch (error) {

@@ -1,20 +1,13 @@
 // Undoes claims that reach the store after their first undo. `RecordLeases` registers each claim whose undo found
 // nothing.
 
-import {
-  commandTimeoutMs,
-  LATEST_ARRIVAL_MS,
-  Wait,
-  wasUnsent,
-  withinTime,
-  type Clock,
-} from '../../core/index.js';
+import { commandTimeoutMs, LATEST_ARRIVAL_MS, Wait, wasUnsent, type Clock } from '../../core/index.js';
 
 const MIN_INTERVAL_MS = 250;
 /** Bounds memory during an outage. */
 const MAX_CLAIMS = 10_000;
 
-/** Frees the record if the claim owns it. */
+/** Frees the record if the claim owns it. Rejects after `timeoutMs`. */
 type Undo = (timeoutMs: number) => Promise<'settled' | 'refused'>;
 
 interface LateClaim {
@@ -102,7 +95,7 @@ export class LateClaims {
   }
 
   async #undo({ undo, resolved }: LateClaim, timeoutMs: number): Promise<void> {
-    if ((await withinTime(this.clock, timeoutMs, () => undo(timeoutMs))) === 'settled') resolved.abort();
+    if ((await undo(timeoutMs)) === 'settled') resolved.abort();
   }
 
   /** False if the claim was resolved, or the service closed. */

@@ -33,11 +33,13 @@ import type {
   OwnedClaim,
   RecordEnding,
 } from '../store/idempotency-store.js';
+import { WriteLimits } from '../store/write-limits.js';
 import type { RecordIdentity } from '../records/record-identity.js';
 import { ClaimQueue } from './claim-queue.js';
 import { ClaimedAttempt, type StepsHook } from './claimed-attempt.js';
 import { LateClaims } from './late-claims.js';
 import type { LocalCall } from './local-calls.js';
+import { ResultLease } from './result-lease.js';
 
 /** One call of `runOnce()`: its identity, its options, and the dependencies needed to claim, run and settle it. */
 export interface RunOnceCall<T = unknown> {
@@ -120,17 +122,20 @@ export class OwnedRecord extends ClaimedAttempt implements OwnedClaim, LeaseOwne
 
   /** @param result what the work returned or threw despite the loss */
   lossError(result: { readonly value?: unknown; readonly cause?: unknown } = {}): IdempotencyLeaseLostError {
-    return leaseLost(this.call, this.attempt, { ...result, reason: this.#lossReason ?? 'taken-over' });
+    const reason = this.#lossReason ?? 'taken-over';
+    const lackedRenewals =
+      this.#lease.renewalDueAtMs === Infinity && (reason === 'expired' || reason === 'taken-over');
+    return leaseLost(this.call, this.attempt, { ...result, reason }, lackedRenewals);
   }
 
   lose(reason: LossReason): void {
     this.#lease.lose(reason);
   }
 
-  /** Stops the renewals, and sends the outcome of the work to the store. */
+  /** Sends the outcome of the work to the store. `RecordLeases` takes the renewals over. */
   end(ending: RecordEnding): Promise<SettleOutcome> {
     this.stop();
-    return this.call.leases.endRecord(this.call, this.ownerId, ending);
+    return this.call.leases.endRecord(this.call, this.ownerId, ending, this.#lease.renewalDueAtMs);
   }
 
   /** Stops renewals and timers, and sends nothing to the store. Safe to call twice. */
@@ -208,6 +213,9 @@ export class RecordLeases {
   readonly #lateClaims: LateClaims;
   /** The commands that store an attempt's outcome, and that the store has not confirmed yet. */
   readonly #pendingEndings: Releases<RecordRelease, 'settled' | 'refused'>;
+  /** Renews the records of pending results. Unlike `renewals`, it outlasts a drain, as their retries do. */
+  readonly #resultRenewals: Renewals;
+  readonly #limits: WriteLimits;
   readonly #store;
 
   constructor(
@@ -224,38 +232,80 @@ export class RecordLeases {
         store.settle(id, ownerId, ending, timeoutMs),
     };
     this.renewals = new Renewals(this.#store, clock);
+    this.#resultRenewals = new Renewals(this.#store, clock);
+    this.#limits = new WriteLimits(clock, store);
     this.claimQueue = new ClaimQueue(clock, store);
     this.polls = new TurnQueue(Math.ceil((store.claimsAtOnce ?? Infinity) / 2));
     this.#lateClaims = new LateClaims(clock);
-    this.#pendingEndings = new Releases(clock);
+    this.#pendingEndings = new Releases(clock, ({ ending }) => this.#limits.of(ending));
   }
 
   /**
    * Stores the attempt's outcome (`ending`) in the record. If the store does not respond within two seconds, the caller
    * continues, and the command is retried in the background. If the outcome were never stored, other calls would treat
-   * the attempt as crashed.
+   * the attempt as crashed. So the record of a result is renewed for as long as its command is retried.
+   *
+   * @param renewalDueAtMs when the running attempt would have renewed the record
    */
   async endRecord(
-    { identity, options: { leaseMs }, emit }: RunOnceCall,
+    call: RunOnceCall,
     ownerId: string,
     ending: RecordEnding,
+    renewalDueAtMs = Infinity,
   ): Promise<SettleOutcome> {
+    const {
+      identity,
+      options: { leaseMs },
+      emit,
+    } = call;
     const release = { key: identity.id, identity, ownerId, ending };
-    const untilMs = this.clock.monotonicMs() + TIMEOUT_MS;
+    const startedAtMs = this.clock.monotonicMs();
     const timeoutMs = Math.min(commandTimeoutMs(leaseMs), TIMEOUT_MS);
-    try {
-      const response = await withinTime(this.clock, timeoutMs, () => this.#store.release(release, timeoutMs));
-      return response === 'settled' ? 'settled' : 'refused';
-    } catch (cause) {
-      emit({ type: 'store-unanswered', step: 'settle', cause });
+    const dueAtMs = Math.min(renewalDueAtMs, startedAtMs + leaseMs / 3);
+    // Most results are stored long before a renewal is due, and so need no timer for it.
+    let lease = dueAtMs < startedAtMs + timeoutMs ? this.#renewForResult(call, release, dueAtMs) : undefined;
+    let hasFailed = false;
+    const onFailure = (cause: unknown): 'unconfirmed' => {
+      if (!hasFailed) emit({ type: 'store-unanswered', step: 'settle', cause });
+      hasFailed = true;
+      return 'unconfirmed';
+    };
+    // A command that has to queue is sent in the background at once, so that it keeps its place when the caller continues.
+    const limit = this.#limits.of(ending);
+    if (!limit.isFull) {
+      try {
+        const response = await limit.run(timeoutMs, () => this.#store.release(release, timeoutMs));
+        lease?.stop();
+        return response === 'settled' ? 'settled' : 'refused';
+      } catch (cause) {
+        onFailure(cause);
+      }
     }
-    const retried = this.#sendUntilConfirmed(release, leaseMs);
-    const leftMs = Math.max(0, untilMs - this.clock.monotonicMs());
-    const response = await withinTime(this.clock, leftMs, () => retried).catch(() => 'unconfirmed' as const);
+    lease ??= this.#renewForResult(call, release, dueAtMs);
+    const confirmed = this.#sendUntilConfirmed(release, leaseMs, { onFailure });
+    void confirmed.then(() => lease?.stop());
+    const leftMs = Math.max(0, startedAtMs + TIMEOUT_MS - this.clock.monotonicMs());
+    const response = await withinTime(this.clock, leftMs, () => confirmed).catch(onFailure);
     // If the store rejects the resent command, report `unconfirmed`: the first command may have succeeded and ended
     // this attempt's ownership. A rejection is definite only when storing a result (`done`), because a done record
     // keeps its owner's id, and so accepts that owner's repeated command.
-    return response === 'refused' && ending.kind !== 'done' ? 'unconfirmed' : response;
+    return hasFailed && response === 'refused' && ending.kind !== 'done' ? 'unconfirmed' : response;
+  }
+
+  /** Rejects after `timeoutMs`. A command that is still queued by then is never sent. */
+  sendOnce(
+    id: string,
+    ownerId: string,
+    ending: RecordEnding | FinalAnswer,
+    timeoutMs: number,
+  ): Promise<'settled' | 'refused'> {
+    const limit = this.#limits.of(ending);
+    const send = (): Promise<'settled' | 'refused'> =>
+      this.#store.release({ key: id, ownerId, ending }, timeoutMs);
+    if (!limit.isFull) return limit.run(timeoutMs, send);
+    const unwanted = new AbortController();
+    const queued = limit.run(timeoutMs, send, { signals: [unwanted.signal] });
+    return withinTime(this.clock, timeoutMs, () => queued).finally(() => unwanted.abort());
   }
 
   /**
@@ -280,9 +330,9 @@ export class RecordLeases {
     underWay?: Promise<unknown>,
   ): Promise<void> {
     const release = { key: identity.id, identity, ownerId, ending };
-    if ((await this.#sendUntilConfirmed(release, leaseMs, underWay)) === 'settled') return;
+    if ((await this.#sendUntilConfirmed(release, leaseMs, { underWay })) === 'settled') return;
     const undo = (timeoutMs: number): Promise<'settled' | 'refused'> =>
-      this.#store.release(release, timeoutMs);
+      this.sendOnce(identity.id, ownerId, ending, timeoutMs);
     await runOutside(() => this.#lateClaims.track(release.key, leaseMs, undo, underWay));
   }
 
@@ -325,7 +375,7 @@ export class RecordLeases {
   }
 
   /**
-   * Stops renewing the leases of all records, without releasing them. Work that outlasts the shutdown's grace period
+   * Stops renewing the leases of running calls, without releasing them. Work that outlasts the shutdown's grace period
    * keeps its record until the lease expires, so that no retry starts while the process exits.
    */
   stopRenewing(): void {
@@ -336,15 +386,32 @@ export class RecordLeases {
   /** Waits up to one second for the store to confirm the pending outcomes of attempts, and then stops retrying them. */
   async close(): Promise<void> {
     this.#lateClaims.close();
-    for (const { ending, identity } of await this.#pendingEndings.close(CLOSE_MS))
+    const unconfirmed = await this.#pendingEndings.close(CLOSE_MS);
+    this.#resultRenewals.close();
+    for (const { ending, identity } of unconfirmed)
       if (identity && ending.kind === 'done')
         warn('RESULT_UNCONFIRMED', { label: identity.label, key: identity.key });
+  }
+
+  #renewForResult(
+    { options: { leaseMs, keepMs } }: RunOnceCall,
+    { key, ownerId, ending }: RecordRelease,
+    dueAtMs: number,
+  ): ResultLease | undefined {
+    if (ending.kind !== 'done') return undefined;
+    const claim: RecordLease = { key, ownerId, ttlMs: leaseMs, keepMs };
+    return new ResultLease(
+      this.#resultRenewals,
+      claim,
+      dueAtMs,
+      this.clock.monotonicMs() + LONGEST_OUTAGE_MS,
+    );
   }
 
   #sendUntilConfirmed(
     release: RecordRelease,
     leaseMs: number,
-    underWay?: Promise<unknown>,
+    { underWay, onFailure }: { underWay?: Promise<unknown>; onFailure?: (cause: unknown) => void } = {},
   ): Promise<'settled' | 'refused'> {
     // To bound memory, a command that only releases a claim is retried for just `leaseMs` once very many commands are
     // pending. Such a backlog means a long outage. Claims sent after the outage began are unlikely to have reached the
@@ -358,6 +425,7 @@ export class RecordLeases {
           this.#pendingEndings.sendInBackground(this.#store, release, leaseMs, {
             forMs,
             onResponse,
+            onFailure,
             underWay,
           }),
         ),

@@ -137,12 +137,10 @@ export class CallJournal implements CallState {
     if (version === 0) this.#firstBodies.push(body);
     this.mayBeOpen ||= isOpen;
     const write = { id, fence, version, isOpen, body, forMs };
-    const stored = await journals
-      .send((journal, space) => journal.put(space, write, timeoutMs), timeoutMs)
-      .catch((error: unknown) => {
-        this.mayGetLateWrite = true;
-        throw error;
-      });
+    const stored = await journals.put(write, timeoutMs).catch((error: unknown) => {
+      this.mayGetLateWrite = true;
+      throw error;
+    });
     if (stored.fence !== fence || stored.version !== version) {
       this.mayBeOpen = true;
       return 'stale';

@@ -11,7 +11,14 @@ import {
 } from '../../core/index.js';
 import type { ResultEncryption } from '../serialization/encryption.js';
 import type { IdempotencyStore } from '../store/idempotency-store.js';
-import type { JournalEntry, JournalPage, JournalPosition, JournalStore } from '../store/journal-store.js';
+import type {
+  JournalEntry,
+  JournalPage,
+  JournalPosition,
+  JournalStore,
+  JournalWrite,
+} from '../store/journal-store.js';
+import { WriteLimits } from '../store/write-limits.js';
 import { ResultShapes } from './result-shapes.js';
 import { closed, hasEffect, type SavedCall, type SavedJournal } from './saved-call.js';
 
@@ -48,6 +55,7 @@ interface JournalHooks {
 export class Journals {
   readonly resultShapes = new ResultShapes();
   readonly #space: string;
+  readonly #limits: WriteLimits;
   #opening: Promise<void> | undefined;
   #isOpen = false;
 
@@ -57,6 +65,7 @@ export class Journals {
     private readonly hooks?: JournalHooks,
   ) {
     this.#space = sha256(options.namespace ?? '').slice(0, SPACE_LENGTH);
+    this.#limits = new WriteLimits(clock, options.store);
   }
 
   get isOpen(): boolean {
@@ -128,10 +137,26 @@ export class Journals {
     );
   }
 
-  /** Sends one request to the store's journal, with a timeout. On first use, it prepares the journal with `open()`. */
-  async send<T>(request: Request<T>, timeoutMs = BACKGROUND_TIMEOUT_MS): Promise<T> {
+  /**
+   * Sends one request to the store's journal. It queues for as long as the store responds to others, and its timeout
+   * starts when it is sent. On first use, it prepares the journal with `open()`.
+   */
+  async send<T>(
+    request: Request<T>,
+    timeoutMs = BACKGROUND_TIMEOUT_MS,
+    limit = this.#limits.unbatched,
+  ): Promise<T> {
     if (!this.#isOpen) await this.open();
-    return withinTime(this.clock, timeoutMs, () => request(this.#journal, this.#space, timeoutMs));
+    return limit.run(timeoutMs, () => request(this.#journal, this.#space, timeoutMs));
+  }
+
+  /** Resolves with the entry that the store has after the write. */
+  put(write: JournalWrite, timeoutMs = BACKGROUND_TIMEOUT_MS): Promise<JournalEntry> {
+    return this.send(
+      (journal, space) => journal.put(space, write, timeoutMs),
+      timeoutMs,
+      this.#limits.of(write),
+    );
   }
 
   /**
@@ -141,7 +166,7 @@ export class Journals {
   async close({ id, fence, version }: JournalPosition, saved: SavedJournal, forMs: number): Promise<boolean> {
     const body = await this.encode(id, closed(saved));
     const write = { id, fence, version: version + 1, isOpen: false, body, forMs };
-    return !(await this.send((journal, space, timeoutMs) => journal.put(space, write, timeoutMs))).isOpen;
+    return !(await this.put(write)).isOpen;
   }
 
   /**

@@ -332,14 +332,21 @@ export function journalUnavailable(call: FailedCall, cause: unknown): StoreUnava
   );
 }
 
+const WITHOUT_RENEWALS =
+  ' The record could not be renewed during its transaction. Set leaseMs above the longest run of the call. ' +
+  "If a lock protects its rows, transactional: { isolation: 'READ COMMITTED' } helps too, except on SQLite.";
+
+/** @param lackedRenewals the attempt's transaction allowed no renewal */
 export function leaseLost(
   call: FailedCall,
   attempt: number,
   details: { readonly reason: LossReason; readonly value?: unknown; readonly cause?: unknown },
+  lackedRenewals = false,
 ): IdempotencyLeaseLostError {
   return new IdempotencyLeaseLostError(
     `Attempt ${attempt} at "${call.identity.key}" lost its record while it ran (${details.reason}), so another one may be running. ` +
-      'Its outcome is unknown. A retry with the same key gets the stored result. If there is none, the work may run again.',
+      'Its outcome is unknown. A retry with the same key gets the stored result. If there is none, the work may run again.' +
+      (lackedRenewals ? WITHOUT_RENEWALS : ''),
     { ...details, ...subjectOf(call) },
   );
 }

@@ -7,6 +7,7 @@
 // 5. The result or the refusal is stored in the journal. After any other error, the step stays unknown.
 
 import {
+  commandTimeoutMs,
   contextChain,
   isLockError,
   LockConfigInvalidError,
@@ -186,8 +187,20 @@ export class Step<T> {
       const key = this.#key(saved?.refusals ?? 0);
       this.#saved = begun = sent(saved, { input: this.input, key, firstSentAtMs, lastSentAtMs });
       progress.noteExpectedResult(this.name);
-      await progress.save();
-      if (this.#saved !== begun) return undefined;
+      const { clock, options } = progress.call;
+      const stampedAtMs = clock.monotonicMs();
+      for (let allowanceMs = 0; ;) {
+        await progress.save();
+        if (this.#saved !== begun) return undefined;
+        const waitedMs = Math.ceil(clock.monotonicMs() - stampedAtMs);
+        if (!this.#looksUp || waitedMs <= allowanceMs + commandTimeoutMs(options.leaseMs)) break;
+        // The write has waited in a queue. After a crash, the request would seem older than it is, and a look-up would
+        // be trusted too early. So store a later time, which allows for the same wait again.
+        progress.requireOwner();
+        allowanceMs = 2 * waitedMs;
+        const postdated: SavedStep = { ...begun, lastSentAtMs: lastSentAtMs + allowanceMs };
+        this.#saved = begun = postdated;
+      }
       // Check again that this attempt owns the record. The journal write may have been delayed until after a newer
       // attempt had finished the call. In that case this attempt's lease has expired, and the check throws.
       progress.requireOwner();

@@ -1,7 +1,7 @@
 // The interface between `IdempotencyService` and every idempotency store, and a reference model of a record's states.
 // To write a store, implement `IdempotencyStore`, and see "Adding a store" in CONTRIBUTING.md.
 
-import type { JournalStore } from './journal-store.js';
+import type { JournalStore, JournalWrite } from './journal-store.js';
 
 /**
  * The interface of an idempotency store. The core handles waiting, renewals, serialization and events.
@@ -33,9 +33,11 @@ export interface IdempotencyStore {
   readonly isForTests?: true;
   /**
    * The maximum number of claims sent to the store concurrently. Further claims queue, and their timeout starts only
-   * when they are sent. If absent, there is no limit.
+   * when they are sent. Results and journal writes each have a limit of the same size. If absent, there is no limit.
    */
   readonly claimsAtOnce?: number | undefined;
+  /** @internal Set if `claimsAtOnce` is the size of a batch. Writes that no batch accepts need a lower limit. */
+  readonly batching?: { readonly unbatchedAtOnce: number; accepts(write: StoreWrite): boolean } | undefined;
   /**
    * Commits a record in the same transaction as the work's writes. Absent if the records are not in the database that
    * the work writes to.
@@ -283,6 +285,9 @@ export interface RecordTransactions {
     work: (claimed: Claimed, manager: unknown) => Promise<RecordEnding>,
   ): Promise<ClaimAnswer>;
 }
+
+/** @internal What a call writes after its claim. */
+export type StoreWrite = RecordEnding | FinalAnswer | JournalWrite;
 
 /** The isolation level of a transaction, as SQL names it. */
 export type IsolationLevel = 'READ UNCOMMITTED' | 'READ COMMITTED' | 'REPEATABLE READ' | 'SERIALIZABLE';

@@ -20,6 +20,7 @@ import type {
   RecordTransactions,
   StoredRecord,
   StoredResult,
+  StoreWrite,
 } from '../../../idempotency/index.js';
 import {
   type BatchCall,
@@ -59,6 +60,8 @@ export const RECORD_TABLE_RULES = {
 
 /** A shorter lease would expire before a busy database has responded. */
 const MIN_LEASE_MS = 20;
+/** One write runs on a connection, and the next one is ready. */
+const UNBATCHED_PER_CONNECTION = 2;
 
 interface RecordTableOptions {
   readonly table?: string;
@@ -89,6 +92,7 @@ const ROWS_PER_SCAN = 5_000;
 export class RecordTableStore implements IdempotencyStore, PairableStore {
   readonly minLeaseMs = MIN_LEASE_MS;
   readonly claimsAtOnce: number | undefined;
+  readonly batching: IdempotencyStore['batching'];
   readonly journal: SqlJournal;
   readonly #batcher: Batcher;
   readonly #reads: RecordReads | undefined;
@@ -108,7 +112,9 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     const creator = `await createLockTables(runner, { only: 'journal'${named} })`;
     this.journal = new SqlJournal(database, journalTableOf(database, table), creator, pool, this.#batcher);
     // On SQLite, replays would queue behind claims that wait for the write lock.
-    if (this.#batcher.sendsBatches) this.claimsAtOnce = this.#batcher.callsAtOnce;
+    if (!this.#batcher.sendsBatches) return;
+    this.claimsAtOnce = this.#batcher.callsAtOnce;
+    this.batching = { unbatchedAtOnce: UNBATCHED_PER_CONNECTION * pool.poolSize, accepts: fitsBatch };
   }
 
   open(): Promise<void> {
@@ -250,14 +256,14 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
     ending: RecordEnding | FinalAnswer,
   ): BatchCall<'settled' | 'refused'> {
     const { statements } = this;
-    if (ending.kind === 'freed' && !ending.countsAttempt)
+    if (ending.kind === 'freed' && fitsBatch(ending))
       return {
         changes: statements.batched?.undo(id, ownerId, ending.keepMs) ?? [],
         read: ([row]) => row && (row['ok'] ? 'settled' : 'refused'),
         alone: async (session) =>
           (await statements.settle(session, id, ownerId, ending)) ? 'settled' : 'refused',
       };
-    const isBatchable = 'result' in ending && Buffer.byteLength(ending.result.body) <= LONGEST_BATCHED_BODY;
+    const isBatchable = 'result' in ending && fitsBatch(ending);
     return {
       changes: isBatchable && statements.batched ? statements.batched.complete(id, ownerId, ending) : [],
       read: ([row]) => (row?.['ok'] ? 'settled' : undefined),
@@ -269,6 +275,12 @@ export class RecordTableStore implements IdempotencyStore, PairableStore {
       },
     };
   }
+}
+
+function fitsBatch(write: StoreWrite): boolean {
+  if ('body' in write) return Buffer.byteLength(write.body) <= LONGEST_BATCHED_BODY;
+  if ('result' in write) return Buffer.byteLength(write.result.body) <= LONGEST_BATCHED_BODY;
+  return write.kind === 'freed' && !write.countsAttempt;
 }
 
 /** Leaves room for the names of its journal and of the indexes. */

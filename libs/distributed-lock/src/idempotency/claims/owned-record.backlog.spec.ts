@@ -1,0 +1,129 @@
+import { lockBench, ManualClock, outcomeOf } from '../../../test/lock-bench.js';
+import { after, connectionRefused } from '../../../test/scripted-store.js';
+import { memoryIdempotencyStore } from '../../stores/memory/index.js';
+import { IdempotencyService } from '../idempotency-service.js';
+import type { Attempt } from '../options/idempotency-options.js';
+
+const LEASE_MS = 3_000;
+const TEN_MINUTES_MS = 600_000;
+const CALLS = 100;
+const keys = Array.from({ length: CALLS }, (_, i) => `order:${i}`);
+
+/** Serves one command at a time, each in 100 ms. So the backlog of all calls lasts longer than three leases. */
+function oneConnection(clock: ManualClock) {
+  let last: Promise<unknown> = Promise.resolve();
+  return <T>(command: () => Promise<T>): Promise<T> =>
+    (last = last.then(() => after(clock, 100, command))) as Promise<T>;
+}
+
+/** On a manual clock. `test/guarantees/load/renewals.full.spec.ts` covers the real stores. */
+function setUp(leaseMs = LEASE_MS) {
+  const clock = new ManualClock();
+  const store = Object.assign(memoryIdempotencyStore({ clock }), { claimsAtOnce: 2 });
+  const journal = store.journal!;
+  const forward = { settle: store.settle.bind(store), put: journal.put.bind(journal) };
+  const [settle, renew, put] = [
+    jest.spyOn(store, 'settle'),
+    jest.spyOn(store, 'renew'),
+    jest.spyOn(journal, 'put'),
+  ];
+  const service = new IdempotencyService({ store, clock, defaults: { leaseMs, waitMs: 0 } });
+  const slowly = oneConnection(clock);
+  const slowDown = () => {
+    settle.mockImplementation((...args) => slowly(() => forward.settle(...args)));
+    put.mockImplementation((...args) => slowly(() => forward.put(...args)));
+  };
+  const stateOf = async (key: string) => (await service.inspect(key))?.state;
+  return { clock, service, forward, settle, renew, put, slowDown, stateOf };
+}
+
+describe('a record whose result is not confirmed', () => {
+  async function unconfirmedResult() {
+    const bench = setUp(30_000);
+    bench.settle.mockImplementation(connectionRefused);
+    const call = bench.service.runOnce('order', {}, () => 'placed');
+    await bench.clock.advance(3_000);
+    expect(await call).toBe('placed');
+    return bench;
+  }
+
+  it('is renewed until the store has the result', async () => {
+    const { clock, forward, settle, renew, stateOf } = await unconfirmedResult();
+    await clock.advance(90_000);
+    expect(await stateOf('order')).toBe('running');
+    settle.mockImplementation(forward.settle);
+    await clock.advance(2_000);
+    renew.mockClear();
+    await clock.advance(90_000);
+    expect(await stateOf('order')).toBe('done');
+    expect(renew).not.toHaveBeenCalled();
+  });
+
+  it('is renewed for ten minutes at most, also after failed renewals', async () => {
+    const { clock, renew, stateOf } = await unconfirmedResult();
+    renew.mockImplementationOnce(connectionRefused).mockImplementationOnce(connectionRefused);
+    await clock.advance(TEN_MINUTES_MS);
+    expect(await stateOf('order')).toBe('running');
+    await clock.advance(30_000);
+    expect(await stateOf('order')).toBe('lapsed');
+  });
+
+  it('leaves no timer after close(), even if its work ends later', async () => {
+    const { clock, service, renew } = await unconfirmedResult();
+    const late = outcomeOf(
+      service.runOnce('late', {}, () => after(clock, 4_000, () => Promise.resolve('late'))),
+    );
+    await clock.advance(1);
+    await Promise.all([service.close({ graceMs: 0 }), late, clock.advance(6_500)]);
+    expect(clock.armed).toBe(0);
+    expect(renew).not.toHaveBeenCalled();
+  });
+});
+
+describe('a backlog on a slow store', () => {
+  it('sends each result once, keeps its record meanwhile, and delays no caller beyond two seconds', async () => {
+    const { clock, service, settle, slowDown, stateOf } = setUp();
+    slowDown();
+    const calls = Promise.all(keys.map((key) => service.runOnce(key, {}, () => key)));
+    await clock.advance(2_100);
+    expect(await calls).toEqual(keys);
+    await clock.advance(2 * LEASE_MS);
+    expect(new Set(await Promise.all(keys.map(stateOf)))).toEqual(new Set(['done', 'running']));
+    await clock.advance(LEASE_MS);
+    expect(new Set(await Promise.all(keys.map(stateOf)))).toEqual(new Set(['done']));
+    expect(settle).toHaveBeenCalledTimes(CALLS);
+  });
+
+  it('sends each release once, and fails no call whose lock expires in the queue', async () => {
+    const { clock, store, locks } = lockBench();
+    const slowly = oneConnection(clock);
+    Object.assign(store, { triesAtOnce: 2 }).onRelease = (_, forward) => slowly(forward);
+    const calls = Promise.all(keys.map((key) => locks.withLock(key, { ttlMs: LEASE_MS }, () => key)));
+    await clock.advance(4 * LEASE_MS);
+    expect(await calls).toEqual(keys);
+    expect(store.releases).toHaveLength(CALLS);
+  });
+
+  it('fails no step', async () => {
+    const { clock, service, slowDown } = setUp();
+    slowDown();
+    const pay = (attempt: Attempt) => attempt.step('charge', 5, () => 'paid', { onUnknown: 'reject' });
+    const calls = Promise.all(keys.map((key) => outcomeOf(service.runOnce(key, {}, pay))));
+    await clock.advance(60_000);
+    expect(await calls).toEqual(keys.map(() => 'paid'));
+  });
+
+  it('does not make the request of a step look older than it is, by more than one timeout', async () => {
+    const { clock, service, put, slowDown } = setUp();
+    slowDown();
+    const storedAgeMs = (stepKey: string) => {
+      const bodies = put.mock.calls.map(([, { body }]) => body).filter((body) => body.includes(stepKey));
+      return clock.wallMs() - Number(/"lastSentAtMs":(\d+)/.exec(bodies.at(-1)!)![1]);
+    };
+    const pay = (attempt: Attempt) =>
+      attempt.step('charge', 5, (_, stepKey) => storedAgeMs(stepKey), { onUnknown: () => 'rerun' });
+    const ages = Promise.all(keys.map((key) => service.runOnce(key, {}, pay)));
+    await clock.advance(90_000);
+    expect(Math.max(...(await ages))).toBeLessThanOrEqual(LEASE_MS / 3);
+  });
+});
