@@ -7,6 +7,7 @@ import {
 } from 'nestjs-distributed-lock';
 import { FencedDatabase, type FencedDatabaseOptions } from 'nestjs-distributed-lock/orm';
 import { sqlDatabase, sqlIdempotencyStore } from 'nestjs-distributed-lock/sql';
+import type { ManualClock } from 'nestjs-distributed-lock/testing';
 import type { DataSource } from 'typeorm';
 
 import { type DatabaseKind, databases, type TestDatabase } from '../support/databases.js';
@@ -25,6 +26,7 @@ interface ReplicaOptions extends Partial<FencedDatabaseOptions<unknown>> {
   readonly service?: Partial<ConstructorParameters<typeof LockService>[0]>;
   readonly clientUrl?: string;
   readonly recordsUrl?: string;
+  readonly recordsClock?: ManualClock;
   readonly poolSize?: number;
 }
 
@@ -72,6 +74,7 @@ export class Bank {
     service,
     clientUrl = this.url,
     recordsUrl = this.url,
+    recordsClock,
     poolSize = 2,
     ...options
   }: ReplicaOptions = {}): Promise<Replica> {
@@ -86,6 +89,7 @@ export class Bank {
     const store = sqlIdempotencyStore({ database: sqlDatabase(recordsUrl, { createTables: true }) });
     const idempotency = new IdempotencyService({
       store,
+      clock: recordsClock,
       namespace: service?.namespace,
       fences: locks.fences,
       strict: locks.strict.version,

@@ -71,7 +71,7 @@ const LEVEL_IN_FORCE = {
   sqlite: null,
 };
 
-describeOnEachDatabase('a transactional call at its level of isolation', (start, dialect) => {
+describeOnEachDatabase('a transactional call at its level of isolation', (start, dialect, kind) => {
   let place: TransactionalPlace;
   let owner: Replica;
   let successor: Replica;
@@ -105,8 +105,54 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
       expect(await place.effectsOf(key)).toEqual(['effect']);
     });
 
+  if (dialect !== 'sqlite') {
+    const READ_COMMITTED = { isolation: 'READ COMMITTED' } as const;
+    const REPEATABLE_READ = { isolation: 'REPEATABLE READ' } as const;
+
+    it.each([
+      ['the defaults', { transactional: true }, kind !== 'mariadb'],
+      ['REPEATABLE READ', { transactional: REPEATABLE_READ }, kind === 'mysql'],
+      ['the advice READ COMMITTED', { transactional: READ_COMMITTED }, true],
+      ['the advice of a longer lease', { transactional: REPEATABLE_READ, leaseMs: 2 * LEASE_MS }, true],
+    ] as const)(
+      'keeps a retry from taking over a long call, where it can, with %s',
+      async (_, options, isKept) => {
+        const key = randomUUID();
+        const clock = new ManualClock();
+        const renew = jest.fn(owner.store.renew.bind(owner.store));
+        const store = { ...bareStore(owner.store), transactions: owner.store.transactions, renew };
+        const service = new IdempotencyService({ store, fences: owner.locks.fences, clock });
+        await service.runOnce(key, { leaseMs: LEASE_MS, ...options }, async (attempt) => {
+          await managerOf(attempt).query(ANY_READ);
+          for (let thirds = 0; thirds < 4; thirds += 1) {
+            await clock.advance(LEASE_MS / 3);
+            await Promise.all(renew.mock.results.map(({ value }) => value as Promise<unknown>));
+          }
+          if (attempt.signal.aborted) await place.lapse(); // the server does not follow the manual clock
+          await codeOf(
+            elsewhere(() => successor.service.runOnce(key, { ...options, waitMs: 0 }, effect(key, 'retry'))),
+          );
+          return effect(key, 'first')(attempt);
+        });
+        expect(await place.effectsOf(key)).toEqual([isKept ? 'first' : 'retry']);
+      },
+    );
+
+    it('ends a call that hangs, and lets its retry commit', async () => {
+      const key = randomUUID();
+      const hanging = owner.service.runOnce(key, { transactional: true, leaseMs: 3_000 }, async (attempt) => {
+        await effect(key, 'first')(attempt);
+        await new Promise(() => undefined);
+      });
+      await expect(hanging).rejects.toMatchObject({ name: 'SessionEndedError' });
+      await successor.service.runOnce(key, { transactional: true }, effect(key, 'retry'));
+      expect(await place.effectsOf(key)).toEqual(['retry']);
+    });
+  }
+
   describe.each(LEVELS[dialect] ?? [])('%s', (isolation) => {
     const transactional = { isolation };
+    const isRenewed = kind === 'mysql' || isolation.startsWith('READ');
     let key: string;
     beforeEach(() => (key = `${isolation} ${randomUUID()}`));
 
@@ -131,7 +177,7 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
       const options = { transactional, leaseMs: LEASE_MS };
       const body = async (attempt: Attempt): Promise<string> => {
         await managerOf(attempt).query(ANY_READ);
-        expect(await lease.renewals()).toBe(isolation.startsWith('READ') ? 1 : 0); // else it could not complete its row
+        expect(await lease.renewals()).toBe(isRenewed ? 1 : 0); // else it could not complete its row
         while ((await successor.service.inspect(key))?.state !== 'lapsed')
           await managerOf(attempt).query(ANY_READ);
         return effect(key)(attempt);
@@ -168,6 +214,7 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
         return 'first';
       });
       expect(await codeOf(first)).toMatch(/^(?:IDEMPOTENCY_LEASE_LOST)$/);
+      expect(/Set leaseMs above .* 'READ COMMITTED'/.test(await first.catch(String))).toBe(!isRenewed);
       finish();
       expect(await second).toBe('second');
       expect(await place.effectsOf(key)).toEqual([]);

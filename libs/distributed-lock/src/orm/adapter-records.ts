@@ -51,7 +51,7 @@ export class AdapterRecords extends SqlRecordTransactions {
   /** `begin` opens the database if necessary. */
   requireReady(): void {}
 
-  renewable(isolation: IsolationLevel | undefined): boolean {
+  protected seesRenewals(isolation: IsolationLevel | undefined): boolean {
     return isolation?.startsWith('READ') ?? this.dialect === 'postgres';
   }
 

@@ -108,9 +108,17 @@ export function mysqlRecords(table: string, name: string): RecordStatements {
     if (!(await change(session, step.changes, where, more, prefix))) return null;
     return claimResponseOf(await find(session, wanted.id), wanted);
   };
+  const server: NonNullable<RecordStatements['server']> = {
+    isMariaDb: undefined,
+    async identify(session) {
+      server.isMariaDb ??= await isMariaDb(session);
+    },
+  };
   return {
     create: [createStatement(table)],
+    server,
     async check(session) {
+      await server.identify(session);
       const [found] = await rowsOf<Record<string, unknown>>(session, MYSQL_TABLE_CHECK, [name]);
       await session.query(`SELECT ${COLUMNS} FROM ${table} LIMIT 0`);
       if (Number(found?.['read_only']) === 1) return 'this server is read-only. Connect to the primary';

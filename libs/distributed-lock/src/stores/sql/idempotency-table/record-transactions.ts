@@ -25,7 +25,7 @@ export interface RecordTransaction {
   readonly manager: unknown;
   /**
    * True if all reads of the transaction see one snapshot, as under REPEATABLE READ. The transaction would not see a
-   * renewal of the record's lease, so renewals are stopped.
+   * renewal of the record's lease.
    */
   readonly oneSnapshot: boolean | undefined;
   /**
@@ -49,7 +49,22 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
 
   abstract requireReady(): void;
 
-  abstract renewable(isolation: IsolationLevel | undefined): boolean;
+  /**
+   * A renewal updates the record's row from outside the transaction. Only on MySQL can a transaction with an older
+   * snapshot still update that row to complete the record. MariaDB rejects that under `innodb_snapshot_isolation`, which
+   * any session can turn on at any time.
+   */
+  renewable(isolation: IsolationLevel | undefined): boolean {
+    return this.#mayBeMysql || this.seesRenewals(isolation);
+  }
+
+  get #mayBeMysql(): boolean {
+    const { server } = this.statements;
+    return server !== undefined && !server.isMariaDb;
+  }
+
+  /** Whether a renewal can commit during a transaction at this level, and is then visible in it. */
+  protected abstract seesRenewals(isolation: IsolationLevel | undefined): boolean;
 
   /**
    * Runs `work` in a new transaction, which first checks and locks the fence rows of the call's locks.
@@ -72,7 +87,8 @@ export abstract class SqlRecordTransactions implements RecordTransactions {
     const rejected = new RollBack();
     try {
       await this.transaction(isolation, remainingMs, async ({ session, manager, oneSnapshot }) => {
-        if (oneSnapshot) owned.stopRenewing();
+        await this.statements.server?.identify(session); // in case the store was never opened
+        if (!this.renewable(isolation) || (oneSnapshot && !this.#mayBeMysql)) owned.stopRenewing();
         const ending = await work(manager);
         if (!(await this.statements.settle(session, id, ownerId, ending))) throw rejected;
       });

@@ -20,6 +20,8 @@ export type Session = Pick<SqlSession, 'query' | 'requireRowAtCommit'>;
 /** The operations on the idempotency table, in the SQL of one dialect. */
 export interface RecordStatements {
   readonly create: readonly string[];
+  /** Only in the dialect that MySQL and MariaDB share. `isMariaDb` is known after `identify()` or {@link check}. */
+  readonly server?: { isMariaDb: boolean | undefined; identify(session: Session): Promise<void> };
   /**
    * Checks that the table can hold records. Rejects with the database's error, or resolves with a problem that we
    * found, or null.
