@@ -4,12 +4,14 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Injectable } from '@nestjs/common';
 import {
+  CurrentAttempt,
   currentAttempt,
   currentLease,
   IdempotencyService,
   Idempotent,
   Locked,
   LockService,
+  type Attempt,
   type Lease,
 } from 'nestjs-distributed-lock';
 
@@ -47,20 +49,19 @@ class Loans {
     { record: OwnedRecord; lease: Lease | undefined; end: ReturnType<typeof deferred> }
   >();
   reruns = 0;
-  usesSteps = false;
   /** True once every call has had its first run. */
   expectsReplays = false;
 
   @Idempotent('instalment:<id>', RECORD)
   @Locked('loan:<id>', { maxHoldMs: 300_000 })
   book(id: number) {
-    return this.#work(id);
+    return this.work(id);
   }
 
   /** Only its record keeps a duplicate from running. */
   @Idempotent('mail:<id>', RECORD)
   mail(id: number) {
-    return this.#work(id);
+    return this.work(id);
   }
 
   @Idempotent('fee:<id>', RECORD)
@@ -69,15 +70,24 @@ class Loans {
     return Promise.resolve(id);
   }
 
-  async #work(id: number) {
+  protected async work(id: number) {
     if (this.expectsReplays || this.open.has(id)) return void (this.reruns += 1);
     // A parameter for the attempt would declare steps, which `strict` rejects on Redis.
     const record = currentAttempt() as unknown as OwnedRecord;
     const call = { record, lease: currentLease(), end: deferred() };
     this.open.set(id, call);
     await call.end.promise;
-    if (!this.usesSteps || !hasStep(id)) return resultOf(id);
-    return currentAttempt()!.step('charge', id, resultOf, { onUnknown: 'reject' });
+    return resultOf(id);
+  }
+}
+
+@Injectable()
+class LoansWithSteps extends Loans {
+  @Idempotent('payout:<id>', RECORD)
+  @Locked('loan:<id>', { maxHoldMs: 300_000 })
+  async payOut(id: number, @CurrentAttempt() attempt?: Attempt) {
+    await this.work(id);
+    return attempt!.step('transfer', id, resultOf, { onUnknown: 'reject' });
   }
 }
 
@@ -96,14 +106,16 @@ for (const { title, kind, start, hasSteps = false, openCalls = 2_000 } of [
 
     it('keeps the locks and records of all healthy calls, until their results are stored', async () => {
       const { options, directOptions, proxies, block } = await start(opened);
-      const { app, service: loans, outages } = await boot(opened, Loans, options);
-      const other = directOptions ? (await boot(opened, Loans, directOptions)).service : loans;
-      loans.usesSteps = hasSteps;
+      const Service = hasSteps ? LoansWithSteps : Loans;
+      const { app, service: loans, outages } = await boot<Loans>(opened, Service, options);
+      const other = directOptions ? (await boot<Loans>(opened, Service, directOptions)).service : loans;
       const records = app.get(IdempotencyService).store;
       const locks = app.get(LockService).storeNamed(undefined);
       const ids = range(lockedCalls + WAVE);
       const callOn = (replica: Loans, id: number) => {
-        const result = id < lockedCalls ? replica.book(id) : replica.mail(id);
+        const locked = () =>
+          replica instanceof LoansWithSteps && hasStep(id) ? replica.payOut(id) : replica.book(id);
+        const result = id < lockedCalls ? locked() : replica.mail(id);
         return outcomeOf(
           result.then((value) => value === resultOf(id) || Promise.reject(new Error('wrong result'))),
         );
