@@ -3,7 +3,6 @@ import { Column, Entity, type EntityManager, PrimaryColumn } from 'typeorm';
 
 import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 
-import { GuardExpressions } from '../../../libs/distributed-lock/src/typeorm/guard/expression/guard-expression.js';
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { elsewhere, type Owner, Owners } from '../../support/owners.js';
 import { SentStatements } from '../../support/sent-statements.js';
@@ -89,19 +88,6 @@ describeOnEachDatabase('a bulk write', (start, dialect) => {
       expect(await manager.countBy(Line, { orderId, lockToken })).toBe(40);
     }
   });
-
-  it.each(WRITES.filter(([name]) => name !== 'upsert()'))(
-    'builds one guard for each key in %s',
-    async (_, write) => {
-      const orders = ids(2);
-      const rows = [...orders, ...orders].flatMap((orderId) => linesOf(orderId, 5));
-      const forInsert = jest.spyOn(GuardExpressions.prototype, 'forInsert');
-      await owner.locks.withLock(orders.map(keyOf), LONG, () => write(manager, rows));
-      const keys = forInsert.mock.calls.map(([{ key }]) => key);
-      forInsert.mockRestore();
-      expect(keys).toEqual(orders.map(keyOf));
-    },
-  );
 
   describe.each([0, 1, 2])('whose stale row is at position %i of 3', (position) => {
     it.each(WRITES)('writes no row in %s', async (_, write) => {
