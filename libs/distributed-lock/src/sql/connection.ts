@@ -23,7 +23,7 @@ export interface SqlSession {
 export type OwnSession = SqlSession & {
   /** The driver's connection. */
   readonly connection: ServerConnection;
-  /** False once `prepared` has found that this connection cannot keep prepared statements, as behind a pooler. */
+  /** False if this connection cannot keep prepared statements, as behind a pooler. */
   readonly keepsPlans?: boolean;
   /** Returns the connection to its pool. A second call does nothing. */
   release(): void;

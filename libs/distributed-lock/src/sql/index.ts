@@ -26,7 +26,6 @@ export {
 export {
   connectionOptions,
   type DatabaseConnectionOptions,
-  prepareMysqlSession,
   sqlDatabase,
   type SqlDatabaseOptions,
   type SqlSource,
@@ -47,6 +46,7 @@ export {
 export { asLoginUser } from './login-user.js';
 export { FIRST_PURGE_CHECK_MS, inKeyList, inKeyQuery, type OldRows, removeOldRows } from './old-rows.js';
 export {
+  backgroundConnection,
   createOnce,
   createUnlessPresent,
   openOwnConnection,
@@ -62,7 +62,9 @@ export {
   Pipelines,
   joinedText,
 } from './postgres-pipeline.js';
-export { cut, isBehindPooler, type ServerConnection } from './server-connection.js';
+export { cut, isBehindPooler, isClosed, type ServerConnection } from './server-connection.js';
+export { SessionLimit, SessionLimitError, SESSIONS_BEYOND_POOL } from './session-limit.js';
+export { LOCK_SESSION_NAME, LOCK_TIMEOUT_SECONDS, setUpSession, sharesBackends } from './session-setup.js';
 export { type ClassifiedSql, classify, type Control } from './sql-classification.js';
 export { snapshotProbe } from './snapshot-probe.js';
 export { isSign, type Token, wordOf } from './sql-scanner.js';
@@ -74,6 +76,7 @@ export {
   isReadOnly,
   isSerializationFailure,
   isTransient,
+  NoTimeLeftError,
   retryTransient,
 } from './transient.js';
 export { runSqliteRetries } from './sqlite-retries.js';

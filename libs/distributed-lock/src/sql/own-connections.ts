@@ -1,14 +1,13 @@
 // Runs statements on the library's own connections, with timeouts and retries. The SQL stores and the fence use it.
 
-import { NumberRule, Opening, systemClock, withinTime, onResponseTimeout } from '../core/index.js';
+import { NumberRule, Opening, systemClock, withinTime } from '../core/index.js';
 import type { OwnSession, SqlDatabase, SqlPool, SqlSession } from './connection.js';
-import { ConnectionTurns, noFreeConnection, type Priority } from './connection-turns.js';
+import { ConnectionTurns, type Priority } from './connection-turns.js';
 import type { Dialect } from './dialect.js';
-import { prepareMysqlSession } from './drivers/index.js';
-import { cut, type ServerConnection } from './server-connection.js';
+import { SessionLimit } from './session-limit.js';
 import { pauseSqliteRetry } from './sqlite-retries.js';
-import { withResetAdvice } from './test-resets.js';
-import { countdown, driverCode, isReadOnly, isTransient, retryTransient } from './transient.js';
+import { TimedSessions } from './timed-sessions.js';
+import { countdown, driverCode, isTransient, retryTransient } from './transient.js';
 
 export interface OwnConnectionOptions {
   /** The maximum number of connections to a server. SQLite always has one. */
@@ -26,8 +25,6 @@ export const POOL_SIZE_RULE = new NumberRule('poolSize', {
   atMost: Infinity,
 });
 
-/** Dropping a connection costs more than waiting for a server that is only slow. */
-const MIN_TIMEOUT_MS = 1_000;
 const OPEN_RETRY_MS = 2_000;
 const CREATE_TIMEOUT_MS = 30_000;
 const OPEN_TIMEOUT_MS = 15_000;
@@ -43,12 +40,15 @@ const CREATED_BY_OTHERS = /^(?:23505|42P07|42710|XX000|ER_TABLE_EXISTS_ERROR)$/;
 export class OwnConnections {
   readonly #opening = new Opening(() => openOwnConnection(this.database, { poolSize: this.poolSize }));
   readonly #turns: ConnectionTurns;
+  readonly #sessions: TimedSessions;
   #closed = false;
 
   constructor(
     private readonly database: SqlDatabase,
     readonly poolSize: number,
+    limit = new SessionLimit(database.dialect, poolSize),
   ) {
+    this.#sessions = new TimedSessions(database.dialect, limit);
     // The driver of SQLite is synchronous, and all sessions share its connection.
     this.#turns = new ConnectionTurns(database.dialect === 'sqlite' ? Infinity : poolSize);
   }
@@ -70,9 +70,8 @@ export class OwnConnections {
     const remainingMs = countdown(timeoutMs);
     const opened = await this.open();
     const run = (session: OwnSession): Promise<T> => work(session, remainingMs());
-    const runOnMysql: typeof run = (session) => prepareMysqlSession(session).then(() => run(session));
-    const attempt = this.database.dialect === 'mysql' ? runOnMysql : run;
-    const inSession = (): Promise<T> => inOwnSession(opened, remainingMs(), attempt);
+    const inSession = (): Promise<T> =>
+      this.#sessions.run(opened, remainingMs(), priority === 'renewal', run);
     return retryOn(this.database, remainingMs(), () => this.#turns.run(priority, remainingMs, inSession));
   }
 
@@ -88,6 +87,15 @@ export class OwnConnections {
     const opened = await this.#opening.take();
     await opened?.close();
   }
+}
+
+const backgroundLimits = new WeakMap<SqlDatabase, SessionLimit>();
+
+/** A connection for one run of a periodic task, which closes it. The sessions that earlier runs have dropped still count. */
+export function backgroundConnection(database: SqlDatabase): OwnConnections {
+  const limit = backgroundLimits.get(database) ?? new SessionLimit(database.dialect, 1);
+  backgroundLimits.set(database, limit);
+  return new OwnConnections(database, 1, limit);
 }
 
 /** Opens a pool, which the caller closes. */
@@ -106,41 +114,6 @@ export async function openOwnConnection(
 
 function retryOn<T>({ dialect }: SqlDatabase, timeoutMs: number, attempt: () => Promise<T>): Promise<T> {
   return retryTransient(timeoutMs, attempt, isTransient, dialect === 'sqlite' ? pauseSqliteRetry : undefined);
-}
-
-const usedConnections = new WeakSet<ServerConnection>();
-
-/**
- * Runs `work` on one connection of `own`. It does not start once `timeoutMs` has passed. A connection that has not
- * responded by then (after at least a second) is dropped, so that the next caller does not get a half-open one. `work`
- * then rejects, and the outcome of its statement is unknown.
- *
- * After a switchover, pooled connections still lead to the old, read-only primary. Each is dropped when it rejects a write, and
- * `work` is retried until a new connection has been tried.
- */
-async function inOwnSession<T>(
-  own: SqlPool,
-  timeoutMs: number,
-  work: (session: OwnSession) => Promise<T>,
-): Promise<T> {
-  const remainingMs = countdown(timeoutMs);
-  const session = await own.acquire();
-  const { connection } = session;
-  const isReused = usedConnections.has(connection);
-  usedConnections.add(connection);
-  const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => cut(connection));
-  try {
-    if (remainingMs() < 0) throw noFreeConnection();
-    return await work(session);
-  } catch (error) {
-    if (!isReadOnly(error)) throw withResetAdvice(error);
-    cut(connection);
-    if (!isReused) throw error;
-  } finally {
-    cancelTimeout();
-    session.release();
-  }
-  return inOwnSession(own, remainingMs(), work);
 }
 
 /** Runs each `CREATE … IF NOT EXISTS` on our own connection. It is safe if several processes start together. */

@@ -1,13 +1,14 @@
 // Low-level handling of `pg` and `mysql2` connections: socket timeouts, forced closing and pooler detection. The
 // drivers, the SQL stores and the fences use it.
 
-/** Backstop for queries outside `OwnConnections.run()`. */
-export const QUERY_TIMEOUT_MS = 10_000;
+/** A connection to MySQL is closed after this long without traffic. */
+const SILENCE_MS = 10_000;
 /** An unreachable server never confirms a close. Without a limit its sockets would keep the process alive. */
 const CLOSE_TIMEOUT_MS = 500;
 
 interface Stream {
   readonly writable?: boolean;
+  readonly destroyed?: boolean;
   destroy(error?: Error): void;
   once(event: 'finish', listener: () => void): unknown;
   /** A tunnel that the application supplies as `extra.stream` may lack it. */
@@ -22,10 +23,14 @@ export interface ServerConnection {
   readonly connection?: { readonly stream?: Stream };
   /** `pg` only: the backend process, as reported in the handshake. */
   readonly processID?: number;
+  /** `mysql2` only: the session, as reported in the handshake. */
+  readonly threadId?: number | null;
   on(event: string, listener: (payload: never) => void): unknown;
   destroy?(): void;
   end?(done: () => void): void;
 }
+
+const closed = new WeakSet<ServerConnection>();
 
 /**
  * Adds socket timeouts to a new connection.
@@ -34,22 +39,41 @@ export interface ServerConnection {
  * destroying the TCP socket beneath it makes `mysql2` emit a second, unhandled error.
  */
 export function supervise(connection: ServerConnection): void {
-  connection.on('error', () => undefined); // the pool replaces it, and a running statement rejects
+  connection.on('error', () => closed.add(connection)); // the pool replaces it, and a running statement rejects
   const stream = connection.stream ?? connection.connection?.stream;
   stream?.once('finish', () => setTimeout(() => stream.destroy(), CLOSE_TIMEOUT_MS).unref());
-  // `pg` has timeouts of its own for idle and half-open connections.
-  connection.stream?.setTimeout?.(QUERY_TIMEOUT_MS, () => cut(connection));
+  // The pool of `pg` closes idle connections itself.
+  connection.stream?.setTimeout?.(SILENCE_MS, () => cut(connection));
+}
+
+/** Keeps the socket's timeout from ending a statement before `timeoutMs`. The result, if any, restores that timeout. */
+export function allowSilence({ stream }: ServerConnection, timeoutMs: number): (() => void) | undefined {
+  if (timeoutMs <= SILENCE_MS) return undefined;
+  stream?.setTimeout?.(0);
+  return () => stream?.setTimeout?.(SILENCE_MS);
+}
+
+/** For a driver that reports a lost connection only to the running statement. */
+export function noteClosed(connection: ServerConnection): void {
+  closed.add(connection);
+}
+
+/** True if we, the network or the server have closed the connection. */
+export function isClosed(connection: ServerConnection): boolean {
+  return closed.has(connection) || (connection.stream ?? connection.connection?.stream)?.destroyed === true;
 }
 
 /** Closes a supervised connection without waiting for the server. It leaves its pool, and its running statement rejects. */
 export function cut(connection: ServerConnection): void {
+  if (!connection.end) return; // SQLite
+  closed.add(connection);
   if (connection.destroy) {
     if (connection.stream?.writable) quitIfIdle(connection);
     // After its own `destroy()` alone, `mysql2` leaves a running statement pending forever.
     connection.stream?.destroy(new Error('the connection was closed before the database responded'));
     connection.destroy();
   } else {
-    connection.end?.(() => undefined);
+    connection.end(() => undefined);
     connection.connection?.stream?.destroy();
   }
 }

@@ -7,7 +7,7 @@ import { deadlinesOf } from '../runtime/deadlines.js';
 import { TransientSet } from '../runtime/transient-collections.js';
 import { commandTimeoutMs, withinTime } from '../runtime/wait.js';
 import type { LockClaim, LockStore, RenewalAnswer } from '../store/store.js';
-import { requireRenewalResponses } from '../store/store-responses.js';
+import { PartialRenewalError, requireRenewalResponses } from '../store/store-responses.js';
 
 /** A lease as {@link Renewals} sees it. `LeaseMonitor` implements it. */
 export interface Renewable {
@@ -146,22 +146,23 @@ export class Renewals {
     const sentAt = readInstant(this.clock);
     const claims = leases.map((lease) => lease.claim);
     const timeoutMs = Math.min(...claims.map((claim) => commandTimeoutMs(claim.ttlMs)));
-    let notify: (lease: Renewable, i: number) => void;
+    let responses: PartialRenewalError['responses'] = [];
+    let failure: unknown;
     try {
       const command = (): Promise<readonly RenewalAnswer[]> => this.store.renew(claims, timeoutMs);
       const raw = await withinTime(this.clock, timeoutMs, command, { signals: [this.#unwanted.signal] });
-      const responses = requireRenewalResponses(raw, claims.length);
-      notify = (lease, i) =>
-        lease.onRenewalResponse(responses[i] as RenewalAnswer, sentAt, (claims[i] as LockClaim).ttlMs);
+      responses = requireRenewalResponses(raw, claims.length);
     } catch (cause) {
-      // The command failed, so it is unknown whether the store has renewed these leases. Their deadlines are not
-      // extended.
-      notify = (lease) => lease.onRenewalFailure(cause);
+      failure = cause;
+      if (cause instanceof PartialRenewalError) responses = cause.responses;
     }
     leases.forEach((lease, i) => {
       if (!this.#inFlight.delete(lease)) return; // The lease was removed while its renewal was in flight.
       this.#idle.add(lease);
-      notify(lease, i);
+      const response = responses[i];
+      // Without a response, it is unknown whether the store has renewed the lease. Its deadline is not extended.
+      if (response) lease.onRenewalResponse(response, sentAt, (claims[i] as LockClaim).ttlMs);
+      else lease.onRenewalFailure(failure);
       if (this.#idle.has(lease)) this.#wakeBy(lease.renewalDueAtMs);
     });
   }

@@ -33,6 +33,16 @@ export function requireRenewalResponses(
   return responses.map((response) => (response === 'renewed' ? 'renewed' : 'lost'));
 }
 
+/** A store has decided only some renewals of a batch. The others have failed, and their response is undefined. */
+export class PartialRenewalError extends Error {
+  constructor(
+    message: string,
+    readonly responses: readonly (RenewalAnswer | undefined)[],
+  ) {
+    super(message);
+  }
+}
+
 function durationOrNull(value: unknown): number | null {
   return typeof value === 'number' && value >= 0 ? value : null;
 }

@@ -5,7 +5,7 @@ export {
   prefersTls,
 } from './connection-options.js';
 export { loadDriver } from './load-driver.js';
-export { type MysqlDriver, type MysqlSettings, openMysql, prepareMysqlSession } from './mysql.js';
+export { type MysqlDriver, type MysqlSettings, openMysql } from './mysql.js';
 export { openPostgres, parserOf, type PgPoolClass, type PgSettings } from './postgres.js';
 export {
   type DatabaseAddress,

@@ -1,7 +1,7 @@
 // Opens a `SqlPool` on `mysql2` or `mysql`, for `sqlDatabase()` and the TypeORM integration.
 
 import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connection.js';
-import { type ServerConnection, supervise } from '../server-connection.js';
+import { noteClosed, type ServerConnection, supervise } from '../server-connection.js';
 import { tryOpenWithTls } from './mysql-tls.js';
 
 /** The options of `createPool()`. */
@@ -111,7 +111,11 @@ class MysqlSession implements OwnSession {
 
   query(sql: string, parameters?: unknown[]): Promise<unknown> {
     return new Promise((resolve, reject) => {
-      this.connection.query(sql, parameters, (error, result) => (error ? reject(error) : resolve(result)));
+      this.connection.query(sql, parameters, (error, result) => {
+        if (!error) return resolve(result);
+        if ('fatal' in error && error.fatal) noteClosed(this.connection);
+        reject(error);
+      });
     });
   }
 
@@ -119,20 +123,4 @@ class MysqlSession implements OwnSession {
     if (!this.#released) this.connection.release();
     this.#released = true;
   }
-}
-
-/**
- * The settings that our statements rely on, whatever the server's defaults are. One second is the shortest lock wait
- * that MySQL accepts.
- */
-const SESSION_SETTINGS =
-  "SET SESSION autocommit = 1, innodb_lock_wait_timeout = 1, sql_mode = 'STRICT_TRANS_TABLES,NO_ENGINE_SUBSTITUTION'";
-
-const prepared = new WeakSet<object>();
-
-/** Applies the session settings, once for each of our connections. */
-export async function prepareMysqlSession(session: Pick<OwnSession, 'query' | 'connection'>): Promise<void> {
-  if (prepared.has(session.connection)) return;
-  await session.query(SESSION_SETTINGS);
-  prepared.add(session.connection);
 }

@@ -2,15 +2,15 @@
 // TypeORM integration call it.
 
 import { TransientSet } from '../../core/index.js';
+import { isQueryTimeout } from '../../transaction/index.js';
 import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connection.js';
-import { QUERY_TIMEOUT_MS, type ServerConnection, supervise } from '../server-connection.js';
+import { cut, type ServerConnection, supervise } from '../server-connection.js';
 import { driverCode } from '../transient.js';
 
 /** The options of `pg.Pool`. */
 export interface PgSettings {
   readonly [option: string]: unknown;
   readonly database?: string;
-  readonly query_timeout?: number;
   readonly connectionTimeoutMillis?: number;
 }
 
@@ -69,7 +69,6 @@ export function openPostgres(
     min: 0,
     keepAlive: true,
     connectionTimeoutMillis: Math.min(settings.connectionTimeoutMillis || Infinity, CONNECT_TIMEOUT_MS),
-    query_timeout: Math.min(settings.query_timeout || Infinity, QUERY_TIMEOUT_MS),
     binary: false,
     types: { getTypeParser: parserOf },
   });
@@ -94,10 +93,7 @@ export function openPostgres(
   });
 }
 
-/**
- * The names of each client's prepared statements, by SQL text. Null if the client cannot keep prepared statements, as
- * behind a pooler.
- */
+/** The names of each client's prepared statements, by SQL text. Null if the client has failed to keep one. */
 const statementNames = new WeakMap<PgClient, Map<string, string> | null>();
 const MOST_PREPARED = 100;
 /**
@@ -106,23 +102,8 @@ const MOST_PREPARED = 100;
  */
 const UNUSABLE_STATEMENT = /^(?:26000|42P05|0A000)$/;
 
-/**
- * Applies our session settings, but only on a direct connection. Behind a pooler, which shares its backends with other
- * clients, it sets nothing and returns no row: the process id that a pooler reports (`$1`) is not the backend's.
- *
- * - `enable_seqscan`: a plan that was cached while a table was small must not scan the table after it has grown.
- * - `jit`: the cost penalty of `enable_seqscan = off` would trigger JIT compilation.
- * - Isolation: for single statements, a stricter level only adds serialization failures.
- * - `lock_timeout`: a statement cannot limit its own wait for a table lock. `OwnConnections` retries while there is
- * time.
- * - `tcp_user_timeout`: a large result is sent before the commit, so a client that stops reading would keep rows
- * locked.
- */
-const SET_UP_IF_DIRECT = `
-  SELECT set_config(name, value, false)
-  FROM (VALUES ('enable_seqscan', 'off'), ('jit', 'off'), ('default_transaction_isolation', 'read committed'),
-    ('lock_timeout', '1s'), ('tcp_user_timeout', '5s')) AS settings (name, value)
-  WHERE pg_backend_pid() = $1::bigint AND current_setting(name, true) IS NOT NULL`;
+/** The SQLSTATEs with which a pooler ends a connection, as at its own timeout. */
+const CONNECTION_EXCEPTION = /^08\w{3}$/;
 
 class PostgresSession implements OwnSession {
   constructor(
@@ -136,24 +117,20 @@ class PostgresSession implements OwnSession {
     return statementNames.get(this.connection) !== null;
   }
 
-  async query(sql: string, parameters?: unknown[]): Promise<unknown> {
-    const response: PgResult | PgResult[] = await this.connection.query(sql, parameters);
-    // For SQL with several statements, `pg` returns an array of results. Use the last result.
-    return (Array.isArray(response) ? (response.at(-1) as PgResult) : response).rows;
+  query(sql: string, parameters?: unknown[]): Promise<unknown> {
+    return this.#send(sql, parameters);
   }
 
+  /** Only for a direct connection: a `PoolerSession` never calls it. */
   async prepared(text: string, parameters?: unknown[]): Promise<unknown> {
     const { connection } = this;
-    if (!statementNames.has(connection)) {
-      const { rows } = await connection.query(SET_UP_IF_DIRECT, [connection.processID]);
-      statementNames.set(connection, rows.length > 0 ? new Map() : null);
-    }
+    if (!statementNames.has(connection)) statementNames.set(connection, new Map());
     const names = statementNames.get(connection);
     if (names && !names.has(text) && names.size < MOST_PREPARED) names.set(text, `lock_own_${names.size}`);
     const name = names?.get(text);
     if (name === undefined) return this.query(text, parameters);
     try {
-      return (await connection.query({ name, text }, parameters)).rows;
+      return await this.#send({ name, text }, parameters);
     } catch (error) {
       if (!UNUSABLE_STATEMENT.test(driverCode(error))) throw error;
       statementNames.set(connection, null);
@@ -163,5 +140,17 @@ class PostgresSession implements OwnSession {
 
   release(): void {
     if (this.borrowed.delete(this)) this.connection.release();
+  }
+
+  async #send(...statement: Parameters<PgClient['query']>): Promise<unknown> {
+    try {
+      const response: PgResult | PgResult[] = await this.connection.query(...statement);
+      // For SQL with several statements, `pg` returns an array of results. Use the last result.
+      return (Array.isArray(response) ? (response.at(-1) as PgResult) : response).rows;
+    } catch (error) {
+      // The server may still run the statement, so the connection must count as dropped.
+      if (isQueryTimeout(error) || CONNECTION_EXCEPTION.test(driverCode(error))) cut(this.connection);
+      throw error;
+    }
   }
 }

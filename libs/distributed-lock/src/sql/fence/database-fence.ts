@@ -199,9 +199,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
 
   /** The current or last owner of the key. Null if the table has no row for it. */
   newestOwner(qualifiedKey: string): Promise<FenceRow | null> {
-    return this.own.run(LOOKUP_TIMEOUT_MS, (session, limitMs) =>
-      this.rows.readWithin(session, qualifiedKey, limitMs),
-    );
+    return this.own.run(LOOKUP_TIMEOUT_MS, (session) => this.rows.read(session, qualifiedKey));
   }
 
   async evict(token: TokenCheck, timeoutMs: number): Promise<'fenced' | 'blocked'> {

@@ -3,12 +3,12 @@
 
 import { isLive, type Lease, runOutside, systemClock, TaskFailures } from '../../core/index.js';
 import {
+  backgroundConnection,
   countdown,
   type Dialect,
   FIRST_PURGE_CHECK_MS,
   NOW_MICROS,
   type OldRows,
-  OwnConnections,
   quoteName,
   removeOldRows,
   rowsMatched,
@@ -176,7 +176,7 @@ export class FencePurge {
     };
     const inAnHour = (): NodeJS.Timeout =>
       setTimeout(() => {
-        const own = new OwnConnections(this.database, 1);
+        const own = backgroundConnection(this.database);
         void own
           .run(STEP_TIMEOUT_MS, spare)
           .finally(() => own.close())
@@ -190,7 +190,7 @@ export class FencePurge {
   }
 
   async #purge(token: StoredToken, continues: boolean): Promise<void> {
-    const own = new OwnConnections(this.database, 1);
+    const own = backgroundConnection(this.database);
     const query = (sql: string): Promise<unknown> =>
       own.run(STEP_TIMEOUT_MS, (session) => session.query(sql));
     try {

@@ -152,7 +152,7 @@ export class FenceRaises {
     // shorter than ours.
     if (shared) return shared.catch(() => undefined);
     const read = this.own
-      .run(timeoutMs, (session, limitMs) => this.rows.readFloorWithin(session, lease, limitMs))
+      .run(timeoutMs, (session) => this.rows.purge.readFloor(session, lease))
       .finally(() => this.#floorReads.delete(lease.storeId));
     this.#floorReads.set(lease.storeId, read);
     return read;

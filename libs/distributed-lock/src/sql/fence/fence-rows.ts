@@ -21,7 +21,6 @@ import { type OrderedToken } from './token-order.js';
 export type NewOwner = Pick<Lease, 'qualifiedKey' | 'storeId' | 'token' | 'ownerId'> & OrderedToken;
 
 type Rows = readonly Readonly<Record<string, unknown>>[];
-type LockMode = 'ROW EXCLUSIVE' | 'ACCESS SHARE';
 
 /** To a server, 0 means no limit. */
 const SHORTEST_LIMIT_MS = 1;
@@ -31,12 +30,6 @@ const STORE_TIMEOUT_MS = 1_000;
 export class FenceRows {
   readonly #statements: FenceStatements;
   readonly purge: FencePurge;
-  /**
-   * The lock modes of statements that have failed or are overdue. A mode is removed once the table can be locked in it
-   * again.
-   */
-  readonly #mayBeBlocked = new Set<LockMode>();
-
   private readonly dialect: Dialect;
   private readonly table: string;
 
@@ -59,48 +52,8 @@ export class FenceRows {
   }
 
   /** Like {@link raise}, on one of our own connections. The server gives up after `timeoutMs`. */
-  async raiseWithin(session: SqlSession, owner: NewOwner, timeoutMs: number): Promise<boolean> {
-    const limitMs = Math.max(SHORTEST_LIMIT_MS, Math.floor(timeoutMs));
-    if (this.dialect !== 'postgres') return this.#raise(session, owner, limitMs);
-    return this.#unlessBlocked(session, limitMs, 'ROW EXCLUSIVE', () => this.#raise(session, owner, limitMs));
-  }
-
-  /** Like {@link read}, on one of our own connections. */
-  readWithin(session: SqlSession, qualifiedKey: string, timeoutMs: number): Promise<FenceRow | null> {
-    return this.#readWithin(session, timeoutMs, () => this.read(session, qualifiedKey));
-  }
-
-  readFloorWithin(session: SqlSession, owner: NewOwner, timeoutMs: number): Promise<Floor> {
-    return this.#readWithin(session, timeoutMs, () => this.purge.readFloor(session, owner));
-  }
-
-  #readWithin<T>(session: SqlSession, timeoutMs: number, read: () => Promise<T>): Promise<T> {
-    const limitMs = Math.max(SHORTEST_LIMIT_MS, Math.floor(timeoutMs));
-    return this.dialect === 'postgres' ? this.#unlessBlocked(session, limitMs, 'ACCESS SHARE', read) : read();
-  }
-
-  /**
-   * A statement sets its own limit only after it has locked the table. Without this check, abandoned sessions would pile up behind a long
-   * lock on the table.
-   */
-  async #unlessBlocked<T>(
-    session: SqlSession,
-    limitMs: number,
-    mode: LockMode,
-    work: () => Promise<T>,
-  ): Promise<T> {
-    if (this.#mayBeBlocked.has(mode))
-      await session.query(`SET LOCAL lock_timeout = ${limitMs}; LOCK TABLE ${this.table} IN ${mode} MODE`);
-    this.#mayBeBlocked.delete(mode);
-    const overdue = setTimeout(() => this.#mayBeBlocked.add(mode), limitMs);
-    try {
-      return await work();
-    } catch (error) {
-      this.#mayBeBlocked.add(mode);
-      throw error;
-    } finally {
-      clearTimeout(overdue);
-    }
+  raiseWithin(session: SqlSession, owner: NewOwner, timeoutMs: number): Promise<boolean> {
+    return this.#raise(session, owner, Math.max(SHORTEST_LIMIT_MS, Math.floor(timeoutMs)));
   }
 
   /** Removes the rows of earlier stores that had the same name as one of `storeIds`, but another kind. */

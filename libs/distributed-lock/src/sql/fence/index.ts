@@ -15,4 +15,4 @@ export {
   replacedName,
 } from './session-marks.js';
 export { SERVER_TRANSACTION, type ServerTransaction, StaleSessions } from './stale-sessions.js';
-export type { DirectConnection, StatementCancellation } from './statement-cancellation.js';
+export type { StatementCancellation } from './statement-cancellation.js';

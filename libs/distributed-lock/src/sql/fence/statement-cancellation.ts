@@ -10,12 +10,10 @@ import { cut, type ServerConnection } from '../server-connection.js';
 import { driverCode } from '../transient.js';
 import type { SlowStatements } from './slow-statements.js';
 
-/** A connection of `pg` or `mysql2` that leads straight to the server, so it knows the id of its session. */
-export type DirectConnection = ServerConnection & { readonly threadId?: number };
-
 interface RunningStatement {
   readonly sql: string;
-  connection(): Promise<DirectConnection>;
+  /** It must lead straight to the server, so that it knows the id of its session. */
+  connection(): Promise<ServerConnection>;
   /** The error that the statement is to fail with. Undefined while it may go on. */
   reasonToCancel(): Error | undefined;
   /** Runs `cancel` if that cannot hit unrelated work on the same connection. The server cancels whatever the session runs. */
@@ -74,7 +72,7 @@ export class StatementCancellation {
     }
   }
 
-  async #cancel(session: SqlSession, connection: DirectConnection, sql: string): Promise<void> {
+  async #cancel(session: SqlSession, connection: ServerConnection, sql: string): Promise<void> {
     const [beginning = ''] = BEGINNING.exec(sql) ?? [];
     if (this.dialect === 'postgres')
       return void (await session.query(cancelOnPostgres(Number(connection.processID), beginning)));

@@ -1,4 +1,5 @@
 export { LeasePurge } from './lease-purge.js';
+export { LeaseRenewals, type RenewalResponses, requireAllResponses } from './lease-renewals.js';
 export { busyFor, grantName, type LeaseStatements, rowsOf, type Session } from './lease-statements.js';
 export { PROCESS_TABLE, ProcessTable } from './process-table.js';
 export {

@@ -3,9 +3,10 @@
 
 import { newOwnerId, runOutside, systemClock, TaskFailures } from '../../../core/index.js';
 import {
+  backgroundConnection,
   countdown,
   FIRST_PURGE_CHECK_MS,
-  OwnConnections,
+  type OwnConnections,
   removeOldRows,
   type SqlDatabase,
 } from '../../../sql/index.js';
@@ -54,7 +55,7 @@ export class LeasePurge {
     const shouldCheck = (this.#granted += 1) % CHECK_EVERY_GRANTS === 0 || this.#nextCheckInMs() <= 0;
     if (!shouldCheck || this.#running || this.#purgeDueInMs() > 0 || this.#closed) return;
     this.#nextCheckInMs = countdown(CHECK_EVERY_MS);
-    const own = new OwnConnections(this.database, 1);
+    const own = backgroundConnection(this.database);
     this.#running = own;
     void runOutside(() => this.#purge(own))
       .finally(async () => {

@@ -29,6 +29,8 @@ export interface LeaseStatements {
   tryAcquire(session: Session, claim: RowClaim): Promise<Grant | Busy>;
   /** The claims that were renewed, as {@link grantName}. */
   renew(session: Session, claims: readonly LockClaim[]): Promise<ReadonlySet<string>>;
+  /** Those of `keys` whose row another session has locked. SQLite locks no rows. */
+  lockedKeys?(session: Session, keys: readonly string[]): Promise<readonly string[]>;
   /** True if the grant existed and is now released. */
   release(session: Session, request: ReleaseRequest): Promise<boolean>;
   /** The holder of each key, from one statement. */

@@ -1,7 +1,7 @@
 // The statements of the lease table on MySQL and MariaDB. The lease table store and the named lock store run them.
 
 import type { LockClaim, ReleaseRequest } from '../../../core/index.js';
-import { affectedRows, type MysqlOperation, NOW_MICROS, changesOf } from '../../../sql/index.js';
+import { affectedRows, driverCode, type MysqlOperation, NOW_MICROS, changesOf } from '../../../sql/index.js';
 import {
   acquireResponseOf,
   type BatchedLeases,
@@ -57,6 +57,20 @@ export function mysqlStatements(name: string): LeaseStatements {
       const sql = `SELECT \`key\`, owner_id FROM ${table} FORCE INDEX (PRIMARY) WHERE expires_at_us > ${NOW} AND \`key\` IN (?)`;
       const rows = await rowsOf(session, sql, [claims.map(({ key }) => Buffer.from(key))]);
       return new Set(rows.map((row) => grantName(row['owner_id'], row['key'])));
+    },
+    async lockedKeys(session, keys) {
+      const read = async (locking: string): Promise<string[]> => {
+        const sql = `SELECT \`key\` FROM ${table} FORCE INDEX (PRIMARY) WHERE \`key\` IN (?) ${locking}`;
+        const rows = await rowsOf(session, sql, [keys.map((key) => Buffer.from(key))]);
+        return rows.map((row) => String(row['key']));
+      };
+      try {
+        const unlocked = new Set(await read('FOR UPDATE SKIP LOCKED'));
+        return unlocked.size === keys.length ? [] : (await read('')).filter((key) => !unlocked.has(key));
+      } catch (error) {
+        if (driverCode(error) === 'ER_PARSE_ERROR') return []; // MariaDB 10.5 and MySQL 5.7 cannot skip locked rows.
+        throw error;
+      }
     },
     async release(session, request) {
       const keepUs = microsOf(request.keepForMs);

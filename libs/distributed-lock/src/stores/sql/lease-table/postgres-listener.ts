@@ -14,9 +14,10 @@ import {
 } from '../../../core/index.js';
 import {
   cut,
-  isBehindPooler,
   openOwnConnection,
-  type ServerConnection,
+  type OwnSession,
+  setUpSession,
+  sharesBackends,
   type SqlDatabase,
   type SqlSession,
 } from '../../../sql/index.js';
@@ -56,7 +57,7 @@ export class PostgresListener {
       const session = await own.acquire();
       const { connection } = session;
       try {
-        await this.#receive(session, connection, subscriber);
+        await this.#receive(session, subscriber);
       } finally {
         subscriber.end();
         cut(connection);
@@ -67,19 +68,17 @@ export class PostgresListener {
     }
   }
 
-  async #receive(
-    session: SqlSession,
-    connection: ServerConnection,
-    { signal, subscribed, end }: SubscriberConnection,
-  ): Promise<void> {
+  async #receive(session: OwnSession, { signal, subscribed, end }: SubscriberConnection): Promise<void> {
+    const { connection } = session;
     for (const event of ['error', 'end']) connection.on(event, end);
     connection.on('notification', ({ channel, payload }: Notice) => {
       if (channel === CHANNEL) this.#subscription.waiters.wake(payload);
     });
     if (signal.aborted) return;
-    const [row] = await query(session, 'SELECT pg_backend_pid() AS pid');
-    if (isBehindPooler(connection, row?.pid)) return this.close(); // a pooler
-    await query(session, UNLIMITED_IDLENESS);
+    await withinTime(systemClock, RESPONSE_TIMEOUT_MS, async () =>
+      setUpSession('postgres', session, 'notifications'),
+    );
+    if (sharesBackends(connection)) return this.close();
     await query(session, `EXPLAIN SELECT ${noticeOfRelease(this.table, "''")}`); // if we may not notify, neither may the releasing process
     await query(session, `LISTEN ${CHANNEL}`);
     await query(session, `SELECT pg_advisory_lock_shared(${listenersOf(this.table)})`);
@@ -89,13 +88,6 @@ export class PostgresListener {
     while ((await query(session, STILL_PRIMARY)).length > 0);
   }
 }
-
-/**
- * An idle timeout shorter than our ping interval would end the connection repeatedly. Servers before 14 have no such
- * setting.
- */
-const UNLIMITED_IDLENESS =
-  "SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout'";
 
 /** No row on a demoted primary, where no release will be announced again. */
 const STILL_PRIMARY = "SELECT 1 WHERE current_setting('transaction_read_only') = 'off'";
@@ -130,10 +122,10 @@ function digest(text: string): Buffer {
   return createHash('sha256').update(`nestjs-distributed-lock release:${text}`).digest();
 }
 
-async function query(session: SqlSession, sql: string): Promise<readonly { readonly pid?: unknown }[]> {
+async function query(session: SqlSession, sql: string): Promise<readonly unknown[]> {
   return withinTime(
     systemClock,
     RESPONSE_TIMEOUT_MS,
-    () => session.query(sql) as Promise<readonly { pid?: unknown }[]>,
+    () => session.query(sql) as Promise<readonly unknown[]>,
   );
 }

@@ -1,6 +1,12 @@
 // The statements of the lease table on PostgreSQL. The lease table store and the advisory lock store run them.
 
-import { driverCode, matchItems, type PostgresOperation, changesOf } from '../../../sql/index.js';
+import {
+  driverCode,
+  LOCK_TIMEOUT_SECONDS,
+  matchItems,
+  type PostgresOperation,
+  changesOf,
+} from '../../../sql/index.js';
 import { noticeName, noticeOfRelease } from './postgres-listener.js';
 import {
   acquireResponseOf,
@@ -77,6 +83,11 @@ export function postgresStatements(table: string): LeaseStatements {
       const rows = await rowsOf(session, renewStatement(table), columns);
       return new Set(rows.map((row) => grantName(row['owner_id'], row['key'])));
     },
+    async lockedKeys(session, keys) {
+      const rows = `SELECT key FROM ${table} WHERE key = ANY ($1::text[])`;
+      const sql = `WITH unlocked AS (${rows} FOR NO KEY UPDATE SKIP LOCKED) ${rows} EXCEPT TABLE unlocked`;
+      return (await rowsOf(session, sql, [keys])).map((row) => String(row['key']));
+    },
     async release(session, { key, ownerId, keepForMs }) {
       const parameters = [key, ownerId, keepForMs];
       const releaseOnly = (): Promise<readonly unknown[]> =>
@@ -109,12 +120,14 @@ function acquireStatement(table: string): string {
     WHERE key = $1::text AND NOT EXISTS (SELECT FROM taken)`;
 }
 
+/** It sets its own lock timeout. Behind a pooler, it could otherwise keep the other rows locked while it waits for one. */
 function renewStatement(table: string): string {
   return `
     WITH renewed AS (
       UPDATE ${table} AS held SET expires_at = ${after('claim.ttl_ms')}
       FROM unnest($1::text[], $2::text[], $3::float8[]) AS claim (key, owner_id, ttl_ms)
       WHERE held.key = claim.key AND held.owner_id = claim.owner_id AND held.expires_at > ${NOW}
+        AND set_config('lock_timeout', '${LOCK_TIMEOUT_SECONDS}s', true) IS NOT NULL
       RETURNING held.key, held.owner_id
     )
     SELECT key, owner_id FROM renewed`;

@@ -39,13 +39,8 @@ import {
   resetTable,
 } from '../../../sql/index.js';
 import { LeasePurge } from './lease-purge.js';
-import {
-  acquireResponseOf,
-  grantName,
-  type LeaseStatements,
-  type RowClaim,
-  type Session,
-} from './lease-statements.js';
+import { acquireResponseOf, type LeaseStatements, type RowClaim, type Session } from './lease-statements.js';
+import { LeaseRenewals, requireAllResponses } from './lease-renewals.js';
 import { mysqlStatements } from './mysql-statements.js';
 import { PostgresListener } from './postgres-listener.js';
 import { postgresStatements } from './postgres-statements.js';
@@ -83,6 +78,7 @@ export class LeaseTableStore implements LockStore {
   readonly #statements: LeaseStatements;
   readonly #listener: PostgresListener | undefined;
   readonly #pool: OwnConnections;
+  readonly #renewals: LeaseRenewals;
   readonly #purge: LeasePurge;
   readonly board: ProcessRegistry;
 
@@ -96,6 +92,7 @@ export class LeaseTableStore implements LockStore {
     this.batcher = new Batcher(this.kind, this.#pool);
     this.triesAtOnce = this.batcher.callsAtOnce;
     this.#statements = leaseStatements(database, table);
+    this.#renewals = new LeaseRenewals(this.#statements);
     this.#purge = new LeasePurge(database, this.#statements);
     this.board = new ProcessTable(
       database,
@@ -147,12 +144,9 @@ export class LeaseTableStore implements LockStore {
   async renew(claims: readonly LockClaim[], timeoutMs: number): Promise<readonly RenewalAnswer[]> {
     if (claims.length === 0) return [];
     const stored = claims.map((claim) => ({ ...claim, key: storedKey(claim.key) }));
-    const renewed = await this.#pool.run(
-      timeoutMs,
-      (session) => this.#statements.renew(session, stored),
-      'renewal',
+    return requireAllResponses(
+      await this.#pool.run(timeoutMs, (session) => this.#renewals.renew(session, stored), 'renewal'),
     );
-    return stored.map(({ ownerId, key }) => (renewed.has(grantName(ownerId, key)) ? 'renewed' : 'lost'));
   }
 
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {

@@ -17,7 +17,7 @@ import {
   NOW_MICROS,
   OwnConnections,
   cut,
-  prepareMysqlSession,
+  setUpSession,
   type ServerConnection,
   type OwnSession,
   type SqlDatabase,
@@ -41,8 +41,6 @@ export function namedLockStore(database: SqlDatabase, table = DEFAULT_LEASE_TABL
 
 /** A lock name on MySQL has at most 64 characters, and is case-insensitive. */
 const DIGEST_CHARACTERS = 60;
-/** The `wait_timeout` of the session. A shorter one would end the idle connection, and with it its locks. */
-const LONGEST_IDLE_SECONDS = 2_000_000;
 /** A connection that has been idle for this long, although its lease has expired, belongs to a frozen process. */
 const IDLE_SECONDS = 1;
 const MICROS_PER_MS = 1_000;
@@ -70,8 +68,7 @@ class NamedLocks implements SessionLocks {
     session.connection.stream?.setTimeout?.(0); // each step has its own timeout, and the connection may be idle between steps
     await requireOwnThread(session);
     await requireOneNode(session);
-    await prepareMysqlSession(session);
-    await session.query(`SET SESSION wait_timeout = ${LONGEST_IDLE_SECONDS}`);
+    await setUpSession('mysql', session, 'locks');
   }
 
   async look(session: LockSession, name: string, { key, ownerId }: LockClaim): Promise<Look> {
@@ -153,8 +150,7 @@ function gotOf(response: unknown): boolean | null {
 /** The server reports its thread id in the handshake. A proxy reports an id of its own. */
 async function requireOwnThread(session: LockSession): Promise<void> {
   const [row] = await rowsOf(session, 'SELECT CONNECTION_ID() AS id');
-  const { threadId } = session.connection as { readonly threadId?: unknown };
-  if (Number(row?.['id']) === threadId) return;
+  if (Number(row?.['id']) === session.connection.threadId) return;
   throw new LockConfigInvalidError(
     'The connection to the server goes through a proxy (ProxySQL, Vitess or the like), which may give every statement to ' +
       'another connection, and with it the locks. Nothing was locked. Connect the store to the server ' +
@@ -236,6 +232,7 @@ class NamedLockWaits {
   async #waitForReleases(name: string, waited: Waited): Promise<void> {
     const session = await this.#session();
     try {
+      await setUpSession('mysql', session, 'notifications');
       while (this.#waited.get(name) === waited) {
         waited.blocked = true;
         const free = await becameFree(session, name);

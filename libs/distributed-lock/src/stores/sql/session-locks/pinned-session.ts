@@ -5,7 +5,13 @@ import {
   countdown,
   cut,
   driverCode,
+  isClosed,
   isReadOnly,
+  isTransient,
+  NoTimeLeftError,
+  retryTransient,
+  SessionLimit,
+  SessionLimitError,
   openOwnConnection,
   type ServerConnection,
   type OwnSession,
@@ -78,6 +84,9 @@ const OPEN_TIMEOUT_MS = 3_000;
  */
 const CONNECTION_TERMINATED = /^(?:57P01|ER_CONNECTION_KILLED)$/;
 
+/** An operation has sent nothing, because its connection ended while it waited for its turn. */
+class SessionEndedError extends Error {}
+
 /**
  * Keeps the connection that holds the session locks in a pool of its own, so that no other code can borrow it.
  *
@@ -85,6 +94,7 @@ const CONNECTION_TERMINATED = /^(?:57P01|ER_CONNECTION_KILLED)$/;
  * releases the old connection's locks, but the lease rows still exclude other owners.
  */
 export class SessionPin {
+  readonly #limit: SessionLimit;
   #live: Promise<PinnedSession> | undefined;
   #closed = false;
 
@@ -92,24 +102,28 @@ export class SessionPin {
     private readonly database: SqlDatabase,
     private readonly locks: SessionLocks,
     private readonly onLeaseExpired: LeaseExpired,
-  ) {}
+  ) {
+    this.#limit = new SessionLimit(database.dialect, 1);
+  }
 
   /**
    * Runs `work` on the connection that holds the locks. The work does not start once `timeoutMs` has passed, because
-   * the caller has stopped waiting.
+   * the caller has stopped waiting. After a lock timeout it queues again, so that a locked row does not stop renewals.
    */
   async run<T>(
     timeoutMs: number,
-    work: (session: PinnedSession, remainingMs: () => number) => Promise<T>,
+    work: (session: PinnedSession) => Promise<T>,
     isRenewal = false,
   ): Promise<T> {
     const remainingMs = countdown(timeoutMs);
     const attempt = async (): Promise<T> => {
       const session = await this.#session(remainingMs);
-      return session.inTurn(remainingMs, () => work(session, remainingMs), isRenewal);
+      return session.inTurn(remainingMs, () => this.#withinLimit(session, work), isRenewal);
     };
-    return attempt().catch((error: unknown) => {
-      if (CONNECTION_TERMINATED.test(driverCode(error)) || isReadOnly(error)) return attempt();
+    const isRetryable = (error: unknown): boolean => isTransient(error) || error instanceof SessionEndedError;
+    const attempts = (): Promise<T> => retryTransient(remainingMs(), attempt, isRetryable);
+    return attempts().catch((error: unknown) => {
+      if (CONNECTION_TERMINATED.test(driverCode(error)) || isReadOnly(error)) return attempts();
       throw error;
     });
   }
@@ -119,6 +133,16 @@ export class SessionPin {
     // If the connection failed to open, there is nothing to close.
     const live = await this.#live?.catch(() => undefined);
     await live?.end();
+  }
+
+  async #withinLimit<T>(session: PinnedSession, work: (session: PinnedSession) => Promise<T>): Promise<T> {
+    const limit = this.#limit;
+    if (!limit.tryEnter()) await limit.enter(0, false, () => limit.recount(session));
+    try {
+      return await work(session);
+    } finally {
+      limit.leave(isClosed(session.connection) ? session.connection : undefined);
+    }
   }
 
   async #session(remainingMs: () => number): Promise<PinnedSession> {
@@ -206,7 +230,8 @@ export class PinnedSession implements LockSession {
 
   /**
    * Runs `work` after all earlier operations on this connection, unless it has timed out by then. If an operation fails
-   * or gets no response in time, it is unknown which locks this connection holds, so the connection is destroyed.
+   * or gets no response in time, it is unknown which locks this connection holds, so the connection is destroyed. It
+   * stays after a transient error, so `work` must leave its locks in order then.
    *
    * @param isRenewal it then waits only for the operation in progress, and for other renewals
    */
@@ -222,13 +247,15 @@ export class PinnedSession implements LockSession {
 
   async #step<T>(timeoutMs: number, work: () => Promise<T>): Promise<T> {
     if (this.ended)
-      throw new Error('the connection that has the locks has ended. The next command opens another');
-    if (timeoutMs <= 0) throw new Error('the connection that has the locks was busy for too long');
+      throw new SessionEndedError(
+        'the connection that has the locks has ended. The next command opens another',
+      );
+    if (timeoutMs <= 0) throw new NoTimeLeftError('the connection that has the locks was busy for too long');
     const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => void this.end());
     try {
       return await work();
     } catch (error) {
-      void this.end();
+      if (!isTransient(error) && !(error instanceof SessionLimitError)) void this.end();
       throw error;
     } finally {
       cancelTimeout();

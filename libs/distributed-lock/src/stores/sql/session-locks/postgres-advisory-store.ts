@@ -11,7 +11,14 @@ import {
   storeFromFactory,
   Waiters,
 } from '../../../core/index.js';
-import { asLoginUser, isBehindPooler, tableIn, type SqlDatabase } from '../../../sql/index.js';
+import {
+  asLoginUser,
+  LOCK_SESSION_NAME,
+  setUpSession,
+  sharesBackends,
+  tableIn,
+  type SqlDatabase,
+} from '../../../sql/index.js';
 import { DEFAULT_LEASE_TABLE, leaseStatements, rowsOf } from '../lease-table/index.js';
 import type { LockSession, Look, SessionLocks } from './pinned-session.js';
 import { SessionLockStore } from './session-lock-store.js';
@@ -31,15 +38,10 @@ export function advisoryLockStore(database: SqlDatabase, table = DEFAULT_LEASE_T
 
 const CHANNEL = 'nestjs_distributed_lock';
 /**
- * The `application_name` of our sessions. Only a session with this name and our database role may be terminated, and
- * never an unrelated session that uses the same lock number.
- */
-const SESSION_NAME = 'nestjs-distributed-lock session';
-/**
  * A SQL condition that is true for this library's sessions. It also accepts a name in the form of a W3C `traceparent`,
  * because OpenTelemetry's `enableTraceContextPropagation` replaces each session's name with one.
  */
-const HAS_OUR_NAME = `(activity.application_name = '${SESSION_NAME}'
+const HAS_OUR_NAME = `(activity.application_name = '${LOCK_SESSION_NAME}'
   OR activity.application_name ~ '^00-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}$')`;
 /**
  * A session that still holds the lock of an expired lease, and has been idle for this long, is taken to belong to a
@@ -64,10 +66,8 @@ class AdvisoryLocks implements SessionLocks {
   }
 
   async prepare(session: LockSession): Promise<void> {
-    const [row] = await rowsOf(session, 'SELECT pg_backend_pid() AS pid');
-    // Reject a connection pooler before changing session settings, because it would pass them on to other clients.
-    requireOwnBackend(session, Number(row?.['pid']));
-    await session.query(PREPARE, [SESSION_NAME]);
+    await setUpSession('postgres', session, 'locks');
+    requireOwnBackend(session);
     const client = session.connection;
     client.on('notification', (notification: { readonly channel: string; readonly payload?: string }) => {
       if (notification.channel === CHANNEL) this.#waiters.wake(notification.payload ?? '');
@@ -119,15 +119,6 @@ class AdvisoryLocks implements SessionLocks {
 }
 
 /**
- * Sets up the lock session. It turns off the idle timeout and uses READ COMMITTED, because a timeout or a serialization
- * failure, which even a read can get under SERIALIZABLE, would end the session.
- */
-const PREPARE = `
-  SELECT set_config('application_name', $1::text, false),
-    set_config('default_transaction_isolation', 'read committed', false),
-    (SELECT set_config(name, '0', false) FROM pg_settings WHERE name = 'idle_session_timeout')`;
-
-/**
  * Reads the lease row and tries the advisory lock. It skips the lock while another owner has the lease, because taking
  * it would block that owner.
  */
@@ -164,8 +155,8 @@ function evictStatement(name: string): string {
       AND activity.state_change < clock_timestamp() - ${IDLE_MS} * interval '1 millisecond'`);
 }
 
-function requireOwnBackend({ connection }: LockSession, pid: number): void {
-  if (!isBehindPooler(connection, pid)) return;
+function requireOwnBackend({ connection }: LockSession): void {
+  if (!sharesBackends(connection)) return;
   throw new LockConfigInvalidError(
     'The connection to PostgreSQL goes through a pooler (PgBouncer or the like), which may give every statement to another ' +
       'session, and with it the locks. Nothing was locked. Connect the store to the server itself, ' +

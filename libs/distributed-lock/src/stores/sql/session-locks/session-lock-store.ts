@@ -18,7 +18,7 @@ import type {
 import {
   OwnConnections,
   RENEWALS_PER_BATCH,
-  retryTransient,
+  isTransient,
   storedKey,
   type SqlDatabase,
 } from '../../../sql/index.js';
@@ -26,6 +26,9 @@ import {
   busyFor,
   grantName,
   LeasePurge,
+  LeaseRenewals,
+  type RenewalResponses,
+  requireAllResponses,
   type LeaseStatements,
   openLeaseTable,
   ProcessTable,
@@ -71,6 +74,7 @@ export class SessionLockStore implements LockStore {
   readonly #pin: SessionPin;
   readonly #leases: LeaseStatements;
   readonly #locks: SessionLocks;
+  readonly #renewals: LeaseRenewals;
   readonly #purge: LeasePurge;
   /** For queries that need no session lock. Their failure must not end the connection that holds the locks. */
   readonly #queryPool: OwnConnections;
@@ -79,6 +83,7 @@ export class SessionLockStore implements LockStore {
   constructor(private readonly setup: SessionLockStoreSetup) {
     this.kind = setup.kind;
     this.#leases = setup.leases;
+    this.#renewals = new LeaseRenewals(setup.leases);
     this.#purge = new LeasePurge(setup.database, setup.leases);
     this.#queryPool = new OwnConnections(setup.database, 1);
     this.board = new ProcessTable(
@@ -104,15 +109,15 @@ export class SessionLockStore implements LockStore {
   tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
     const name = this.#locks.nameOf(claim.key);
     const stored = { ...claim, key: storedKey(claim.key) };
-    return this.#pin.run(timeoutMs, async (session, remainingMs) => {
-      if (session.held.has(name)) return this.#lease(session, name, stored, remainingMs());
+    return this.#pin.run(timeoutMs, async (session) => {
+      if (session.held.has(name)) return this.#lease(session, name, stored);
       const { got, ownerId, remainingMs: leftMs, readOnly } = await this.#locks.look(session, name, stored);
       // A waiter sends no write, so the server would never reject it. 25006 is the SQLSTATE of that rejection.
       if (readOnly) throw Object.assign(new Error('the server is read-only'), { code: '25006' });
       if (got === null) return busyFor(leftMs);
-      if (got) return this.#leaseUnderLock(session, name, stored, remainingMs());
+      if (got) return this.#leaseUnderLock(session, name, stored);
       // This claim was sent twice, and the connection that handled the first attempt still holds the session lock.
-      if (ownerId === stored.ownerId && leftMs > 0) return this.#row(session, stored, remainingMs());
+      if (ownerId === stored.ownerId && leftMs > 0) return this.#leases.tryAcquire(session, stored);
       const soon = leftMs >= -LATE_UNLOCK_MS || (await this.#locks.evictIdle(session, name));
       return { kind: 'busy', retryAfterMs: soon ? SOON_MS : LATER_MS };
     });
@@ -122,28 +127,29 @@ export class SessionLockStore implements LockStore {
     if (claims.length === 0) return [];
     const stored = claims.map((claim) => ({ ...claim, key: storedKey(claim.key) }));
     const names = claims.map(({ key }) => this.#locks.nameOf(key));
-    const renew = async (
-      session: PinnedSession,
-      remainingMs: () => number,
-    ): Promise<readonly RenewalAnswer[]> => {
-      const renewed = await retryTransient(remainingMs(), () => this.#leases.renew(session, stored));
-      const alive = stored.map(({ ownerId, key }) => renewed.has(grantName(ownerId, key)));
+    const renew = async (session: PinnedSession): Promise<RenewalResponses> => {
+      const ofRows = await this.#renewals.renew(session, stored);
       const locked = await this.#locks.keep(
         session,
-        names.filter((_, i) => alive[i]),
+        names.filter((_, i) => ofRows[i] === 'renewed'),
       );
-      return this.#settle(session, stored, names, (i) => alive[i] === true && locked.has(names[i] as string));
+      // A lease without its session lock no longer gives this store's guarantee, so it counts as lost.
+      const responses = ofRows.map((ofRow, i) =>
+        ofRow === 'renewed' && !locked.has(names[i] as string) ? 'lost' : ofRow,
+      );
+      await this.#settle(session, stored, names, responses);
+      return responses;
     };
-    return this.#pin.run(timeoutMs, renew, true);
+    return requireAllResponses(await this.#pin.run(timeoutMs, renew, true));
   }
 
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {
     const name = this.#locks.nameOf(request.key);
     const stored = { ...request, key: storedKey(request.key) };
-    return this.#pin.run(timeoutMs, async (session, remainingMs) => {
-      const done = await retryTransient(remainingMs(), () => this.#leases.release(session, stored));
+    return this.#pin.run(timeoutMs, async (session) => {
+      const done = await this.#leases.release(session, stored);
       if (session.held.has(name)) await this.#drop(session, name, grantName(stored.ownerId, stored.key));
-      else if (done) await this.#locks.notifyReleased?.(session, name);
+      else if (done) await this.#locks.notifyReleased?.(session, name).catch(ignoreTransient);
       return done ? 'released' : 'not-owner';
     });
   }
@@ -168,24 +174,17 @@ export class SessionLockStore implements LockStore {
     await Promise.all([this.#pin.close(), this.#locks.close(), this.#purge.close(), this.#queryPool.close()]);
   }
 
-  async #leaseUnderLock(
-    session: PinnedSession,
-    name: string,
-    stored: LockClaim,
-    timeoutMs: number,
-  ): Promise<Grant | Busy> {
-    const response = await this.#lease(session, name, stored, timeoutMs);
+  async #leaseUnderLock(session: PinnedSession, name: string, stored: LockClaim): Promise<Grant | Busy> {
+    const response = await this.#lease(session, name, stored).catch(async (error: unknown) => {
+      if (isTransient(error)) await this.#unlock(session, name); // any other error ends the session
+      throw error;
+    });
     if (response.kind === 'busy') await this.#unlock(session, name);
     return response;
   }
 
-  async #lease(
-    session: PinnedSession,
-    name: string,
-    stored: LockClaim,
-    timeoutMs: number,
-  ): Promise<Grant | Busy> {
-    const response = await this.#row(session, stored, timeoutMs);
+  async #lease(session: PinnedSession, name: string, stored: LockClaim): Promise<Grant | Busy> {
+    const response = await this.#leases.tryAcquire(session, stored);
     if (response.kind === 'granted') {
       session.held.keep(name, grantName(stored.ownerId, stored.key), stored.ttlMs);
       this.#purge.granted();
@@ -193,26 +192,18 @@ export class SessionLockStore implements LockStore {
     return response;
   }
 
-  #row(session: PinnedSession, stored: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
-    return retryTransient(timeoutMs, () => this.#leases.tryAcquire(session, stored));
-  }
-
-  /** A lease without its session lock no longer gives this store's guarantee, so it counts as lost. */
   async #settle(
     session: PinnedSession,
     stored: readonly LockClaim[],
     names: readonly string[],
-    isHeld: (i: number) => boolean,
-  ): Promise<readonly RenewalAnswer[]> {
-    const responses: RenewalAnswer[] = [];
+    responses: RenewalResponses,
+  ): Promise<void> {
     for (const [i, { ownerId, key, ttlMs }] of stored.entries()) {
       const name = names[i] as string;
       const grant = grantName(ownerId, key);
-      if (isHeld(i)) session.held.keep(name, grant, ttlMs);
-      else await this.#drop(session, name, grant);
-      responses.push(isHeld(i) ? 'renewed' : 'lost');
+      if (responses[i] === 'renewed') session.held.keep(name, grant, ttlMs);
+      else if (responses[i] === 'lost') await this.#drop(session, name, grant);
     }
-    return responses;
   }
 
   async #drop(session: PinnedSession, name: string, grant: string): Promise<void> {
@@ -220,7 +211,12 @@ export class SessionLockStore implements LockStore {
   }
 
   async #unlock(session: PinnedSession, name: string): Promise<void> {
-    if (await this.#locks.unlock(session, name)) return;
+    if (await this.#locks.unlock(session, name).catch(ignoreTransient)) return;
     await session.end(); // the session may lack other locks too, and the next renewal acquires them again
   }
+}
+
+/** For a step after the row was written. A transient error would make the session repeat the whole operation. */
+function ignoreTransient(error: unknown): undefined {
+  if (!isTransient(error)) throw error;
 }

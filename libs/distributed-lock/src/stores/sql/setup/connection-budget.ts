@@ -3,7 +3,12 @@
 
 import type { ConnectionTerms, InspectionTerms } from '../../../addresses/index.js';
 import { FENCE_POOL_SIZE_RULE } from '../../../sql/fence/index.js';
-import { POOL_SIZE_RULE, type OwnSession, type SqlDatabase } from '../../../sql/index.js';
+import {
+  POOL_SIZE_RULE,
+  type OwnSession,
+  SESSIONS_BEYOND_POOL,
+  type SqlDatabase,
+} from '../../../sql/index.js';
 
 /** The default of `pg` and `mysql2`, and so of TypeORM. */
 const DRIVER_POOL_SIZE = 10;
@@ -13,6 +18,9 @@ const BESIDE_LOCK_POOL = { postgres: 2, mysql: 1 } as const;
 const OF_SESSION_LOCKS = { postgres: 4, mysql: 7 } as const;
 /** Beside its pool, a fence has one connection for purges, and one to terminate stale sessions. */
 const BESIDE_FENCE_POOL = 2;
+
+/** The pools of each part that can leave sessions on a stalled server. */
+const POOLS = { locks: 2, sessionLocks: 3, records: 1, fence: 3 } as const;
 
 /** The lowest of the limits of the server, the database and the user. */
 const LIMIT = {
@@ -52,5 +60,8 @@ export async function connectionBudget(
   const advice = isExceeded
     ? `${replicas} replicas may need ${replicas * each}, and calls then fail after they have started. Lower poolSize or your own pool's size, or raise the limit.`
     : `That leaves room for ${Math.floor(limit / each)} replicas.${replicas === undefined ? ' Check your numbers with --replicas, --pool-size and --app-pool-size.' : ''}`;
-  return { text: `${count} ${advice}`, isExceeded };
+  const ofStores = (sessionLocks ? POOLS.sessionLocks : POOLS.locks) + POOLS.records;
+  const pools = (keeps === 'locks' ? ofStores : 0) + (hasFence ? POOLS.fence : 0);
+  const stalled = `While the server stalls, a replica can have up to ${pools * SESSIONS_BEYOND_POOL} more sessions there.`;
+  return { text: `${count} ${advice} ${stalled}`, isExceeded };
 }

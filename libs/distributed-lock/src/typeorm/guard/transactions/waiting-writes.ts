@@ -4,7 +4,8 @@
 // it would also commit later, because no COMMIT follows that could be rejected.
 
 import type { Lease } from '../../../core/index.js';
-import type { DirectConnection, StatementCancellation } from '../../../sql/fence/index.js';
+import type { StatementCancellation } from '../../../sql/fence/index.js';
+import type { ServerConnection } from '../../../sql/index.js';
 import { currentWriteCall } from '../calls/write-call.js';
 import type { Statement } from '../connection/statement.js';
 import type { GuardExpressions } from '../expression/guard-expression.js';
@@ -49,7 +50,7 @@ export class WaitingWrites {
     return statement.watchInTurn(response, () =>
       this.cancellation.watch(response, {
         sql,
-        connection: () => runner.connect() as Promise<DirectConnection>,
+        connection: () => runner.connect() as Promise<ServerConnection>,
         reasonToCancel: () => lossOf(locks),
         ifIsolated: (cancel) => (isIsolated(statement, locks) ? pauseDuring(statement, cancel()) : undefined),
       }),

@@ -1,0 +1,145 @@
+// Lends the connections of one pool for a limited time, and decides what happens after a timeout. `OwnConnections`
+// uses it. See ADR 58.
+
+import { nextSequenceNumber, onResponseTimeout, systemClock, withinTime } from '../core/index.js';
+import type { OwnSession, SqlPool } from './connection.js';
+import { noFreeConnection } from './connection-turns.js';
+import type { Dialect } from './dialect.js';
+import { PoolerSession } from './pooler-session.js';
+import { allowSilence, cut, isClosed, type ServerConnection } from './server-connection.js';
+import type { SessionLimit } from './session-limit.js';
+import { setUpSession, sharesBackends } from './session-setup.js';
+import { withResetAdvice } from './test-resets.js';
+import { countdown, isReadOnly } from './transient.js';
+
+/** Dropping a connection costs more than waiting for a server that is only slow. */
+const MIN_TIMEOUT_MS = 1_000;
+/** A statement waits this long for the ping of one connection, and then tries the next. */
+const PING_WAIT_MS = 100;
+const PING_TIMEOUT_MS = 2_000;
+
+type Work<T> = (session: OwnSession) => Promise<T>;
+
+export class TimedSessions {
+  /** When each connection was last given back, as a sequence number. */
+  readonly #idleSince = new WeakMap<ServerConnection, number>();
+  /** When the latest work that timed out began. A connection that has been idle since then may be dead too. */
+  #silentSince = 0;
+
+  constructor(
+    private readonly dialect: Dialect,
+    private readonly limit: SessionLimit,
+  ) {}
+
+  /**
+   * Runs `work` on one connection of `pool`. It does not start once `timeoutMs` has passed. A connection that has not
+   * responded by then (after at least a second) is dropped, so that the next caller does not get a half-open one. `work`
+   * then rejects, and the outcome of its statement is unknown.
+   *
+   * After a switchover, pooled connections still lead to the old, read-only primary. Each is dropped when it rejects a
+   * write, and `work` is retried until a new connection has been tried.
+   */
+  async run<T>(pool: SqlPool, timeoutMs: number, isRenewal: boolean, work: Work<T>): Promise<T> {
+    const { limit } = this;
+    const remainingMs = countdown(timeoutMs);
+    if (!limit.tryEnter()) await limit.enter(timeoutMs, isRenewal, () => this.#recount(pool, timeoutMs));
+    let loan: Loan | undefined;
+    let used: ServerConnection | undefined;
+    try {
+      loan = this.#lend(await this.#acquire(pool), timeoutMs);
+      const { session } = loan;
+      const setUp = setUpSession(this.dialect, session, 'statements');
+      if (setUp) await setUp;
+      if (limit.isRecountDue) await limit.recount(session);
+      if (remainingMs() < 0) throw noFreeConnection();
+      used = session.connection;
+      return await work(sharesBackends(used) ? new PoolerSession(session, limit.hasDropped) : session);
+    } catch (error) {
+      if (!used || !isReadOnly(error)) throw withResetAdvice(error);
+      const isReused = this.#idleSince.has(used);
+      cut(used);
+      used = undefined; // The server has responded, so nothing stays there.
+      if (!isReused) throw error;
+    } finally {
+      const dropped = used && isClosed(used) ? used : undefined;
+      loan?.end();
+      limit.leave(dropped);
+    }
+    return this.run(pool, remainingMs(), isRenewal, work);
+  }
+
+  async #recount(pool: SqlPool, timeoutMs: number): Promise<void> {
+    const { session, end } = this.#lend(await this.#acquire(pool), timeoutMs);
+    try {
+      await setUpSession(this.dialect, session, 'statements');
+      await this.limit.recount(session);
+    } finally {
+      end();
+    }
+  }
+
+  #lend(session: OwnSession, timeoutMs: number): Loan {
+    const { connection } = session;
+    const begunAt = nextSequenceNumber();
+    const restoreSilenceLimit = allowSilence(connection, timeoutMs);
+    const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_TIMEOUT_MS), () => cut(connection));
+    const end = (): void => {
+      cancelTimeout();
+      restoreSilenceLimit?.();
+      if (isClosed(connection)) this.#silentSince = Math.max(this.#silentSince, begunAt);
+      this.#release(session);
+    };
+    return { session, end };
+  }
+
+  #release(session: OwnSession): void {
+    this.#idleSince.set(session.connection, nextSequenceNumber());
+    session.release();
+  }
+
+  #acquire(pool: SqlPool): Promise<OwnSession> {
+    return pool.acquire().then((session) => {
+      const mayBeDead = (this.#idleSince.get(session.connection) ?? Infinity) < this.#silentSince;
+      return mayBeDead ? this.#verifyOrReplace(pool, session) : session;
+    });
+  }
+
+  /**
+   * A healthy connection must stay, however distant the server is, because that may take no new one. So a slow ping
+   * continues in a slot of its own, while the caller tries the next connection.
+   */
+  async #verifyOrReplace(pool: SqlPool, session: OwnSession): Promise<OwnSession> {
+    const ping = responds(session);
+    const early = await withinTime(systemClock, PING_WAIT_MS, () => ping).catch(() => 'pending');
+    if (early === 'pending' && this.limit.tryEnter()) {
+      const isAlive = ping.finally(() => {
+        this.#release(session);
+        this.limit.leave();
+      });
+      return this.#acquire(pool).catch(async (error: unknown) => {
+        if (await isAlive) return this.#acquire(pool);
+        throw error;
+      });
+    }
+    if (await ping) return session;
+    session.release();
+    return this.#acquire(pool);
+  }
+}
+
+/** A borrowed connection, which is dropped unless `end` is called in time. */
+interface Loan {
+  readonly session: OwnSession;
+  readonly end: () => void;
+}
+
+/** Pings a connection, and drops it if it does not respond. */
+async function responds(session: OwnSession): Promise<boolean> {
+  try {
+    await withinTime(systemClock, PING_TIMEOUT_MS, () => session.query('SELECT 1'));
+    return true;
+  } catch {
+    cut(session.connection);
+    return false;
+  }
+}
