@@ -32,6 +32,11 @@ const FIRST_STATEMENTS = [
 
 /** A MySQL server of your own, user `root` without a password, database `app`; `stop()` it when done. */
 export function startMySql(): Promise<TestServer> {
+  return startMySqlWith(['--skip-log-bin']);
+}
+
+/** As {@link startMySql}, with more server arguments. */
+export function startMySqlWith(more: readonly string[]): Promise<TestServer> {
   const identity = unprivileged('mysql');
   return startServer({
     kind: 'mysql',
@@ -40,7 +45,7 @@ export function startMySql(): Promise<TestServer> {
     prepare: (place) => createSystemTables(place, identity),
     command: (place) => ({
       program: 'mysqld',
-      args: [...serverArguments(place), `--port=${place.port}`, '--skip-name-resolve', '--skip-log-bin'],
+      args: [...serverArguments(place), `--port=${place.port}`, '--skip-name-resolve', ...more],
     }),
     checkReady: selectOne,
   });

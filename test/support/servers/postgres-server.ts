@@ -22,17 +22,22 @@ const SETTINGS = {
 export interface PostgresServerOptions {
   /** The port of the primary that it copies and follows. Default: none, it begins empty. */
   readonly standbyOf?: number;
+  /** More server arguments. */
+  readonly more?: readonly string[];
 }
 
 /** A PostgreSQL server of your own, user and database `postgres`, no password; `stop()` it when done. */
-export function startPostgres({ standbyOf }: PostgresServerOptions = {}): Promise<PostgresServer> {
+export function startPostgres({ standbyOf, more = [] }: PostgresServerOptions = {}): Promise<PostgresServer> {
   const identity = unprivileged('postgres');
   return startServer({
     kind: 'postgres',
     identity,
     url: (host, port) => `postgres://postgres@${host}:${port}/postgres`,
     prepare: (place) => fillFolder(place, identity, standbyOf),
-    command: ({ folder, port }) => ({ program: 'postgres', args: serverArguments(folder, port) }),
+    command: ({ folder, port }) => ({
+      program: 'postgres',
+      args: [...serverArguments(folder, port), ...more],
+    }),
     checkReady: selectOne,
   });
 }

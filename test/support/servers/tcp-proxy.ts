@@ -8,6 +8,10 @@ export interface TcpProxy {
   readonly port: number;
   /** Breaks every connection and rejects new ones until {@link heal}. */
   cut(): void;
+  /** Rejects new connections until {@link heal}. The open ones stay. */
+  refuseConnections(): void;
+  /** The open connections die in silence. The server gets `lastBytes`, and never learns that their client has left. */
+  abandonConnections(lastBytes?: Buffer): void;
   /** Leads to another server from now on, as the address of a load balancer does. Connections to the former one are broken. */
   switchTo(targetPort: number): void;
   /** Leads only new connections to another server, as a changed DNS record does. */
@@ -71,6 +75,14 @@ class Proxy implements TcpProxy {
   cut(): void {
     this.#listener.close();
     for (const link of this.#links) link.destroy();
+  }
+
+  refuseConnections(): void {
+    this.#listener.close();
+  }
+
+  abandonConnections(lastBytes?: Buffer): void {
+    for (const link of this.#links) link.abandon(lastBytes);
   }
 
   switchTo(targetPort: number): void {
@@ -171,6 +183,7 @@ interface Faults {
 class Link {
   muted = false;
   #paused = true;
+  #isAbandoned = false;
   /** Steps towards the client, in order: chunks and at last its end. */
   readonly #outbox: { readonly dueMs: number; readonly deliver: () => void }[] = [];
   #timer: NodeJS.Timeout | undefined;
@@ -181,7 +194,9 @@ class Link {
     private readonly faults: Faults,
   ) {
     server.pause();
-    client.on('data', (chunk) => this.#forwardRequest(chunk)).on('end', () => server.end());
+    client
+      .on('data', (chunk) => this.#forwardRequest(chunk))
+      .on('end', () => this.#isAbandoned || server.end());
     server.on('data', (chunk) => this.#reply(chunk)).on('end', () => this.#post(() => client.end()));
     for (const socket of [client, server]) {
       socket.setNoDelay(true);
@@ -203,6 +218,11 @@ class Link {
     this.#deliverDue();
   }
 
+  abandon(lastBytes?: Buffer): void {
+    if (lastBytes && !this.#isAbandoned) this.server.write(lastBytes);
+    this.#isAbandoned = this.muted = true;
+  }
+
   end(): void {
     this.client.end();
   }
@@ -219,6 +239,7 @@ class Link {
 
   #forwardRequest(chunk: Buffer): void {
     this.faults.requested(chunk);
+    if (this.#isAbandoned) return;
     if (this.#paused) this.client.unshift(chunk);
     else this.server.write(chunk);
   }
