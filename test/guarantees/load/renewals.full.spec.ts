@@ -29,6 +29,8 @@ const DELAY_MS = 100;
 const SLOW_SECONDS = 20;
 const ARRIVALS_PER_SECOND = 40;
 const WAVE = 50;
+/** Each round has calls of every kind, from all parts of the backlog. */
+const RETRY_ROUNDS = 11;
 /** The record's lease is as short as the lock's default, so both end while the store is slow. */
 const RECORD = { leaseMs: 15_000, waitMs: 250_000 };
 /** No SQL batch takes a result of this size. Storing all of them lasts longer than a lease. */
@@ -171,7 +173,11 @@ for (const { title, kind, start, hasSteps = false, openCalls = 2_000 } of [
       for (const id of ids) open(id).end.resolve();
       await Promise.all([...calls, sleep(RECORD.leaseMs)]);
       other.expectsReplays = true;
-      const retries = await countOutcomes(healthy.map((id) => callOn(other, id)));
+      const retries: Promise<string>[] = [];
+      for (const round of range(RETRY_ROUNDS)) {
+        retries.push(...healthy.filter((id) => id % RETRY_ROUNDS === round).map((id) => callOn(other, id)));
+        await Promise.all(retries);
+      }
       const newCall = await outcomeOf(loans.charge(arrivals.length));
       for (const proxy of proxies) proxy.delayReplies(0);
 
@@ -180,7 +186,7 @@ for (const { title, kind, start, hasSteps = false, openCalls = 2_000 } of [
         calls: await countOutcomes(healthy.map((id) => calls[id]!)),
         duplicates: await countOutcomes(duplicates),
         arrivals: await countOutcomes(arrivals),
-        retries,
+        retries: await countOutcomes(retries),
         newCall,
         reruns: loans.reruns + other.reruns,
         outages: outagesWhileOpen,
