@@ -100,7 +100,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   MemoryStore: 'board',
   NodeTimer: 'arm',
   NumberRule: 'named expected',
-  Releases: 'close has',
+  Releases: 'close has sendQueued',
   Renewals: 'renewAfresh',
   ReplicaClock: 'goBack',
   SharedTimer: 'add remove arm fire',
@@ -128,6 +128,7 @@ export const INTERNAL_NAMES = new RegExp(
     '^(?:acceptToken|acquireAhead|acquireFree|afterGrace|checkOptions|closeWhenDrained|leaveToNext|lookUpHolder|renewAfresh)$',
     '^(?:runFetched|stopRenewing|storeNamed|subscribeToRare|tolerateFailure|withinVerbatim|isBlockedByItself|hasSuccessor)$',
     '^(?:expectPatience|observedBy|guardedBy|hasTenants|nearestInUse|onStateChange|shutdownSignal|closingAdvice|lastAttempts)$',
+    '^(?:chooseLimit|onFailure|isFull|underWay|tryTake|renewsTogether|renewNow|keepForMs|timeoutMs|wallMs|nextMs|firstMs)$',
   ].join('|'),
 );
 

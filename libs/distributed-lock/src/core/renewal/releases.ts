@@ -94,13 +94,7 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
   ): Promise<Result> {
     const timeoutMs = store.answersAtOnce ? Infinity : commandTimeoutMs(ttlMs);
     const limit = this.#limitOf(store, request);
-    if (limit.isFull) {
-      const enqueue = (): Promise<Response> =>
-        new Promise((onResponse, reject) =>
-          this.sendInBackground(store, request, ttlMs, { onResponse, onFailure: reject }),
-        );
-      return withinTime(this.clock, timeoutMs, enqueue, { read, recover: onFailure });
-    }
+    if (limit.isFull) return this.#sendQueued(store, request, ttlMs).then(read).catch(onFailure);
     const recover = (cause: unknown): Result => {
       this.sendInBackground(store, request, ttlMs);
       return onFailure(cause);
@@ -163,6 +157,15 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
     this.#giveUp.abort();
     await allServed();
     return queues.flatMap(({ releases }) => releases.map(({ request }) => request));
+  }
+
+  /** Rejects after one timeout, or when the first attempt fails. The release then goes on in the background. */
+  #sendQueued(store: ReleaseTarget<Request, Response>, request: Request, ttlMs: number): Promise<Response> {
+    const enqueue = (): Promise<Response> =>
+      new Promise((onResponse, onFailure) =>
+        this.sendInBackground(store, request, ttlMs, { onResponse, onFailure }),
+      );
+    return withinTime(this.clock, commandTimeoutMs(ttlMs), enqueue);
   }
 
   #limitOf(store: ReleaseTarget<Request, Response>, request: Request): ConcurrencyLimit {
