@@ -129,6 +129,9 @@ export const INTERNAL_NAMES = new RegExp(
     '^(?:runFetched|stopRenewing|storeNamed|subscribeToRare|tolerateFailure|withinVerbatim|isBlockedByItself|hasSuccessor)$',
     '^(?:expectPatience|observedBy|guardedBy|hasTenants|nearestInUse|onStateChange|shutdownSignal|closingAdvice|lastAttempts)$',
     '^(?:chooseLimit|onFailure|isFull|underWay|tryTake|renewsTogether|renewNow|keepForMs|timeoutMs|wallMs|nextMs|firstMs)$',
+    '^(?:awaitedSinceMs|belongsTo|checkTurn|fenceOwner|freedByHand|isHandled|isStopped|keepsAlive|lockStore)$',
+    '^(?:lossReportedAtMs|lostBefore|onFulfilled|onRejected|onUnhandled|readColours|receivesDuplicates|recordServer|releasedAtMs)$',
+    '^(?:releasedBy|runInContext|runOutside|scheduledRun|takesNotes|updateWaitQueue|usualOutcome)$',
   ].join('|'),
 );
 
