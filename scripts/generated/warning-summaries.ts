@@ -21,7 +21,8 @@ export const WARNING_SUMMARIES: Record<keyof typeof WARNINGS, string> = {
   OPTION_UNKNOWN: 'An option is unknown, and has no effect',
   OPTION_VALUE_INVALID: 'An option has an invalid value',
   PACKAGE_TOO_OLD: 'A feature that you use needs a newer version of a package',
-  PRISMA_CLOSES_EARLY: 'A Prisma client disconnects before a shutdown has finished the running calls',
+  PRISMA_CLOSES_EARLY:
+    'A Prisma client calls `this.$disconnect()` before a shutdown has finished the running calls. An indirect call is not detected',
   QUEUE_HOOK_MISSING: 'The shutdown cannot stop the workers of this version of your queue library',
   QUEUE_JOB_LOST: 'An error of this library has failed the last attempt of a queue job',
   REDIS_NOT_CHECKED: 'Redis does not report its eviction policy, so it may evict locks and records',

@@ -20,6 +20,9 @@ const STALL_SECONDS = Number(process.env['STALL_SECONDS'] ?? 25);
 /** By then, the busy pools have reached their limit. A periodic statement may still open a connection later. */
 const FILLED_AFTER_SECONDS = 15;
 const LATE_CONNECTIONS = 3;
+const UNAVAILABLE = /^STORE_UNAVAILABLE/;
+/** A wait for a lock ends on the server, so only the other stalls take a pool to its limit. */
+const AT_LIMIT = /^STORE_UNAVAILABLE.*still runs \d+ of our statements/;
 const LOANS = 500;
 const CALL_EVERY_MS = 100;
 const APPLICATION_POOL = 2;
@@ -124,7 +127,7 @@ describeWithServers(['postgres', 'pgbouncer', 'mysql', 'mariadb'], "The README's
       const call = () =>
         book(calls.length).then(
           () => 'booked',
-          ({ code }) => code,
+          ({ code, message }) => `${code}: ${message}`,
         );
       const traffic = setInterval(() => calls.push(call()), CALL_EVERY_MS);
       const counts: (number | string)[] = [];
@@ -138,7 +141,9 @@ describeWithServers(['postgres', 'pgbouncer', 'mysql', 'mariadb'], "The README's
       const peakOf = (seconds: number) => Math.max(...counts.slice(0, seconds).map(Number));
       expect(peakOf(STALL_SECONDS)).toBeLessThanOrEqual(SETUPS[test.setup].bound + APPLICATION_POOL);
       expect(peakOf(STALL_SECONDS)).toBeLessThanOrEqual(peakOf(FILLED_AFTER_SECONDS) + LATE_CONNECTIONS);
-      expect(outcomes).toContain('STORE_UNAVAILABLE');
+      expect(outcomes).toContainEqual(
+        expect.stringMatching(test.name.includes('lock') ? UNAVAILABLE : AT_LIMIT),
+      );
       // Each client retries until its payment is confirmed.
       for (const payment of outcomes.keys()) await eventually(() => book(payment));
       const [ledger] = await operator.query(

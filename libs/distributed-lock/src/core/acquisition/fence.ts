@@ -14,6 +14,7 @@ import { warnDeprecated } from '../warnings/deprecation.js';
 import { warn } from '../warnings/index.js';
 import { hasCode, isLockError, StoreUnavailableError } from '../errors/errors.js';
 import { commandTimeoutMs, type WaitLimit, withinTime } from '../runtime/wait.js';
+import { rootCauseMessage } from '../store/connection-errors.js';
 import type { LockClaim, LockStore } from '../store/store.js';
 import type { RetainedLocks } from './retained-locks.js';
 import {
@@ -423,7 +424,7 @@ function notRaised({ key, store }: Lease, cause: unknown, consequence: string): 
   if (isLockError(cause)) return cause;
   return new StoreUnavailableError(
     `The database did not record the new owner of lock "${key}", so it could not reject stale writes of an earlier one. ` +
-      `${consequence}. Check the database, then try again.`,
+      `${consequence}. Check the database, then try again. Cause: ${rootCauseMessage(cause)}.`,
     { key, store, cause },
   );
 }

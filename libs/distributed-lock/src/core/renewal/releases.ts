@@ -40,6 +40,7 @@ interface PendingRelease<Request, Response> {
 
 /** The pending releases of one key. */
 interface KeyQueue<Request, Response> {
+  lastFailure?: unknown;
   readonly store: ReleaseTarget<Request, Response>;
   readonly releases: PendingRelease<Request, Response>[];
   /** Resolves when the queue is empty. */
@@ -143,6 +144,11 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
     return queue.served;
   }
 
+  /** Why the latest attempt for `key` has failed. Undefined if none of its pending releases has. */
+  lastFailure(store: ReleaseTarget<Request, Response>, key: string): unknown {
+    return this.#queues.get(store)?.get(key)?.lastFailure;
+  }
+
   /** Whether a pending release of `key` matches. */
   has(store: ReleaseTarget<Request, Response>, key: string, matches: (request: Request) => boolean): boolean {
     const queue = this.#queues.get(store)?.get(key);
@@ -204,9 +210,10 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
   }
 
   async #trySend(
-    { store }: KeyQueue<Request, Response>,
+    queue: KeyQueue<Request, Response>,
     { request, ttlMs, onResponse, onFailure }: PendingRelease<Request, Response>,
   ): Promise<boolean> {
+    const { store } = queue;
     const timeoutMs = commandTimeoutMs(ttlMs);
     const untilClosed = { signals: this.#signals };
     const command = (): Promise<Response> =>
@@ -216,6 +223,7 @@ export class Releases<Request extends { readonly key: string } = ReleaseRequest,
       onResponse?.(response);
       return true;
     } catch (cause) {
+      queue.lastFailure = cause;
       onFailure?.(cause);
       return false; // the store is still unavailable, so the caller retries
     }

@@ -358,7 +358,12 @@ export class RecordLeases {
   earlierEndings({ identity: { id }, local }: RunOnceCall): Promise<unknown> | undefined {
     const confirmed =
       this.#pendingEndings.served(this.#store, id) ?? this.#lateClaims.undoNow(id, TIMEOUT_MS);
-    return confirmed && withinTime(this.clock, local.responseWaitMs(TIMEOUT_MS), () => confirmed);
+    if (!confirmed) return undefined;
+    // The store's own error says more than our timeout.
+    const recover = (timeout: unknown): never => {
+      throw this.#pendingEndings.lastFailure(this.#store, id) ?? timeout;
+    };
+    return withinTime(this.clock, local.responseWaitMs(TIMEOUT_MS), () => confirmed, { recover });
   }
 
   /** Whether the record may be running because of an abandoned claim or an unconfirmed outcome of this process. */

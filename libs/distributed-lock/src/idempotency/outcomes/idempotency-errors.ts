@@ -7,6 +7,7 @@ import {
   printable,
   retryBusyAfterMs,
   shuttingDown,
+  rootCauseMessage,
   StoreUnavailableError,
   type Lifecycle,
   type LockErrorCode,
@@ -327,7 +328,8 @@ export function waitsForOperator(
 
 export function journalUnavailable(call: FailedCall, cause: unknown): StoreUnavailableError {
   return new StoreUnavailableError(
-    `The idempotency store did not respond for the steps of "${call.identity.key}". Retry with the same key.`,
+    `The idempotency store did not respond for the steps of "${call.identity.key}". Retry with the same key. ` +
+      `Cause: ${rootCauseMessage(cause)}.`,
     { ...subjectOf(call), outcome: 'unknown', cause },
   );
 }
@@ -363,7 +365,7 @@ export function resultOmitted(call: FailedCall, cause: unknown): IdempotencyResu
 export function claimUnconfirmed(call: FailedCall, cause: unknown): StoreUnavailableError {
   return new StoreUnavailableError(
     `The idempotency store did not respond, so it is unknown whether "${call.identity.key}" was done before. ` +
-      'The work did not start. Try again.',
+      `The work did not start. Try again. Cause: ${rootCauseMessage(cause)}.`,
     { ...subjectOf(call), cause },
   );
 }
