@@ -173,13 +173,15 @@ for (const { title, kind, start, hasSteps = false, openCalls = 2_000 } of [
       for (const id of ids) open(id).end.resolve();
       await Promise.all([...calls, sleep(RECORD.leaseMs)]);
       other.expectsReplays = true;
+      // The first retries meet the backlog. The test need not wait for the rest of it at that speed.
+      const recovery = sleep(2_000).then(() => proxies.forEach((proxy) => proxy.delayReplies(0)));
       const retries: Promise<string>[] = [];
       for (const round of range(RETRY_ROUNDS)) {
         retries.push(...healthy.filter((id) => id % RETRY_ROUNDS === round).map((id) => callOn(other, id)));
         await Promise.all(retries);
       }
+      await recovery;
       const newCall = await outcomeOf(loans.charge(arrivals.length));
-      for (const proxy of proxies) proxy.delayReplies(0);
 
       expect({
         losses,
