@@ -12,7 +12,8 @@ const SESSION_ID = 50;
 async function freshServer() {
   const server = opened.server(await startMariaDb());
   const creator = sqlStore({ database: sqlDatabase(server.url, { createTables: true }) });
-  await creator.open?.().finally(() => creator.close());
+  await creator.open?.();
+  await creator.close();
   for (let id = 0; id < SESSION_ID - 1;) {
     const other = await createConnection(server.url);
     id = other.threadId;

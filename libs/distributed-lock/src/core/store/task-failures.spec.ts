@@ -1,5 +1,5 @@
 import { warningsIn } from '../../../test/spied-warnings.js';
-import { ManualClock } from '../../testing/index.js';
+import { ManualClock } from '../../../test/lock-bench.js';
 import { ShuttingDownError } from '../errors/errors.js';
 import { TaskFailures } from './task-failures.js';
 

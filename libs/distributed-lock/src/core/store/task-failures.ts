@@ -3,8 +3,8 @@
 
 import { hasCode } from '../errors/errors.js';
 import type { Clock } from '../runtime/clock.js';
-import { rootCauseMessage } from '../store/connection-errors.js';
-import { warn } from './channel.js';
+import { rootCauseMessage } from './connection-errors.js';
+import { warn } from '../warnings/index.js';
 
 interface BackgroundTask {
   /** Completes the sentence "The … has failed". */
