@@ -5,6 +5,7 @@ import { TransientSet } from '../../core/index.js';
 import { isQueryTimeout } from '../../transaction/index.js';
 import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connection.js';
 import { cut, type ServerConnection, supervise } from '../server-connection.js';
+import { setUpSession, sharesBackends } from '../session-setup.js';
 import { driverCode } from '../transient.js';
 
 /** The options of `pg.Pool`. */
@@ -93,7 +94,10 @@ export function openPostgres(
   });
 }
 
-/** The names of each client's prepared statements, by SQL text. Null if the client has failed to keep one. */
+/**
+ * The names of each client's prepared statements, by SQL text. Null if the client cannot keep prepared statements, as
+ * behind a pooler.
+ */
 const statementNames = new WeakMap<PgClient, Map<string, string> | null>();
 const MOST_PREPARED = 100;
 /**
@@ -121,10 +125,12 @@ class PostgresSession implements OwnSession {
     return this.#send(sql, parameters);
   }
 
-  /** Only for a direct connection: a `PoolerSession` never calls it. */
   async prepared(text: string, parameters?: unknown[]): Promise<unknown> {
     const { connection } = this;
-    if (!statementNames.has(connection)) statementNames.set(connection, new Map());
+    if (!statementNames.has(connection)) {
+      await setUpSession('postgres', this, 'statements');
+      statementNames.set(connection, sharesBackends(connection) ? null : new Map());
+    }
     const names = statementNames.get(connection);
     if (names && !names.has(text) && names.size < MOST_PREPARED) names.set(text, `lock_own_${names.size}`);
     const name = names?.get(text);
