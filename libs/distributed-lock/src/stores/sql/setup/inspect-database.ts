@@ -113,10 +113,12 @@ async function inspectTables(
   const { dialect } = database;
   const { required, noteOn } = TABLES[role];
   const findings: string[] = [];
+  const notes: string[] = [];
   const unreadable = await missingTables(session, database, required);
   const missing = unreadable.filter((table) => table !== DEFAULT_LEASE_TABLE); // the store's `open()` reports that one
   if (missing.length > 0) {
-    findings.push(
+    // A store of records may create its table at boot, or give it another name.
+    (role === 'records' ? notes : findings).push(
       `${address} has no table ${missing.join(', ')} that this user can read. Calls that need it fail. Create it in a migration: ` +
         `await createLockTables(runner), or the SQL of: npx nestjs-distributed-lock schema ${dialect}`,
     );
@@ -130,7 +132,8 @@ async function inspectTables(
       );
   }
   const note = await noteOn(session, database, isWritable);
-  return { findings, notes: note ? [`${address} ${note}`] : [] };
+  if (note) notes.push(`${address} ${note}`);
+  return { findings, notes };
 }
 
 /** Undefined unless this user can read the table of markers, but not write it. Many programs do not have that table. */
