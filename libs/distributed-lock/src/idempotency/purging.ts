@@ -103,11 +103,13 @@ export class Purges {
   ): void {
     if (this.closing.aborted) return;
     const run = async (): Promise<void> => {
+      const timer = this.#timer;
       await purge().catch((cause: unknown) => {
         this.listeners.emit(PURGE_SUBJECT, { type: 'purge-failed', cause });
         this.#failures.noteFailure(cause);
       });
-      this.planEvery(everyMs, purge, everyMs);
+      // The plan may have been replaced or stopped during the purge.
+      if (this.#timer === timer) this.planEvery(everyMs, purge, everyMs);
     };
     this.#timer?.cancel();
     this.#timer = this.clock.schedule(jittered(delayMs), () => runOutside(() => void run()));
@@ -116,6 +118,7 @@ export class Purges {
 
   stopPlan(): void {
     this.#timer?.cancel();
+    this.#timer = undefined;
   }
 
   async #deleteAll(
