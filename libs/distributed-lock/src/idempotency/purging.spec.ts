@@ -10,7 +10,10 @@ it('keeps a period that is set while a purge runs', async () => {
     calls.purgeEvery(3_600_000, locks);
     return 0;
   });
-  const calls = new IdempotencyService({ store: Object.assign(memoryIdempotencyStore(), { purge }), clock });
+  const calls = new IdempotencyService({
+    store: Object.assign(memoryIdempotencyStore(), { purge, purgesItself: false }),
+    clock,
+  });
 
   calls.purgeEvery(1_000, locks);
   await clock.advance(10_000);
