@@ -297,8 +297,12 @@ describeWithServers(['postgres', 'redis'], 'The recipe for a database per tenant
         await work(staying);
         const before = listeners();
         const timers = new Set<number>();
+        // The hook also sees the timers of earlier spec files in this process, whose callbacks belong to another realm.
+        const isOfThisFile = ({ _onTimeout: callback }: { _onTimeout?: unknown }) =>
+          callback instanceof Function || callback instanceof createHook.constructor;
         const hook = createHook({
-          init: (id, type) => void (type === 'Timeout' && timers.add(id)),
+          init: (id, type, _trigger, timer) =>
+            void (type === 'Timeout' && isOfThisFile(timer) && timers.add(id)),
           destroy: (id) => void timers.delete(id),
         }).enable();
         opened.atEnd(() => Promise.resolve(hook.disable()));
