@@ -1,7 +1,7 @@
 import { execFile } from 'node:child_process';
 import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, renameSync, rmSync, statSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { promisify } from 'node:util';
 
 import type { Place } from './private-server.js';
@@ -25,12 +25,12 @@ export async function fillWithFirstData(
   if (existsSync(cached)) return copy(cached, data);
   await make();
   mkdirSync(dirname(cached), { recursive: true });
-  const draft = `${cached}.${process.pid}`;
+  const draft = `${cached}.${basename(folder)}`;
   await copy(data, draft);
   try {
     renameSync(draft, cached); // whole or not at all
   } catch {
-    rmSync(draft, { recursive: true }); // another process was faster
+    rmSync(draft, { recursive: true }); // another server was faster
   }
 }
 
