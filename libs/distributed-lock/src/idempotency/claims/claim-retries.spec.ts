@@ -65,6 +65,30 @@ describe.each([
   });
 });
 
+describe('the error of a call that has waited for the store in vain', () => {
+  const failsWith = (reason: string) => () => Promise.reject(new Error(reason));
+  const atLimit = failsWith('too many sessions');
+
+  it.each([
+    ['after a timeout', noResponse, atLimit],
+    ['after a dropped connection', failsWith('connection closed'), atLimit],
+    ['before a timeout', atLimit, noResponse],
+  ])('names the reason that the store gave %s', async (_, first, later) => {
+    const { clock, pay, outage } = setUp();
+    outage(Infinity, first);
+    const call = pay('a');
+    await clock.advance(7_000);
+    outage(Infinity, later);
+    await clock.advance(30_000);
+    expect(await call).toMatchObject({
+      code: 'STORE_UNAVAILABLE',
+      outcome: 'not-started',
+      message: expect.stringContaining('too many sessions'),
+      cause: { message: 'too many sessions' },
+    });
+  });
+});
+
 describe('the outageWaitMs of an idempotent call', () => {
   it.each<[string, Partial<LockServiceOptions>, IdempotencyDefaults, RunOnceOptions<unknown>, number]>([
     ['is 20 000 with the newest strict set', {}, {}, {}, 20_000],

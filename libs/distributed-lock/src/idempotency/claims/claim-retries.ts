@@ -1,11 +1,22 @@
 // Repeats an idempotent call whose claim has failed because the store is unavailable. `IdempotencyService` and
 // `FailOpen` call it.
 
-import { Backoff, hasCode, isOutage, jittered, OutageWait, restOf } from '../../core/index.js';
+import {
+  Backoff,
+  hasCode,
+  isOutage,
+  jittered,
+  OutageWait,
+  ResponseTimeoutError,
+  restOf,
+} from '../../core/index.js';
 import { CLAIM_BACKOFF, signalsOf } from './claiming.js';
 import type { RunOnceCall } from './owned-record.js';
 
-/** Repeats the call until both `untilMs` and its `outageWaitMs` have passed. Rethrows any other `failure`. */
+/**
+ * Repeats the call until both `untilMs` and its `outageWaitMs` have passed. It then throws the latest error that has a
+ * reason, because a bare timeout says less. A `failure` that is no outage is rethrown at once.
+ */
 export async function retryClaim<T>(
   call: RunOnceCall<T>,
   failure: unknown,
@@ -29,6 +40,7 @@ export async function retryClaim<T>(
       if (remainingMs() === 0 || signals.some(({ aborted }) => aborted)) return false;
     return true;
   };
+  let reported = failure as Error;
   try {
     for (let leftMs = remainingMs(); leftMs > 0; leftMs = remainingMs()) {
       const timeoutMs = Math.min(jittered(backoff.nextMs()), leftMs);
@@ -39,11 +51,11 @@ export async function retryClaim<T>(
         return await run();
       } catch (error) {
         if (!mayRetry(error)) throw error;
+        if (!((error as Error).cause instanceof ResponseTimeoutError)) reported = error as Error;
       }
     }
-    // Throw the first error, which has the driver's reason. The error of a retry may be a bare timeout.
-    (failure as Error).message += outage.rejection;
-    throw failure;
+    reported.message += outage.rejection;
+    throw reported;
   } finally {
     outage.end();
   }
