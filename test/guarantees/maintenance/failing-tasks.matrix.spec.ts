@@ -1,7 +1,7 @@
 /* Revokes privileges from a running application, and reads its log and the report of `doctor`. */
 import { randomUUID } from 'node:crypto';
 
-import { IdempotencyService } from 'nestjs-distributed-lock';
+import { IdempotencyService, LockService } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { typeormStore } from 'nestjs-distributed-lock/typeorm';
 
@@ -14,6 +14,7 @@ import { runCommand } from '../../support/processes/command-line.js';
 import { databaseAt } from '../../support/store-places.js';
 import { boot, createTables, dueFloorSql, runSql } from './application.js';
 
+const HOUR_MS = 3_600_000;
 const TABLES = [
   'lock_lease',
   'lock_process',
@@ -74,6 +75,18 @@ describeOnDatabases(['postgres'], 'Background work', (start) => {
     const { board } = opened.store(typeormStore({ dataSource: databaseAt(url) }));
     for (let i = 0; i < 60; i += 1) await board!.post({ id: 'a', text: '{}', keepForMs: 1 }, 30_000);
     expect(warnings()).toEqual([denial('purge of old process reports', 'lock_process')]);
+  });
+
+  it('warns when the fence of a long hold cannot be exempted from the purge', async () => {
+    const { app, warnings } = await running();
+    const timers = jest.spyOn(globalThis, 'setTimeout');
+    opened.atEnd(() => timers.mockRestore());
+    await app.get(LockService).withLock('wallet:long', { maxHoldMs: Infinity }, async () => {
+      await elsewhere(() => revoke('SELECT', 'lock_fence'));
+      for (const [work] of timers.mock.calls.filter(([, delayMs]) => delayMs === HOUR_MS)) work();
+      const task = "exemption of a held lock's fence from the purge";
+      await eventually(() => expect(warnings()).toEqual([denial(task, 'lock_fence')]));
+    });
   });
 
   it('warns when the recovery sweep keeps failing', async () => {
