@@ -225,11 +225,14 @@ describeWithServers(['redis', 'chromium'], 'The live demo, on Redis', () => {
           ]);
         }, TIMEOUT_MS);
         const { panels } = JSON.parse(readFileSync(DASHBOARD, 'utf8')) as Dashboard;
-        const shown = panels.map(async ({ title, targets: [{ expr }] }) => {
-          const samples = await prometheus.query(expr);
-          return samples.some(({ value }) => value > 0) ? title : '';
-        });
-        expect(await Promise.all(shown)).toEqual(expect.arrayContaining(BROUGHT_ABOUT));
+        // A scrape times out after its interval of one second. All series are then stale until the next one.
+        await eventually(async () => {
+          const shown = panels.map(async ({ title, targets: [{ expr }] }) => {
+            const samples = await prometheus.query(expr);
+            return samples.some(({ value }) => value > 0) ? title : '';
+          });
+          expect(await Promise.all(shown)).toEqual(expect.arrayContaining(BROUGHT_ABOUT));
+        }, TIMEOUT_MS);
       },
       SLOW_MS,
     );
