@@ -1,4 +1,4 @@
-// The billing job of docs/locks/scheduled-jobs.md, while deploys change its schedule.
+// The billing job of docs/locks/scheduled-jobs.md, while deploys change its schedule or its key.
 import type { Type } from '@nestjs/common';
 
 import { advance, cluster, DAILY, settled, TICK, until, useJobCluster } from '../../nest/jobs/job-cluster.js';
@@ -6,24 +6,29 @@ import { exportsOf } from '../payments/recipe-files.js';
 
 const CUSTOMERS = ['41', '42', '43'];
 const versions = new Map<number, Type>();
+let perTickBilling: Type;
 let bills: string[];
 let failingCustomer: string | undefined;
 
 const billingAt = (hour: number): Type => versions.get(hour)!;
 
+async function billingWith(edit: (code: string) => string): Promise<Type> {
+  const { Billing } = await exportsOf('docs/locks/scheduled-jobs.md', (code) =>
+    edit(code).replace(/(async bill\(.*\)) \{\}/, '$1 { this.charge(customerId); }'),
+  );
+  Billing.prototype.charge = (customerId: string): void => {
+    if (customerId === failingCustomer) throw new Error('The bank is down');
+    bills.push(customerId);
+  };
+  return Billing;
+}
+
 beforeAll(async () => {
-  for (const hour of [4, 6, 8]) {
-    const { Billing } = await exportsOf('docs/locks/scheduled-jobs.md', (code) =>
-      code
-        .replace(DAILY, `0 ${hour} * * *`)
-        .replace(/(async bill\(.*\)) \{\}/, '$1 { this.charge(customerId); }'),
-    );
-    Billing.prototype.charge = (customerId: string): void => {
-      if (customerId === failingCustomer) throw new Error('The bank is down');
-      bills.push(customerId);
-    };
-    versions.set(hour, Billing);
-  }
+  for (const hour of [4, 6, 8])
+    versions.set(hour, await billingWith((code) => code.replace(DAILY, `0 ${hour} * * *`)));
+  perTickBilling = await billingWith((code) =>
+    code.replace(/@Idempotent\(.*\)/, "@Idempotent('bill:<customerId>', { perTick: true })"),
+  );
 });
 useJobCluster();
 beforeEach(() => {
@@ -63,6 +68,32 @@ describe("The manual's billing job", () => {
     for (const hour of [6, 8]) await cluster.boot(billingAt(hour));
     await until('03-01T09:00');
     expect(bills).toEqual(CUSTOMERS);
+  });
+
+  describe('when it replaces a job with perTick whose tick has failed', () => {
+    beforeEach(async () => {
+      failingCustomer = '42';
+      await cluster.boot(perTickBilling);
+      await advance(20_000);
+      failingCustomer = undefined;
+    });
+
+    it.each(['03-01T07:00', '03-01T13:00', '03-02T05:59'])(
+      'bills each day once if the tick is repeated before a deploy at %s',
+      async (time) => {
+        const { jobs } = await cluster.boot(perTickBilling);
+        await settled(jobs.repeat('billing', TICK));
+        await cluster.restartAt(time, billingAt(6));
+        await until('03-02T07:00');
+        expect(bills).toEqual(['41', '43', '42', ...CUSTOMERS]);
+      },
+    );
+
+    it('finds no old record if the tick is repeated after the deploy', async () => {
+      const { jobs } = await cluster.restartAt('03-01T13:00', billingAt(6));
+      await settled(jobs.repeat('billing', TICK));
+      expect(bills).toEqual(['41', '43', ...CUSTOMERS]);
+    });
   });
 
   describe('after a failure', () => {
