@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import pg from 'pg';
 
-import { CLIENTS, DELAYS_MS, ROWS } from './book/cases.mjs';
+import { CLIENTS, PINGS_MS, ROWS } from './book/cases.mjs';
 import { deploy } from './book/deployment.mjs';
 import { startPostgres } from './setup/postgres-server.mjs';
 import { CPUS, setPinned, startProcess, stop } from './setup/processes.mjs';
@@ -27,7 +27,8 @@ const WARM_UP_FACTORS = { start: 0.2, restart: 0.025 };
 const WARM_UP_CLIENTS = 16;
 /** One client needs only this share of a round for its median. */
 const LATENCY_SHARE = 0.25;
-const PINGS = 51;
+const PING_SAMPLES = 51;
+const CALIBRATION_STEPS = 4;
 /** The delay is far above the CPU time of a request, so that concurrent round trips always overlap. */
 const COUNTING = { delayMs: 20, requests: 3 };
 
@@ -57,9 +58,9 @@ export async function measure(effort) {
 async function compare(deployments, { postgres, network }, { rounds, roundMs, warmUpRequests }) {
   const runRounds = (clients, forMs) =>
     interleave(deployments, { rounds, roundMs: forMs, slices: 1 }, ({ run }) => run(clients, forMs));
-  const latencyRow = async (delayMs, url) => {
+  const latencyRow = async (pingMs, url) => {
     const samples = await runRounds(1, roundMs * LATENCY_SHARE);
-    return rowOf(ROWS.latency(delayMs), mediansOf(samples, 'latencyMs'), 1, await pingMsOf(url));
+    return rowOf(ROWS.latency(pingMs), mediansOf(samples, 'latencyMs'), 1, await pingMsOf(url));
   };
 
   const requests = Math.ceil(warmUpRequests * WARM_UP_FACTORS.start);
@@ -70,9 +71,9 @@ async function compare(deployments, { postgres, network }, { rounds, roundMs, wa
   for (const { moveBehindProxy } of deployments) await moveBehindProxy();
   await warmUpOnBothCpus(deployments, Math.ceil(warmUpRequests * WARM_UP_FACTORS.restart));
   const proxiedUrl = await network.call('forward', postgres.url);
-  for (const delayMs of DELAYS_MS) {
-    await network.call('setDelay', delayMs);
-    latencyRows.push(await latencyRow(delayMs, proxiedUrl));
+  for (const pingMs of PINGS_MS) {
+    await calibrate(network, proxiedUrl, pingMs);
+    latencyRows.push(await latencyRow(pingMs, proxiedUrl));
   }
   const roundTrips = [];
   for (const deployment of deployments) roundTrips.push(await countRoundTrips(deployment, network));
@@ -115,12 +116,29 @@ async function countRoundTrips({ send }, network) {
   return median(counts);
 }
 
-/** Timers are not exact, so the round trip is measured. @param {string} url of PostgreSQL @returns {Promise<number>} */
+/**
+ * Sets the delay at which a whole round trip takes `pingMs`. The proxy and the server need part of that time.
+ *
+ * @param {object} network
+ * @param {string} url of PostgreSQL, through the proxy
+ * @param {number} pingMs
+ * @returns {Promise<void>}
+ */
+async function calibrate(network, url, pingMs) {
+  let delayMs = pingMs;
+  await network.call('setDelay', delayMs);
+  for (let step = 0; step < CALIBRATION_STEPS; step += 1) {
+    delayMs = Math.max(0, delayMs + pingMs - (await pingMsOf(url)));
+    await network.call('setDelay', delayMs);
+  }
+}
+
+/** @param {string} url of PostgreSQL @returns {Promise<number>} */
 async function pingMsOf(url) {
   const client = new pg.Client(url);
   await client.connect();
   const timesMs = [];
-  while (timesMs.length < PINGS) {
+  while (timesMs.length < PING_SAMPLES) {
     const startMs = performance.now();
     await client.query('SELECT 1');
     timesMs.push(performance.now() - startMs);

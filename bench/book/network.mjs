@@ -1,9 +1,27 @@
 // A TCP proxy that delays the servers' replies, and counts sequential round trips. `book.mjs` runs it in a process of its own.
 import { once } from 'node:events';
 import { connect, createServer } from 'node:net';
-import { setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextTurn } from 'node:timers/promises';
 
 /** @typedef {import('node:net').Socket} Socket */
+
+/** The longest time for which one delay blocks the other connections. */
+const SLICE_MS = 0.2;
+const NEVER_NOTIFIED = new Int32Array(new SharedArrayBuffer(4));
+
+/**
+ * A timer has a resolution of 1 ms, and a busy loop would take the servers' CPU.
+ *
+ * @param {number} ms
+ * @returns {Promise<void>}
+ */
+async function sleepPrecisely(ms) {
+  const endMs = performance.now() + ms;
+  while (performance.now() < endMs) {
+    Atomics.wait(NEVER_NOTIFIED, 0, 0, Math.min(SLICE_MS, endMs - performance.now()));
+    await nextTurn();
+  }
+}
 
 export function contender() {
   /** @type {import('node:net').Server[]} */
@@ -23,7 +41,7 @@ export function contender() {
     server.on('data', (chunk) => {
       const place = placeInChain;
       // It also waits for the chunk before, which may have had a longer delay.
-      delivered = Promise.all([delivered, delayMs > 0 && sleep(delayMs)]).then(() => {
+      delivered = Promise.all([delivered, sleepPrecisely(delayMs)]).then(() => {
         longestChain = Math.max(longestChain, place);
         client.write(chunk);
       });

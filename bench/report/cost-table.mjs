@@ -1,5 +1,5 @@
 // Derives the README's table from the tables of the benchmark page. It has only ratios, because rates depend on the machine.
-import { DELAYS_MS, ROWS } from '../book/cases.mjs';
+import { PINGS_MS, ROWS } from '../book/cases.mjs';
 import { labelOf, LOADS } from '../busy/cases.mjs';
 import { TABLES } from '../requests/comparisons.mjs';
 import { figureIn, tableOf } from './tables.mjs';
@@ -24,7 +24,7 @@ function bookRowsOf(table = '') {
   const ratioOf = (label) => figureIn(table, label, 'Ratio');
   return [
     ['`book()` on different loans', ...[ROWS.latency(0), ROWS.cpu, ROWS.rate].map(ratioOf)],
-    ...DELAYS_MS.map((ms) => [`The same, servers ${ms} ms away`, ratioOf(ROWS.latency(ms)), '', '']),
+    ...PINGS_MS.map((ms) => [`The same, servers ${ms} ms away`, ratioOf(ROWS.latency(ms)), '', '']),
   ];
 }
 

@@ -17,8 +17,8 @@ const TABLES = {
   book: `
 | Measure | Ping | Ratio | Its ratio |
 | Latency on loopback | 0.1 | 1.50 (1.40–1.60) | 9.00 |
-| Latency with a delay of 1 ms | 1.2 | 1.10 | 9.00 |
-| Latency with a delay of 5 ms | 5.2 | 0.90 | 9.00 |
+| Latency at a ping of 1 ms | 1.2 | 1.10 | 9.00 |
+| Latency at a ping of 5 ms | 5.2 | 0.90 | 9.00 |
 | All CPU, 64 clients | | 1.40 | 9.00 |
 | Requests/s, 64 clients | | 0.70 | 9.00 |`,
 };
