@@ -99,7 +99,9 @@ describeOnDatabases(['postgres'], 'Background work', (start) => {
     await revoke('UPDATE', 'idempotency_record_journal');
     while (clock.monotonicMs() < 30_000) {
       const before = failures;
-      await clock.advance(5_000);
+      // The clock must stand still while a sweep waits for the server, or that sweep could time out.
+      clock.block(5_000);
+      await clock.advance(0);
       await eventually(() => expect(failures).toBeGreaterThan(before));
     }
     expect(warnings()).toEqual([denial('search for calls to recover', 'idempotency_record_journal')]);
