@@ -5,11 +5,12 @@
 import { inspect } from 'node:util';
 
 import { type Kysely, sql } from 'kysely';
+import type { EntityManager } from 'typeorm';
 
 import { describeOnDatabases } from '../support/databases.js';
 import { type RequestFilter, STEPS } from './faulty-network.js';
 import { kysely, prisma } from './libraries.js';
-import { adapted, hasQueryTimeout, ORMS } from './payment-app.js';
+import { adapted, hasQueryTimeout, ORMS, type Wire } from './payment-app.js';
 import {
   BLOCKED_PIN,
   BLOCKED_ROW,
@@ -44,6 +45,17 @@ const CASES: Case[] = [
   ['leaves nothing to the next user after a stalled BEGIN', 'transfer', STALL, STEPS.BEGIN],
 ];
 const REPLACED: Case = ['replaces a dead connection', 'withoutLock', DEAD_CONNECTION, isWrite];
+const countsTimeouts = ([, , fault]: Case): boolean => fault.begins === 'late response';
+
+/**
+ * The library's own connections copy the options of a data source. A statement in the background could then use up a
+ * timeout that a case has counted for the transaction. So only the ORM's pool keeps the timeout, as with the other ORMs.
+ */
+const typeormWithPoolTimeout: Wire = async (servers, connectionName) => {
+  const wiring = await ORMS['TypeORM']!(servers, connectionName);
+  delete (wiring.main as EntityManager).connection.options.extra.query_timeout;
+  return wiring;
+};
 
 const connectedPrisma = adapted((url, kind, size) => prisma(url, kind, size, { connectsFirst: true }));
 
@@ -88,7 +100,7 @@ describeOnDatabases(['postgres'], 'A transaction that meets query_timeout', (sta
         const counts = runs.map((requests) => requests.length - requests.findIndex(STEPS.BEGIN));
         // BEGIN, the limits with both pins, two writes, the final check and COMMIT. TypeORM has no final check, and
         // sends each pin by itself.
-        expect(Math.min(...counts)).toBe(orm === 'TypeORM' ? 7 : 6);
+        expect(Math.min(...counts)).toBe(orm.startsWith('TypeORM') ? 7 : 6);
       });
 
       it.each(cases)('%s', async (_behaviour, program, fault, at) => {
@@ -105,7 +117,13 @@ describeOnDatabases(['postgres'], 'A transaction that meets query_timeout', (sta
     connectedPrisma,
   );
   for (const orm of Object.keys(ORMS))
-    if (hasQueryTimeout(orm, kind)) describeCases(orm, [...CASES, REPLACED]);
+    if (orm !== 'TypeORM' && hasQueryTimeout(orm, kind)) describeCases(orm, [...CASES, REPLACED]);
+  describeCases('TypeORM', [...CASES.filter((one) => !countsTimeouts(one)), REPLACED]);
+  describeCases(
+    'TypeORM, if only its pool has the timeout',
+    CASES.filter(countsTimeouts),
+    typeormWithPoolTimeout,
+  );
   describeCases(
     "Kysely's sql tag",
     CASES.filter(([, program]) => program === 'payment' || program === 'caughtSavepoint'),
