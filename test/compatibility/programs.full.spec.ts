@@ -25,6 +25,7 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
   '1.0': [],
   '1.1': [],
   '1.2': [],
+  '1.3': [],
 };
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');

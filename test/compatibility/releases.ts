@@ -20,6 +20,7 @@ export const COMMITS = {
   '1.0': '9c590e83',
   '1.1': '70dd2f4d',
   '1.2': '0460f6b3',
+  '1.3': '81cc5582',
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];
