@@ -29,7 +29,7 @@ export function prismaGenerate(schema: string, cwd: string): void {
 }
 
 /** A generated client with the models `Account` and `Payment`, as one file that also loads outside Jest. It is cached. */
-export function generatedPrismaClient(provider: 'postgresql' | 'mysql'): string {
+export function generatedPrismaClient(provider: 'postgresql' | 'mysql', otherModels = ''): string {
   const schema = `generator client {
     provider = "prisma-client"
     output = "./generated"
@@ -54,7 +54,8 @@ export function generatedPrismaClient(provider: 'postgresql' | 'mysql'): string 
     paidAt DateTime @map("paid_at")
     serial BigInt
     @@map("payment")
-  }`;
+  }
+  ${otherModels}`;
   const { version } = readJson('node_modules/prisma/package.json');
   const cache = join(REPOSITORY, '.cache/prisma');
   const digest = createHash('sha256').update(`${version} ${schema}`).digest('hex').slice(0, 12);

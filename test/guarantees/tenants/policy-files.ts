@@ -1,0 +1,83 @@
+// Writes the files of a reader who follows the payment guide and the recipe for row-level security.
+import assert from 'node:assert/strict';
+import { mkdirSync, mkdtempSync, readFileSync, writeFileSync } from 'node:fs';
+import { dirname, join } from 'node:path';
+
+import { stepsOf } from '../../architecture/document-code.js';
+import { REPOSITORY } from '../../architecture/repository-files.js';
+import { generatedPrismaClient } from '../../orm/prisma-client.js';
+
+export type Orm = 'TypeORM' | 'Prisma';
+
+const TENANTS = 'docs/locks/tenants.md';
+const GUIDE = 'docs/payments/guide.md';
+const TEXT = readFileSync(join(REPOSITORY, TENANTS), 'utf8');
+
+export const POLICY = /^```sql\n(.*?)^```/ms.exec(TEXT)![1]!;
+
+const INVOICE_MODEL = `model Invoice {
+  id Int @id
+  amount Int
+  status String
+  chargeId String?
+  @@map("invoice")
+}`;
+
+const CRASH = `import { payAndCrash } from '../../test/guarantees/tenants/policy-replica.js';
+  import * as manual from './manual.js';
+  await payAndCrash(manual);`;
+
+/** Returns a folder with `manual.ts`, which exports all, and the program `crash.ts`. */
+export function writeManual(orm: Orm): string {
+  const files = {
+    ...fileOf(TENANTS, 'src/tenancy.ts'),
+    ...fileOf(GUIDE, 'src/billing/payment-gateway.ts'),
+    ...(orm === 'TypeORM' ? typeormFiles() : prismaFiles()),
+  };
+  const all = Object.keys(files).map((name) => `export * from './${name.replace(/ts$/, 'js')}';`);
+  mkdirSync(join(REPOSITORY, '.cache'), { recursive: true });
+  const folder = mkdtempSync(join(REPOSITORY, '.cache/recipe-'));
+  for (const [name, code] of Object.entries({ ...files, 'manual.ts': all.join('\n'), 'crash.ts': CRASH })) {
+    mkdirSync(dirname(join(folder, name)), { recursive: true });
+    writeFileSync(join(folder, name), code);
+  }
+  return folder;
+}
+
+function typeormFiles(): Record<string, string> {
+  return {
+    ...fileOf(TENANTS, 'src/tenant-subscriber.ts'),
+    ...fileOf(GUIDE, 'src/billing/invoice.entity.ts'),
+    ...fileOf(GUIDE, 'src/billing/billing.service.ts'),
+  };
+}
+
+/** The guide is written for TypeORM, so its two queries are translated. */
+function prismaFiles(): Record<string, string> {
+  const client = JSON.stringify(generatedPrismaClient('postgresql', INVOICE_MODEL));
+  return {
+    'src/generated/prisma/client.ts': `import { createRequire } from 'node:module';
+      export const { PrismaClient } = createRequire(${client})(${client});`,
+    ...fileOf(TENANTS, 'src/with-tenant.ts'),
+    ...fileOf('docs/fencing/prisma.md', 'src/database.ts', {
+      'import ': "import { withTenant } from './with-tenant.js';\nimport ",
+      'adapter: prismaAdapter(prisma)': /`(adapter: .*?)`/.exec(TEXT)![1]!,
+      'account:<id>': 'invoice:<id>',
+    }),
+    ...fileOf(GUIDE, 'src/billing/billing.service.ts', {
+      "import { Invoice } from './invoice.entity.js';": '',
+      '{ affected }': '{ count: affected }',
+      'update(Invoice, { id }, to)': 'invoice.updateMany({ where: { id }, data: to })',
+      'findOneBy(Invoice, { id })': 'invoice.findUnique({ where: { id } })',
+    }),
+  };
+}
+
+function fileOf(page: string, name: string, edits: Record<string, string> = {}): Record<string, string> {
+  let { code } = stepsOf(page).flat().find((block) => block.name === name)!;
+  for (const [from, to] of Object.entries(edits)) {
+    assert(code.includes(from), `${name} lacks ${from}`);
+    code = code.replace(from, to);
+  }
+  return { [name]: code };
+}
