@@ -1,8 +1,7 @@
 // Sends our statements through a pooler of PostgreSQL, where a connection has neither a backend nor settings of its
 // own. `OwnConnections` uses it. See ADR 58.
 
-import { randomBytes } from 'node:crypto';
-
+import { newOwnerId } from '../core/index.js';
 import type { OwnSession } from './connection.js';
 import type { ServerConnection } from './server-connection.js';
 import { LOCK_TIMEOUT_SECONDS } from './session-setup.js';
@@ -19,7 +18,7 @@ const tags = new WeakMap<ServerConnection, string>();
 /** Each statement of the connection has this in a comment, which shows the backend that runs it. */
 export function tagOf(connection: ServerConnection): string {
   let tag = tags.get(connection);
-  if (tag === undefined) tags.set(connection, (tag = randomBytes(8).toString('hex')));
+  if (tag === undefined) tags.set(connection, (tag = newOwnerId().slice(0, 16)));
   return tag;
 }
 

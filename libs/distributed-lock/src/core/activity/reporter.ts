@@ -6,6 +6,7 @@
 import { backoffMs } from '../runtime/backoff.js';
 import type { Clock, Timer } from '../runtime/clock.js';
 import { hasCode } from '../errors/errors.js';
+import { newOwnerId } from '../runtime/platform.js';
 import { isUnresponsive, withinTime } from '../runtime/wait.js';
 import type { LockStore } from '../store/store.js';
 import type { HeldLock, LockOverview } from './lock-views.js';
@@ -27,6 +28,9 @@ const MAX_LISTED = 200;
  */
 export class Reporter {
   #timer: Timer | undefined;
+  #id = '';
+  /** By the wall clock, when {@link #id} is replaced. */
+  #idEndsAtMs = -Infinity;
   /** True while the published report may list locks or waits of this process. */
   #isListed = false;
   /** Reports in a row that failed because the store has no table for them. */
@@ -38,7 +42,7 @@ export class Reporter {
   constructor(
     private readonly clock: Clock,
     private readonly store: LockStore,
-    private readonly process: { readonly processId: string; readonly space: string },
+    private readonly space: string,
     private readonly activity: ActivityLog,
     private readonly locks: { readonly overview: LockOverview; readonly busy: boolean },
   ) {}
@@ -74,7 +78,7 @@ export class Reporter {
 
   /** Never rejects. After a failure, the next report includes the same data. */
   async #post(overview: Report): Promise<void> {
-    const { processId: id, space } = this.process;
+    const { space } = this;
     const past = this.activity.recent;
     const { isDirty } = this.activity;
     this.activity.isDirty = false;
@@ -82,11 +86,11 @@ export class Reporter {
     const waits = standbyWaits(overview);
     const validMs = waits === undefined ? undefined : STANDBY_REPORT_MS + MIN_RETENTION_MS;
     this.#standby = undefined;
-    const report = { id, text: JSON.stringify({ ...overview, validMs, ...(past && { past, space }) }) };
+    const text = JSON.stringify({ ...overview, validMs, ...(past && { past, space }) });
     const keepForMs = Math.max(validMs ?? MIN_RETENTION_MS, longestMs, past ? ACTIVITY_RETENTION_MS : 0);
     try {
       await withinTime(this.clock, POST_TIMEOUT_MS, async () =>
-        this.store.board?.post({ ...report, keepForMs }, POST_TIMEOUT_MS),
+        this.store.board?.post({ id: this.#idFor(keepForMs), text, keepForMs }, POST_TIMEOUT_MS),
       );
       this.#isListed = !isEmpty(overview);
       if (waits) this.#standby = { waits, dueAtMs: this.clock.monotonicMs() + STANDBY_REPORT_MS };
@@ -95,6 +99,20 @@ export class Reporter {
       this.activity.isDirty ||= isDirty;
       this.#failures = hasCode(error, 'LOCK_CONFIG_INVALID') ? this.#failures + 1 : 0;
     }
+  }
+
+  /**
+   * Clones of a snapshot would share an id from the boot, and overwrite each other's reports. So the first id ends with
+   * its report. The second one stays, because some stores remove expired reports only when they are read.
+   */
+  #idFor(keepForMs: number): string {
+    const nowMs = this.clock.wallMs();
+    if (nowMs > this.#idEndsAtMs) {
+      if (this.#id !== '') this.#idEndsAtMs = Infinity;
+      this.#id = newOwnerId();
+    }
+    this.#idEndsAtMs = Math.max(this.#idEndsAtMs, nowMs + POST_TIMEOUT_MS + keepForMs);
+    return this.#id;
   }
 }
 

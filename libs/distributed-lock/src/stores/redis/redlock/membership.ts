@@ -1,9 +1,7 @@
 // Decides which Redlock servers may vote, and readmits those that have lost their data. The Redlock store calls it
 // before its first acquisition, and whenever a server reports that it is not a member.
 
-import { randomBytes } from 'node:crypto';
-
-import { jittered, LockConfigInvalidError, systemClock } from '../../../core/index.js';
+import { jittered, LockConfigInvalidError, newOwnerId, systemClock } from '../../../core/index.js';
 import { LONGEST_ACQUISITION_MS } from './acquisition.js';
 import { majorityOf, poll } from './poll.js';
 import { wrongSize, type LookResponse, type RedlockNode } from './redlock-node.js';
@@ -149,7 +147,7 @@ export class Membership {
   }
 
   async #readNode(node: RedlockNode): Promise<readonly [RedlockNode, LookResponse]> {
-    const response = await node.look(randomBytes(16).toString('hex'), LOOK_TIMEOUT_MS);
+    const response = await node.look(newOwnerId(), LOOK_TIMEOUT_MS);
     if (response.kind === 'joining' && this.#seen.get(node)?.id !== response.id)
       this.#seen.set(node, { id: response.id, atMs: systemClock.monotonicMs() });
     return [node, response];

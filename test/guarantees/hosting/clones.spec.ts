@@ -1,0 +1,72 @@
+// Clones of a memory snapshot. Each is a copy of the library that has drawn the same random bytes as the other.
+
+import crypto from 'node:crypto';
+import { performance } from 'node:perf_hooks';
+
+import type * as Core from '../../../libs/distributed-lock/src/core/index.js';
+import { holderNumber } from '../../../libs/distributed-lock/src/core/store/permit-slots.js';
+import { memoryStore } from '../../../libs/distributed-lock/src/stores/memory/index.js';
+import { ManualClock } from '../../../libs/distributed-lock/src/testing/manual-clock.js';
+
+const DAY_MS = 86_400_000;
+
+let entropy: jest.SpyInstance;
+let time: jest.SpyInstance;
+
+beforeEach(() => {
+  entropy = jest.spyOn(crypto, 'randomFillSync').mockImplementation((bytes) => bytes);
+  time = jest.spyOn(performance, 'now').mockReturnValue(1_000);
+});
+afterEach(() => jest.restoreAllMocks());
+
+async function clone(): Promise<typeof Core> {
+  jest.resetModules();
+  const core = await import('../../../libs/distributed-lock/src/core/index.js');
+  core.newOwnerId(); // as its boot does
+  return core;
+}
+
+describe('clones of one process', () => {
+  it('draw different ids without new entropy, once their clocks have differed by a nanosecond', async () => {
+    const ids = [await clone(), await clone()].flatMap(({ newOwnerId }, i) => {
+      time.mockReturnValueOnce(2_000.0000005 + i / 1e6);
+      return Array.from({ length: 300 }, newOwnerId);
+    });
+    expect(new Set(ids).size).toBe(600);
+    expect(new Set(ids.map(holderNumber)).size).toBe(600);
+  });
+
+  it('draw different ids at the same instant, if the platform has reseeded them', async () => {
+    const [one, other] = [await clone(), await clone()];
+    entropy.mockImplementation((bytes: Buffer) => crypto.randomBytes(bytes.length).copy(bytes));
+    jest.spyOn(Date, 'now').mockReturnValue(Date.now() + 2_000);
+    expect(one.newOwnerId()).not.toBe(other.newOwnerId());
+  });
+
+  it('draw different UUIDs', async () => {
+    const clones = [await clone(), await clone()];
+    time.mockRestore();
+    const [one, other] = clones.map(({ newUuid }) => newUuid());
+    expect(one).toMatch(/^[\da-f]{8}-[\da-f]{4}-4[\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}$/);
+    expect(one).not.toBe(other);
+  });
+
+  it.each([0, 3_000])(
+    'publish one report each, after a boot that has held a lock for %i ms',
+    async (holdMs) => {
+      const clock = new ManualClock();
+      const store = memoryStore({ clock });
+      const services = [await clone(), await clone()].map(
+        ({ LockService }) => new LockService({ stores: { default: store }, clock }),
+      );
+      for (const locks of services) await locks.withLock('boot', () => clock.advance(holdMs));
+      await clock.advance(2 * DAY_MS);
+      time.mockRestore();
+
+      for (const [i, locks] of services.entries()) await locks.acquire(`loan:${i}`);
+      await clock.advance(5_000);
+      expect(await store.board!.read(1_000)).toHaveLength(2);
+      for (const locks of services) await locks.close(0);
+    },
+  );
+});
