@@ -4,8 +4,11 @@ import { inspectRedis, redisStore } from 'nestjs-distributed-lock/redis';
 
 import { run } from '../../../libs/distributed-lock/src/cli/run.js';
 import { isServerAway, logWarningsWith } from '../../../libs/distributed-lock/test/setup-internals.js';
+import { eventually } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
+import { freePort } from '../../support/servers/free-port.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
+import { redisCommand } from '../../support/servers/redis-command.js';
 
 describeWithServers(['redis'], 'a restricted Redis', () => {
   const opened = new Opened();
@@ -62,6 +65,63 @@ describeWithServers(['redis'], 'a restricted Redis', () => {
     jest.spyOn(admin, 'info').mockResolvedValue(await admin.info('server'));
     await opened.store(redisStore({ client: admin })).open?.();
     expect(warnings).toEqual(['REDIS_NOT_CHECKED']);
+  });
+
+  it.each(['optimistic-volatile', 'eviction'])(
+    'warns of the policy "%s", which doctor names without failing',
+    async (policy) => {
+      const { admin } = await server();
+      jest.spyOn(admin, 'info').mockResolvedValue((await admin.info()).replace('noeviction', policy));
+      await opened.store(redisStore({ client: admin })).open?.();
+      expect(warnings).toEqual(['REDIS_NOT_CHECKED']);
+      expect(await inspectRedis({ client: admin }, {})).toMatchObject([
+        { findings: [], unchecked: [expect.stringMatching(`"${policy}".* may evict`)] },
+      ]);
+    },
+  );
+
+  describe('that lacks the command INFO', () => {
+    const NO_INFO = ['--rename-command', 'INFO', ''];
+    const start = async () => opened.server(await startRedis({ settings: NO_INFO })).url;
+
+    it('boots with one warning, and passes doctor', async () => {
+      const url = await start();
+      await boot(url);
+      expect(warnings).toEqual(['REDIS_NOT_CHECKED']);
+      expect(await doctor(url)).toEqual({ code: 0, said: expect.stringContaining('could not be checked') });
+    });
+
+    it('notifies its waiters', async () => {
+      const store = opened.store(redisStore({ url: await start() }));
+      await store.open?.();
+      const wake = jest.fn();
+      store.watch!('a', wake);
+      await eventually(() => expect(wake).toHaveBeenCalled());
+    });
+
+    it('boots as a cluster', async () => {
+      const settings = [...NO_INFO, '--cluster-enabled', 'yes', '--cluster-announce-ip', '127.0.0.1'];
+      const { port } = opened.server(
+        await startRedis({ settings: [...settings, '--cluster-port', `${await freePort()}`] }),
+      );
+      await redisCommand(port, 'CLUSTER', 'ADDSLOTSRANGE', '0', '16383');
+      await eventually(async () => expect(await redisCommand(port, 'CLUSTER', 'INFO')).toContain('state:ok'));
+      expect(await doctor(`redis+cluster://127.0.0.1:${port}`)).toEqual({
+        code: 0,
+        said: expect.stringContaining('could not be checked'),
+      });
+    });
+
+    it("names the option that the application's own client needs", async () => {
+      const url = await start();
+      const open = async (enableReadyCheck: boolean) => {
+        const client = new Redis(url, { enableReadyCheck }).on('error', () => undefined);
+        opened.atEnd(async () => client.disconnect());
+        await opened.store(redisStore({ client })).open?.();
+      };
+      await expect(open(true)).rejects.toThrow('enableReadyCheck: false');
+      await open(false);
+    });
   });
 
   it.each(['0', '1'])(

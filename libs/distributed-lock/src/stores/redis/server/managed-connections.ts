@@ -10,6 +10,7 @@ import {
   type BackoffPolicy,
 } from '../../../core/index.js';
 import {
+  isInfoMissing,
   rethrowSanitized,
   type ClusterMaster,
   type RedisAddress,
@@ -68,6 +69,10 @@ export class ManagedConnection implements RedisConnection {
     readonly address: string,
   ) {
     this.#connecting = new Connecting(client, address);
+    // The ready check needs INFO. Servers that have it keep the check, which waits while they load their data.
+    client.on('error', (error) => {
+      if (isInfoMissing(error)) client.options.enableReadyCheck = false;
+    });
     // Limit the time for the handshake, because a frozen server accepts connections but never completes the handshake.
     client.on(
       'connect',
@@ -147,6 +152,11 @@ export class ManagedClusterConnection implements RedisConnection {
       },
     });
     this.#connecting = new Connecting(this.#cluster, this.address);
+    this.#cluster.on('node error', (error) => {
+      if (!isInfoMissing(error)) return;
+      Object.assign(this.#cluster.options.redisOptions ?? {}, { enableReadyCheck: false });
+      this.#cluster.emit('error', error); // ioredis would reconnect without naming the cause
+    });
   }
 
   async send<T>(timeoutMs: number, command: (client: RedisClient) => Promise<T>): Promise<T> {
