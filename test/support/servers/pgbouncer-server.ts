@@ -6,7 +6,11 @@ import { startServer, type TestServer } from './private-server.js';
 import { unprivileged } from './unprivileged.js';
 
 /** A pooler before a PostgreSQL server of the test. Each transaction may get another connection to it. */
-export function startPgBouncer(behind: Pick<TestServer, 'port'>, poolSize = 20): Promise<TestServer> {
+export function startPgBouncer(
+  behind: Pick<TestServer, 'port'>,
+  poolSize = 20,
+  mode: 'transaction' | 'statement' = 'transaction',
+): Promise<TestServer> {
   const identity = unprivileged('postgres');
   return startServer({
     kind: 'pgbouncer',
@@ -17,7 +21,7 @@ export function startPgBouncer(behind: Pick<TestServer, 'port'>, poolSize = 20):
       const settings = { listen_addr: '127.0.0.1', listen_port: port, unix_socket_dir: '', auth_type: 'any' };
       const lines = Object.entries({
         ...settings,
-        pool_mode: 'transaction',
+        pool_mode: mode,
         default_pool_size: poolSize,
       }).map((each) => each.join(' = '));
       const database = `* = host=127.0.0.1 port=${behind.port} user=postgres`;

@@ -40,12 +40,17 @@ export interface ConnectionBudget {
   readonly isExceeded: boolean;
 }
 
-/** Undefined for SQLite, which has no limit. */
+/**
+ * Undefined for SQLite, which has no limit.
+ *
+ * @param isPooler a pooler may admit fewer clients than its server, or far more
+ */
 export async function connectionBudget(
   session: OwnSession,
   { dialect, sessionLocks }: SqlDatabase,
   keeps: InspectionTerms['keeps'],
   { replicas, poolSize, appPoolSize = DRIVER_POOL_SIZE, hasFence }: ConnectionTerms,
+  isPooler: boolean,
 ): Promise<ConnectionBudget | undefined> {
   if (dialect === 'sqlite') return undefined;
   const [row] = (await session.query(LIMIT[dialect])) as { readonly most: unknown }[];
@@ -55,8 +60,15 @@ export async function connectionBudget(
   const ofFence = (poolSize ?? FENCE_POOL_SIZE_RULE.default) + BESIDE_FENCE_POOL;
   const own = (keeps === 'locks' ? ofLocks + storePool : 0) + (hasFence ? ofFence : 0);
   const each = own + appPoolSize;
+  const demand = `A replica opens up to ${each}: ${own} for this library, and ${appPoolSize} in its own pool.`;
+  if (isPooler) {
+    const text =
+      `has a connection limit that could not be checked, because a pooler or proxy hides it. ${demand} ` +
+      'Compare the sum of all replicas with the number of clients that it admits.';
+    return { text, isExceeded: false };
+  }
   const isExceeded = replicas !== undefined && replicas * each > limit;
-  const count = `has a connection limit of ${limit}. A replica opens up to ${each}: ${own} for this library, and ${appPoolSize} in its own pool.`;
+  const count = `has a connection limit of ${limit}. ${demand}`;
   const advice = isExceeded
     ? `${replicas} replicas may need ${replicas * each}, and calls then fail after they have started. Lower poolSize or your own pool's size, or raise the limit.`
     : `That leaves room for ${Math.floor(limit / each)} replicas.${replicas === undefined ? ' Check your numbers with --replicas, --pool-size and --app-pool-size.' : ''}`;
