@@ -1,11 +1,14 @@
 // The billing job of docs/locks/scheduled-jobs.md, while deploys change its schedule or its key.
 import type { Type } from '@nestjs/common';
+import { CronTime } from 'cron';
 
 import { advance, cluster, DAILY, settled, TICK, until, useJobCluster } from '../../nest/jobs/job-cluster.js';
 import { exportsOf } from '../payments/recipe-files.js';
 
 const CUSTOMERS = ['41', '42', '43'];
 const versions = new Map<number, Type>();
+const ZONES = ['UTC', 'Europe/London', 'Asia/Tokyo', 'America/Los_Angeles'];
+const billingsByZone = new Map<string, Type>();
 let perTickBilling: Type;
 let bills: string[];
 let failingCustomer: string | undefined;
@@ -26,6 +29,11 @@ async function billingWith(edit: (code: string) => string): Promise<Type> {
 beforeAll(async () => {
   for (const hour of [4, 6, 8])
     versions.set(hour, await billingWith((code) => code.replace(DAILY, `0 ${hour} * * *`)));
+  for (const zone of ZONES)
+    billingsByZone.set(
+      zone,
+      await billingWith((code) => code.replaceAll("'UTC'", `'${zone}'`).replace(DAILY, '0 0 * * *')),
+    );
   perTickBilling = await billingWith((code) =>
     code.replace(/@Idempotent\(.*\)/, "@Idempotent('bill:<customerId>', { perTick: true })"),
   );
@@ -54,6 +62,24 @@ describe("The manual's billing job", () => {
       await cluster.restartAt(`03-02T${rollback}:30`, billingAt(6));
       await until('03-02T10:00');
       expect(bills).toEqual([...CUSTOMERS, ...CUSTOMERS]);
+    },
+  );
+
+  it.each(ZONES)(
+    'bills each midnight in %s under its own date, also when the clocks change',
+    async (zone) => {
+      const Billing = billingsByZone.get(zone)!;
+      const billing = (await cluster.boot(Billing)).get(Billing);
+      const bill = jest.spyOn(billing, 'bill').mockResolvedValue(undefined);
+      const midnight = new CronTime('0 0 * * *', zone);
+      const days: (string | null)[] = [];
+      for (let time = new Date('2027-03-08'); days.length < 25;) {
+        const tick = midnight.getNextDateFrom(time, zone);
+        time = tick.toJSDate();
+        days.push(tick.toISODate());
+        await settled(billing.billAll(time));
+      }
+      expect(bill.mock.calls).toEqual(days.flatMap((day) => CUSTOMERS.map((id) => [id, day])));
     },
   );
 
