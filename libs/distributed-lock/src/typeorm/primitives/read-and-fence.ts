@@ -13,6 +13,7 @@ import {
 } from '../../core/index.js';
 import { dataSourceOf } from '../database/index.js';
 import { type DataSourceGuard, guardOf, guardsOfLease } from '../guard/index.js';
+import { warnOfIgnoredColumns } from './ignored-columns.js';
 
 /** Options of {@link readAndFence}. */
 export interface ReadAndFenceOptions {
@@ -21,7 +22,10 @@ export interface ReadAndFenceOptions {
    * entity.
    */
   readonly dataSource?: DataSource;
-  /** The manager of an open transaction, to read the row in that transaction. */
+  /**
+   * The manager whose transaction or connection reads the row. Without a transaction, that of a replica or of another
+   * DataSource is ignored.
+   */
   readonly manager?: EntityManager;
 }
 
@@ -59,7 +63,12 @@ export async function readAndFence<Entity extends ObjectLiteral>(
     ? guard.entityOf(guard.dataSource.getMetadata(target))
     : undefined;
   if (!entity) reject('the entity is not fenced there');
-  return (await guard.reads.read(entity, id, manager ?? guard.dataSource.manager)) as Entity | null;
+  warnOfIgnoredColumns(entity.metadata, id);
+  return (await guard.reads.read(
+    entity,
+    id,
+    manager ?? (dataSource ?? guard.dataSource).manager,
+  )) as Entity | null;
 }
 
 function guardGiven(dataSource: DataSource): DataSourceGuard {

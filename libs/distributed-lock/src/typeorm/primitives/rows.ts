@@ -11,6 +11,8 @@ import { guardedDataSources } from '../guard/index.js';
  *
  * A repository selects the database. With `manager.getRepository(Invoice)` the work is a part of that
  * transaction. An entity alone means the guarded DataSource that has it, and no transaction.
+ *
+ * Do not rely on a tenant filter in methods that your repository overrides, because a helper may bypass them.
  */
 export type RowsOf<E extends ObjectLiteral> = EntityTarget<E> | Repository<E>;
 

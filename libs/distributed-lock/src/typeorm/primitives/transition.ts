@@ -31,6 +31,7 @@ const RULES = { property: valueRule('any', 'status') };
  * @example
  * if (await transition(invoices, '42', 'READY', 'SETTLING')) await bank.pay({ id: '42' });
  *
+ * @param id a primary key. Other columns, such as a tenant, are ignored
  * @param from the status to leave, or several
  * @param extra other columns that change with it
  * @throws {LockTimeoutError} another transaction held the row for `timeoutMs`; nothing was written
