@@ -74,7 +74,9 @@ function prismaFiles(): Record<string, string> {
 }
 
 function fileOf(page: string, name: string, edits: Record<string, string> = {}): Record<string, string> {
-  let { code } = stepsOf(page).flat().find((block) => block.name === name)!;
+  let { code } = stepsOf(page)
+    .flat()
+    .find((block) => block.name === name)!;
   for (const [from, to] of Object.entries(edits)) {
     assert(code.includes(from), `${name} lacks ${from}`);
     code = code.replace(from, to);

@@ -13,17 +13,29 @@ export type Charge = (input: { amount: number; card: string }, key: string) => P
 export const TENANTS = ['north', 'south'];
 export const CRASHED_INVOICE = 3;
 
-export async function startReplica(manual: Manual, charge: Charge, options: DistributedLockOptions = manual.options) {
+export async function startReplica(
+  manual: Manual,
+  charge: Charge,
+  options: DistributedLockOptions = manual.options,
+) {
   const url = process.env['DATABASE_URL'];
   const { BillingService, DatabaseModule, Invoice, PaymentGateway, TenantSubscriber, tenants } = manual;
   const dataLayer = DatabaseModule
     ? [DatabaseModule]
     : [
-        TypeOrmModule.forRoot({ type: 'postgres', url, entities: [Invoice], subscribers: [TenantSubscriber] }),
+        TypeOrmModule.forRoot({
+          type: 'postgres',
+          url,
+          entities: [Invoice],
+          subscribers: [TenantSubscriber],
+        }),
         DistributedLockTypeOrmModule.forRoot(),
       ];
   @Module({
-    imports: [DistributedLockModule.forRoot({ store: url, namespace: 'shop', strict: '1.0', ...options }), ...dataLayer],
+    imports: [
+      DistributedLockModule.forRoot({ store: url, namespace: 'shop', strict: '1.0', ...options }),
+      ...dataLayer,
+    ],
     providers: [BillingService, { provide: PaymentGateway, useValue: { charge } }],
   })
   class Shop {}

@@ -60,10 +60,13 @@ describeOnDatabases(['postgres'], 'The recipe for row-level security', (start) =
     async function expectBookedOnce(...amounts: number[]): Promise<void> {
       expect([...charges.values()].sort()).toEqual(amounts);
       expect(
-        await admin.query(`SELECT amount, status, "chargeId", bookings FROM invoice WHERE status <> 'OPEN' ORDER BY 1`),
+        await admin.query(
+          `SELECT amount, status, "chargeId", bookings FROM invoice WHERE status <> 'OPEN' ORDER BY 1`,
+        ),
       ).toEqual(amounts.map((amount) => ({ amount, status: 'PAID', chargeId: `ch_${amount}`, bookings: 1 })));
     }
-    const resultsOf = (id: number) => [100, 200].map((base) => ({ invoice: id, chargeId: `ch_${base + id}` }));
+    const resultsOf = (id: number) =>
+      [100, 200].map((base) => ({ invoice: id, chargeId: `ch_${base + id}` }));
 
     beforeAll(async () => {
       folder = writeManual(orm);
@@ -114,9 +117,13 @@ describeOnDatabases(['postgres'], 'The recipe for row-level security', (start) =
       for (const tenant of TENANTS) {
         afterFirstRequest = AsyncResource.bind(async () => {
           await admin.query('DELETE FROM lock_lease WHERE key = $1', [`shop:~${tenant}:invoice:1`]);
-          await manual.tenants.run(tenant, () => other.app.get(LockService).withLock('invoice:1', () => undefined));
+          await manual.tenants.run(tenant, () =>
+            other.app.get(LockService).withLock('invoice:1', () => undefined),
+          );
         });
-        expect(await one.pay(tenant, 1)).toMatchObject({ code: expect.stringMatching(/^(?:FENCED_OUT|LEASE_LOST)$/) });
+        expect(await one.pay(tenant, 1)).toMatchObject({
+          code: expect.stringMatching(/^(?:FENCED_OUT|LEASE_LOST)$/),
+        });
       }
       afterFirstRequest = timeOut;
       expect(await one.payForBoth(2)).toMatchObject(TENANTS.map(() => ({ code: 'IDEMPOTENCY_UNFINISHED' })));
