@@ -3,6 +3,7 @@ import { ConflictException, Injectable, NotFoundException } from '@nestjs/common
 import { lockKey, type KeyInput } from 'nestjs-distributed-lock';
 import type { EntityManager } from 'typeorm';
 
+import { requireRow } from '../database/require-row.js';
 import { PaymentFlow, type ProviderReport } from '../pending-payments/payment-flow.js';
 import { ProviderClient } from '../provider/provider-client.js';
 import { BankAccount } from './bank-account.entity.js';
@@ -26,7 +27,7 @@ export class Payouts extends PaymentFlow<Payout> {
     const account = await manager.findOneBy(BankAccount, { id });
     if (!account) throw new NotFoundException(`There is no account ${id}.`);
     if (account.cents < cents) throw new ConflictException(`The account ${id} has too little money.`);
-    await manager.decrement(BankAccount, { id }, 'cents', cents);
+    requireRow(await manager.decrement(BankAccount, { id }, 'cents', cents), `Account ${id}`);
   }
 
   /** The reservation has debited the account already. */
@@ -35,7 +36,7 @@ export class Payouts extends PaymentFlow<Payout> {
   }
 
   protected async release(manager: EntityManager, { subjectId: id, cents }: Payout): Promise<void> {
-    await manager.increment(BankAccount, { id }, 'cents', cents);
+    requireRow(await manager.increment(BankAccount, { id }, 'cents', cents), `Account ${id}`);
   }
 
   protected override reverse(manager: EntityManager, row: Payout): Promise<void> {

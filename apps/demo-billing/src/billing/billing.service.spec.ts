@@ -38,6 +38,18 @@ describe('BillingService', () => {
       expect(billing.mailer.send.mock.calls).toEqual([[receipt]]);
     });
 
+    it('reports no success if the booking matches no row', async () => {
+      billing.gateway.charge.mockImplementationOnce(async () => {
+        await billing.invoices.delete({ id: '42' });
+        return { chargeId: 'ch_1' };
+      });
+      await expect(settle()).rejects.toMatchObject({
+        code: 'IDEMPOTENCY_UNFINISHED',
+        cause: { message: expect.stringContaining('Invoice 42 was not updated') },
+      });
+      expect(billing.mailer.send).not.toHaveBeenCalled();
+    });
+
     it('returns the stored receipt to a retry', async () => {
       const receipt = await settle();
       await expect(settle()).resolves.toEqual(receipt);

@@ -7,6 +7,7 @@ import { CurrentAttempt, Idempotent, LockContext, Locked, type Attempt } from 'n
 import { Repository, type EntityManager } from 'typeorm';
 
 import { appConfig, type AppConfig } from '../config/app.config.js';
+import { requireRow } from '../database/require-row.js';
 import { gatewayStep, isRefusal } from '../gateway/gateway-steps.js';
 import { CardDeclinedError, PaymentGateway, type ChargeResult } from '../gateway/payment-gateway.js';
 import { Invoice } from './invoice.entity.js';
@@ -60,13 +61,14 @@ export class BillingService {
         if (!isRefusal(error)) throw error; // the card may be charged, so the invoice stays reserved
         await attempt.transaction('decline', async (manager) => {
           const status = error instanceof CardDeclinedError ? 'DECLINED' : 'READY';
-          await manager.update(Invoice, { id }, { status });
+          requireRow(await manager.update(Invoice, { id }, { status }), `Invoice ${id}`);
         });
         throw error;
       });
     const receipt = await attempt.transaction('book', async (manager) => {
       const settled = { status: 'SETTLED', settledAt: new Date().toISOString(), chargeId } as const;
-      await manager.update(Invoice, { id }, settled); // the database rejects it if the lock has a newer owner
+      // The database rejects this update if the lock has a newer owner.
+      requireRow(await manager.update(Invoice, { id }, settled), `Invoice ${id}`);
       return receiptFor({ id, ...input, ...settled });
     });
     await attempt.step('receipt', receipt, (input) => this.mailer.send(input), {

@@ -4,6 +4,7 @@ import { ConflictException, Injectable } from '@nestjs/common';
 import type { Attempt } from 'nestjs-distributed-lock';
 import type { EntityManager } from 'typeorm';
 
+import { requireRow } from '../database/require-row.js';
 import type { ChargeRequest } from '../gateway/payment-gateway.js';
 import { Invoice, type InvoiceStatus } from './invoice.entity.js';
 
@@ -24,6 +25,7 @@ export class Reservations {
       if (status === 'SETTLED') return null;
       requireDueStatus(id, status);
       await this.markCharging(manager, id);
+      // Older replicas take the card from this result. In a new application, leave it out, as the payment guide does.
       return { invoiceId: id, amountMinor, currency, card };
     });
   }
@@ -35,7 +37,7 @@ export class Reservations {
   }
 
   protected async markCharging(manager: EntityManager, id: string): Promise<void> {
-    await manager.update(Invoice, { id }, { status: 'CHARGING' });
+    requireRow(await manager.update(Invoice, { id }, { status: 'CHARGING' }), `Invoice ${id}`);
   }
 }
 

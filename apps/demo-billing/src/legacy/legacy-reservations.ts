@@ -7,6 +7,7 @@ import { Repository, type EntityManager } from 'typeorm';
 
 import { Invoice } from '../billing/invoice.entity.js';
 import { Reservations } from '../billing/reservations.js';
+import { requireRow } from '../database/require-row.js';
 import type { ChargeRequest } from '../gateway/payment-gateway.js';
 
 const CardPaymentKey = lockKey('payout:<id>');
@@ -50,6 +51,7 @@ export class LegacyReservations extends Reservations {
   }
 
   protected override async markCharging(manager: EntityManager, id: string): Promise<void> {
-    await manager.update(Invoice, { id }, { status: 'CHARGING', wasReserved: true });
+    const reserved = { status: 'CHARGING', wasReserved: true } as const;
+    requireRow(await manager.update(Invoice, { id }, reserved), `Invoice ${id}`);
   }
 }
