@@ -18,7 +18,7 @@ const RECIPES = {
 /** As docs/fencing/transactional.md names them. */
 const CLIENT_TOKENS: Record<string, string> = {
   pg: 'DatabasePool',
-  prisma: 'PrismaService',
+  prisma: 'PRISMA',
   drizzle: 'DRIZZLE',
   kysely: 'KyselyService',
 };
@@ -49,6 +49,18 @@ const PRISMA_SCHEMA = `
     @@map("account")
   }
 `;
+
+/** The Prisma recipe with an extension where it says to add one. Its filter hides all rows from `findMany()`. */
+const withExtension = (code: string) =>
+  code.replace(
+    '(prisma: PrismaService) => prisma;',
+    `(prisma: PrismaService) => prisma.$extends({
+      query: { account: { findMany: ({ args, query }) => query({ ...args, where: { id: -1 } }) } },
+      result: { account: { euros: { needs: { balance: true }, compute: ({ balance }) => balance / 100 } } },
+    });`,
+  );
+const USE_EXTENSION = `const visible: { euros: number }[] = await shared.account.findMany();
+  if (visible.length > 0) throw new Error('The transaction lacks the filter.');`;
 
 /** Runs two replicas of a recipe. */
 const mainOf = (name: string, isTransactional: boolean) => `
@@ -95,6 +107,7 @@ const mainOf = (name: string, isTransactional: boolean) => `
     async run(id: number, @CurrentManager() manager?: unknown): Promise<boolean> {
       this.runs += 1;
       const shared: Tx = this.txHost.tx;
+      ${name === 'prisma' && isTransactional ? USE_EXTENSION : ''}
       return two.get(Database).transaction((tx) => tx === manager && tx === shared);
     }
   }
@@ -190,7 +203,7 @@ describeWithServers(['postgres', 'redis'], 'a new Nest project with the packed l
       for (const file of stepsOf(page, page === GUIDE ? [] : filesBefore(page)).at(-1)!)
         writeFileSync(
           join(project, 'src', folder, file.name),
-          isTransactional ? withIdempotency(file.code) : file.code,
+          isTransactional ? withExtension(withIdempotency(file.code)) : file.code,
         );
       writeFileSync(join(project, 'src', folder, 'src/main.ts'), mainOf(name, isTransactional));
     }
