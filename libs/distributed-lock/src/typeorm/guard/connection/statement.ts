@@ -32,6 +32,8 @@ export class Statement {
   transaction: Transaction | undefined;
   /** The locks of the code that issued the statement. */
   leases: readonly Lease[] = [];
+  /** True if its caller has asked for a structured result, as each query builder does. Only for messages. */
+  isStructured = false;
   #isUnfenced: boolean | undefined;
   #hasTurn = false;
   /** Set once the statement is watched, or waits to be. */

@@ -7,6 +7,7 @@ import type { Lease } from '../../../core/index.js';
 import { dataSourceOf, dialectOf } from '../../database/index.js';
 import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
 import type { RowSnapshot } from '../calls/request-reads.js';
+import { queryInTurn } from '../connection/statement-queue.js';
 import { positional } from '../hooks/typeorm-hooks.js';
 import { isAsRead, isAsWritten } from './value-comparison.js';
 
@@ -95,7 +96,7 @@ async function storedValues(
   const sql =
     `SELECT ${selected.map((column) => selectionOf(dataSource, column)).join(', ')} ` +
     `FROM ${tablePath.split('.').map(escape).join('.')} WHERE ${isRow.join(' AND ')}`;
-  const [row] = (await runner.query(...positional(dataSource, sql, parameters))) as ObjectLiteral[];
+  const [row] = (await queryInTurn(runner, ...positional(dataSource, sql, parameters))) as ObjectLiteral[];
   if (!row) return [];
   return columns.map((column): unknown =>
     selected.includes(column) ? driver.prepareHydratedValue(row[column.databaseName], column) : undefined,

@@ -54,7 +54,7 @@ export class JunctionGuard implements EntitySubscriberInterface {
     value: unknown,
     change: (builder: RelationBuilder) => Promise<void>,
   ): Promise<void> {
-    const { dataSource, transactions, dialect } = this.shared;
+    const { transactions, dialect } = this.shared;
     const { relationMetadata: relation, of } = builder.expressionMap;
     const junction = this.#junctions.get(relation.junctionEntityMetadata);
     if (!junction || !of || [value].flat().length === 0 || isUnfenced()) return change(builder);
@@ -75,7 +75,7 @@ export class JunctionGuard implements EntitySubscriberInterface {
       runPersistCall(persist, () =>
         open
           ? changeOn(open.runner)
-          : (given?.manager ?? dataSource.createEntityManager()).transaction(({ queryRunner }) =>
+          : (given?.manager ?? builder.connection.createEntityManager()).transaction(({ queryRunner }) =>
               changeOn(queryRunner as QueryRunner),
             ),
       ),

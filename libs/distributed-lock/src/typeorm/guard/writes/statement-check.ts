@@ -13,6 +13,11 @@ import type { BuilderGuards } from './builder-guards.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 import type { WriteProbes } from './write-probes.js';
 
+const FOREIGN_BUILDER_ADVICE =
+  'The guard does not know its query builder: that was created with `new`, as a subclass is, or by a replacement of ' +
+  "createQueryBuilder() that skips the guard's. Take the builder from the guarded createQueryBuilder(). For a subclass, " +
+  'write Object.setPrototypeOf(builder, YourBuilder.prototype). Raw SQL cannot be guarded. ';
+
 /** Runs just before a statement: a check, a stamp or a probe. */
 type Step = Pick<Stamp, 'run'>;
 
@@ -86,7 +91,8 @@ export class StatementCheck {
     const stamps = this.#takeStamps(writes);
     if (stamps.length > 0) return stamps;
     const isExempt = statement.isUnfenced || (writes.length === 1 && built?.exempt === true);
-    return [...probes, ...writes.flatMap((write) => this.#withoutGuard(write, isExempt))];
+    const isForeignBuilder = statement.isStructured && !current && !hasGuard;
+    return [...probes, ...writes.flatMap((write) => this.#withoutGuard(write, isExempt, isForeignBuilder))];
   }
 
   /** False if the statement certainly needs no guard, stamp or probe. */
@@ -141,13 +147,18 @@ export class StatementCheck {
     return taken;
   }
 
-  #withoutGuard({ entity, verb, onConflict }: FencedWrite, isExempt: boolean): readonly Step[] {
+  #withoutGuard(
+    { entity, verb, onConflict }: FencedWrite,
+    isExempt: boolean,
+    isForeignBuilder: boolean,
+  ): readonly Step[] {
     const { violations, policy, writeTokens } = this.shared;
     const write = { entity, path: pathOf(verb, onConflict) };
+    const advice = isForeignBuilder ? FOREIGN_BUILDER_ADVICE : adviceFor(verb, onConflict, entity);
     if (!isExempt)
       violations.unguarded(
         write,
-        `${adviceFor(verb, onConflict, entity)}If no lock is needed, as in a migration, use unfenced('why', () => …).`,
+        `${advice}If no lock is needed, as in a migration, use unfenced('why', () => …).`,
       );
     violations.passes(write);
     return policy.observing && !isExempt
