@@ -1,5 +1,6 @@
 import { lockBench, ManualClock, outcomeOf } from '../../../test/lock-bench.js';
 import { after, connectionRefused } from '../../../test/scripted-store.js';
+import { warningsIn } from '../../../test/spied-warnings.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
 import type { Attempt } from '../options/idempotency-options.js';
@@ -77,6 +78,43 @@ describe('a record whose result is not confirmed', () => {
     await Promise.all([service.close({ graceMs: 0 }), late, clock.advance(6_500)]);
     expect(clock.armed).toBe(0);
     expect(renew).not.toHaveBeenCalled();
+  });
+});
+
+describe('a shutdown with queued results', () => {
+  /** Twenty of the results are stored when the shutdown begins. */
+  async function closeAfterBurst(graceMs: number) {
+    const bench = setUp();
+    const { clock, service } = bench;
+    const warnings = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
+    const events = new Set<string>();
+    service.subscribe(({ type }) => void events.add(type));
+    bench.slowDown();
+    await Promise.all([...keys.map((key) => service.runOnce(key, {}, () => key)), clock.advance(2_050)]);
+    const startedAtMs = clock.monotonicMs();
+    const closed = service.close({ graceMs }).then(() => ({
+      tookMs: clock.monotonicMs() - startedAtMs,
+      dropped: warningsIn(warnings, 'RESULT_UNCONFIRMED').length,
+    }));
+    return { ...bench, events, finish: () => clock.advance(60_000).then(() => closed) };
+  }
+  afterEach(() => jest.restoreAllMocks());
+
+  it('stores all while the store responds, and reports no outage', async () => {
+    const { finish, events } = await closeAfterBurst(60_000);
+    expect(await finish()).toEqual({ tookMs: 7_950, dropped: 0 });
+    expect(events).not.toContain('store-unanswered');
+  });
+
+  it('ends with its grace period', async () => {
+    const { finish } = await closeAfterBurst(3_500);
+    expect(await finish()).toEqual({ tookMs: 3_500, dropped: 45 });
+  });
+
+  it('ends one second after the last response', async () => {
+    const { finish, settle } = await closeAfterBurst(60_000);
+    settle.mockImplementation(connectionRefused); // Two commands are in flight, and end within 150 ms.
+    expect(await finish()).toEqual({ tookMs: 1_150, dropped: 78 });
   });
 });
 
