@@ -1,5 +1,13 @@
 // A request reaches one version of an application, and its retry another. docs/production/changes.md has the rules.
-import { Body, Controller, Inject, Post, type Type } from '@nestjs/common';
+import {
+  Body,
+  Controller,
+  Inject,
+  Post,
+  VersioningType,
+  type INestApplication,
+  type Type,
+} from '@nestjs/common';
 import { Idempotent, memoryIdempotencyStore, memoryStore } from 'nestjs-distributed-lock';
 
 import { HttpApp } from '../../nest/idempotent/http-adapters.js';
@@ -8,6 +16,7 @@ import { Opened } from '../../support/opened.js';
 interface Version {
   readonly controllers: Type[];
   readonly providers?: Type[];
+  readonly configure?: (app: INestApplication) => void;
 }
 
 interface Order {
@@ -68,13 +77,13 @@ describe.each(['a deploy', 'a rollback'])('A retry across %s', (direction) => {
   async function retryAcross(
     old: Version,
     next: Version,
-    { key = undefined as string | undefined, newPath = '/loans/1' } = {},
+    { key = undefined as string | undefined, oldPath = '/loans/1', newPath = '/loans/1' } = {},
   ) {
     runs = 0;
     const idempotency = { store: memoryIdempotencyStore(), caller: () => 'alice' };
     const options = { store: memoryStore(), namespace: 'shop', idempotency };
     const requests = [
-      { version: old, path: '/loans/1' },
+      { version: old, path: oldPath },
       { version: next, path: newPath },
     ];
     if (direction === 'a rollback') requests.reverse();
@@ -101,6 +110,17 @@ describe.each(['a deploy', 'a rollback'])('A retry across %s', (direction) => {
   ])('%s', async (_, path, name, expected) => {
     const request = { key: 'payment-1', newPath: `/${path.replace(/:\w+/, '1')}` };
     expect(await retryAcross(route('loans/:id'), route(path, name), request)).toEqual(expected);
+  });
+
+  it.each([
+    ['runs again if the old name lacks its prefix and version', 'POST /loans/:id', RUN_AGAIN],
+    ['is replayed if the old name has its prefix and version', 'POST /api/v1/loans/:id', REPLAYED],
+  ])('%s', async (_, name, expected) => {
+    const configure = (app: INestApplication) =>
+      app.setGlobalPrefix('api').enableVersioning({ type: VersioningType.URI, defaultVersion: '1' });
+    const old = { ...route('loans/:id'), configure };
+    const request = { key: 'payment-1', oldPath: '/api/v1/loans/1', newPath: '/api/v1/credits/1' };
+    expect(await retryAcross(old, { ...route('credits/:id', name), configure }, request)).toEqual(expected);
   });
 
   it.each([
