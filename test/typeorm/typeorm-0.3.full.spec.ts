@@ -8,5 +8,8 @@ describeWithTypeOrm03(
   '../guarantees/guarded-writes/bulk-writes.both',
   '../guarantees/guarded-writes/inserted-rows.both',
   '../guarantees/idempotency/transactional-beside.both',
+  '../guarantees/guarded-writes/ordinary-calls.both',
+  '../guarantees/guarded-writes/triggers.both',
+  'wrappers.both',
   'module.both',
 );

@@ -12,6 +12,7 @@ import {
 import { describeOnEachDatabase } from '../support/databases.js';
 import { Invoice, Label } from '../support/invoices.js';
 import { type Owner, Owners, seed } from '../support/owners.js';
+import { warningsIn } from '../../libs/distributed-lock/test/spied-warnings.js';
 
 type Send = (sql: string, ...rest: unknown[]) => Promise<unknown>;
 
@@ -102,7 +103,7 @@ describeOnEachDatabase('Beside the guard', (start, dialect) => {
     const save = jest.spyOn(EntityManager.prototype, 'save');
     const create = jest.spyOn(DataSource.prototype, 'createQueryBuilder');
     await locked(() => dataSource.manager.save(Invoice, { id, paid: 1 }));
-    expect(save).toHaveBeenCalledTimes(1);
+    expect(save.mock.calls.map((args) => args.length)).toEqual([2]);
     expect(create).toHaveBeenCalledWith(Invoice, 'Invoice', expect.anything());
     await expect(stale(() => dataSource.manager.save(Invoice, { id, paid: 2 }))).rejects.toMatchObject({
       code: 'FENCED_OUT',
@@ -216,6 +217,17 @@ describeOnEachDatabase('Beside the guard', (start, dialect) => {
         });
         expect(counts.without).toBe(0);
         expect(counts.with).toBeGreaterThan(9);
+      });
+
+      it('keeps the lock for a transaction that began before it', async () => {
+        const warnings = jest.spyOn(process, 'emitWarning');
+        await withTenant(dataSource).transaction('READ COMMITTED', async (transaction) => {
+          const book = () => transaction.increment(Invoice, { id }, 'paid', 1);
+          await owner.locks.withLock(`invoice:${id}`, { transaction }, book);
+          await owner.locks.withLock(`invoice:${id}`, { transaction, waitMs: 0 }, book);
+        });
+        expect(await paid()).toBe(2);
+        expect(warningsIn(warnings, 'TRANSACTION_UNTRACKED')).toEqual([]);
       });
 
       it('still rejects a stale owner, and raw SQL', async () => {

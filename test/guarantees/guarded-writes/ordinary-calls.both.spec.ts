@@ -4,6 +4,7 @@ import {
   AfterUpdate,
   BeforeUpdate,
   Column,
+  DataSource,
   Entity,
   type EntitySubscriberInterface,
   ManyToOne,
@@ -126,7 +127,6 @@ describeOnEachDatabase('With the guard', (start) => {
 
   it.each([
     ['a list of columns', () => insert().into(Customer, ['id', 'password'])],
-    ['orUpdate([])', () => insert().orUpdate([], ['id'])],
     ['a cloned builder', () => insert().clone()],
   ])('only the owner inserts with %s', async (_, builder) => {
     const write = () => builder().values({ id, password: 'new' }).execute();
@@ -135,13 +135,16 @@ describeOnEachDatabase('With the guard', (start) => {
     expect(await password()).toBe('new');
   });
 
-  it('orUpdate([]) leaves an existing row as it is', async () => {
-    await customers.insert({ id, password: 'old' });
-    const write = () => insert().values({ id, password: 'new' }).orUpdate([], ['id']).execute();
-    await expectRejectedWhenStale(`customer:${id}`, write);
-    await locked(write);
-    expect(await password()).toBe('old');
-  });
+  // TypeORM 0.3, which still has connect(), builds no valid conflict clause for an empty list.
+  if (!('connect' in DataSource.prototype))
+    it("orUpdate([]) inserts only the owner's row, and leaves an existing one as it is", async () => {
+      for (const value of ['first', 'second']) {
+        const write = () => insert().values({ id, password: value }).orUpdate([], ['id']).execute();
+        await expectRejectedWhenStale(`customer:${id}`, write);
+        await locked(write);
+        expect(await password()).toBe('first');
+      }
+    });
 
   it.each([
     ['update', () => customers.createQueryBuilder().update().set({ password: 'new' }), 'new'],

@@ -142,7 +142,7 @@ export function fenceNotes({ target, columns }: EntityMetadata): FenceNotes {
 
 /** Without this mark, the Nest module reports the fenced entities of `dataSource` as unguarded. */
 export function noteGuarded(dataSource: DataSource): void {
-  note(dataSource, HAS_GUARD, true);
+  Reflect.set(dataSource, HAS_GUARD, true); // a copy gets the mark together with the guard's hooks
   markTracked(dataSource);
 }
 

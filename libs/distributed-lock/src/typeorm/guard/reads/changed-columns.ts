@@ -96,7 +96,7 @@ async function storedValues(
   const sql =
     `SELECT ${selected.map((column) => selectionOf(dataSource, column)).join(', ')} ` +
     `FROM ${tablePath.split('.').map(escape).join('.')} WHERE ${isRow.join(' AND ')}`;
-  const [row] = (await queryInTurn(runner, ...positional(dataSource, sql, parameters))) as ObjectLiteral[];
+  const [row] = await queryInTurn<ObjectLiteral[]>(runner, ...positional(dataSource, sql, parameters));
   if (!row) return [];
   return columns.map((column): unknown =>
     selected.includes(column) ? driver.prepareHydratedValue(row[column.databaseName], column) : undefined,
