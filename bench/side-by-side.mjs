@@ -32,6 +32,13 @@ export const SUITES = {
     sliceRequests: 256,
     paths: [{ label: 'Fenced update', workload: WORKLOADS.update, warmUpMs: 14_000, measureMs: 10_000 }],
   },
+  'no-locks': {
+    contender: 'no_locks',
+    hasDatabase: true,
+    copies: 1,
+    sliceRequests: 128,
+    paths: [{ label: 'Code without locks', workload: WORKLOADS.update, warmUpMs: 14_000, measureMs: 10_000 }],
+  },
   payments: {
     contender: 'steps',
     hasDatabase: true,

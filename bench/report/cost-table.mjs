@@ -50,7 +50,12 @@ function busyRowsOf(table = '') {
     return own && baseline && (Number(own) / Number(baseline)).toFixed(2);
   };
   return [
-    [`\`book()\`, ${load.clients} clients on one loan`, ratioOf('Median, ms'), '', ratioOf('Payments/s')],
+    [
+      `\`book()\`, ${load.clients} clients on one loan, median`,
+      ratioOf('Median, ms'),
+      '',
+      ratioOf('Payments/s'),
+    ],
     ['The same, at p99', ratioOf('p99, ms'), '', ''],
   ];
 }

@@ -31,7 +31,7 @@ it("begins the README's table with book(), and gives the ratios of all that the 
     '| The same, servers 1 ms away | 1.10 |  |  |',
     '| The same, servers 5 ms away | 0.90 |  |  |',
     '| Payment with steps |  | 1.80 | 0.40 |',
-    '| `book()`, 10 clients on one loan | 5.00 |  | 0.50 |',
+    '| `book()`, 10 clients on one loan, median | 5.00 |  | 0.50 |',
     '| The same, at p99 | 0.25 |  |  |',
   ]);
 });
