@@ -43,7 +43,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'A helper', (start, dialec
   async function setUp() {
     class Bill extends Row {}
     Object.defineProperty(Bill, 'name', { value: `Bill${(entities += 1)}` }); // each name gets one warning
-    Reflect.decorate([Entity('bill'), FencedBy('bill:<id>') as ClassDecorator], Bill);
+    Reflect.decorate([Entity('bill'), FencedBy('bill:<id>')], Bill);
     const database = opened.server(await start());
     const source = await database.connect({ entities: [Bill], synchronize: true });
     const admin = await database.connect({ entities: [Bill] });

@@ -64,11 +64,7 @@ export async function readAndFence<Entity extends ObjectLiteral>(
     : undefined;
   if (!entity) reject('the entity is not fenced there');
   warnOfIgnoredColumns(entity.metadata, id);
-  return (await guard.reads.read(
-    entity,
-    id,
-    manager ?? (dataSource ?? guard.dataSource).manager,
-  )) as Entity | null;
+  return (await guard.reads.read(entity, id, manager ?? guard.dataSource.manager)) as Entity | null;
 }
 
 function guardGiven(dataSource: DataSource): DataSourceGuard {
