@@ -16,7 +16,7 @@ if (command === 'pack' && existsSync(tarball)) repack();
 function repack() {
   const staging = mkdtempSync(join(tmpdir(), 'repack-'));
   try {
-    for (const file of ['README.md', 'CHANGELOG.md', 'LICENSE', MODULE_TO_COPY])
+    for (const file of ['README.md', 'CHANGELOG.md', 'SECURITY.md', 'LICENSE', MODULE_TO_COPY])
       cpSync(join(REPOSITORY, file), join(staging, file), { recursive: true });
     // The manifest's `files` selects the pages among these.
     cpSync(join(REPOSITORY, 'docs'), join(staging, 'docs'), {
