@@ -6,7 +6,7 @@ import { Socket } from 'node:net';
 import { PrismaPg } from '@prisma/adapter-pg';
 import { FencedDatabase, prismaAdapter } from 'nestjs-distributed-lock/orm';
 import { sqlIdempotencyStore, sqlStore } from 'nestjs-distributed-lock/sql';
-import { Pool } from 'pg';
+import { Connection, Pool } from 'pg';
 
 import { generatedPrismaClient, type PrismaClient } from '../../orm/prisma-client.js';
 import { Opened } from '../../support/opened.js';
@@ -26,14 +26,19 @@ import {
 const CALLS = 300;
 const CLIENTS = 20;
 
+/** Includes refused logins, because it is a race whether one hits the application's pool and fails a call. */
 async function failuresOf(call: (id: number) => Promise<unknown>): Promise<string[]> {
+  const events = jest.spyOn(Connection.prototype, 'emit');
   const ids = Array.from({ length: CALLS }, (_, i) => i + 1).values();
   const failures: string[] = [];
   const client = async () => {
     for (const id of ids) await call(id).catch((error: unknown) => failures.push(String(error)));
   };
   await Promise.all(Array.from({ length: CLIENTS }, client));
-  return failures;
+  const errors = events.mock.calls
+    .filter(([name]) => name === 'errorMessage')
+    .map(([, error]) => String(error));
+  return [...failures, ...errors.filter((error) => error.includes('too many connections'))];
 }
 
 function loadPrismaPage(diff: string) {
