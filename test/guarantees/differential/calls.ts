@@ -18,7 +18,7 @@ export class Note {
 export const ENTITIES = [Invoice, InvoiceLine, Label, Note];
 
 /** @param id of an invoice and of a note @param n unique in the program, so that each write leaves its own trace */
-type Call = (manager: EntityManager, id: string, n: number) => Promise<unknown>;
+export type Call = (manager: EntityManager, id: string, n: number) => Promise<unknown>;
 
 /** Without the SELECT by which `insert()` reads default values. */
 function insert(manager: EntityManager, entity: EntityTarget<object>, values: object): Promise<unknown> {

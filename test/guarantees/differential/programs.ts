@@ -241,7 +241,7 @@ export function describeProgram({ steps, ...circumstances }: Program): string {
   return `${steps.map(describeStep).join('; ')} with ${JSON.stringify(circumstances)}`;
 }
 
-function describeStep(step: Step): string {
+export function describeStep(step: Step): string {
   if (step.kind === 'call') return `#${step.n} ${step.call} (${step.id})`;
   if (!('steps' in step)) return step.kind;
   const title =

@@ -5,7 +5,7 @@ import { setImmediate } from 'node:timers/promises';
 import type { EntityManager, QueryRunner } from 'typeorm';
 
 import type { Owner } from '../../support/owners.js';
-import { CALLS } from './calls.js';
+import { type Call, CALLS } from './calls.js';
 import type { BlockStep, CallStep, Program, Step, TransactionStep } from './programs.js';
 
 /** Where in the program the running code is. */
@@ -28,8 +28,9 @@ export interface Outcome {
 export async function runProgram(
   owner: Pick<Owner, 'dataSource' | 'locks'>,
   program: Program,
+  calls = CALLS,
 ): Promise<Outcome> {
-  const run = new Run(owner, program);
+  const run = new Run(owner, program, calls);
   const main = () => run.sequence(program.steps, owner.dataSource.manager);
   const caller = await position.run({ branch: 'main' }, main).then(() => 'ok', describeError);
   await Promise.allSettled(run.started);
@@ -45,6 +46,7 @@ class Run {
   constructor(
     private readonly owner: Pick<Owner, 'dataSource' | 'locks'>,
     private readonly program: Program,
+    private readonly calls: Record<string, Call>,
   ) {}
 
   async sequence(steps: readonly Step[], manager: EntityManager): Promise<void> {
@@ -79,7 +81,7 @@ class Run {
 
   #call({ call, id, n }: CallStep, manager: EntityManager): Promise<unknown> {
     const here = { ...(position.getStore() as Position), call: n };
-    const result = position.run(here, CALLS[call] as (typeof CALLS)[string], manager, id, n);
+    const result = position.run(here, this.calls[call] as Call, manager, id, n);
     this.started.push(result.then(describeResult, describeError).then((text) => (this.results[n] = text)));
     return result;
   }

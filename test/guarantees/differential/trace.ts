@@ -13,9 +13,9 @@ export interface Trace extends Outcome {
 }
 
 /** An enforcing guard increments the version in an upsert, as `save()` does. */
-const UPSERT = /upsert|orUpdate/;
+export const UPSERT = /upsert|orUpdate/;
 /** Outside a transaction, the guard begins one, to send these writes together with their stamp. */
-const OWN_TRANSACTION = /^relation query builder|^remove\(\) with transaction: false/;
+export const OWN_TRANSACTION = /^relation query builder|^remove\(\) with transaction: false/;
 /** Generated programs do not keep their writes to two invoices in one transaction. */
 const SPLIT_TRANSFER = 'second transaction under a multi-key lock';
 
@@ -43,7 +43,7 @@ export function hasSave({ steps }: Program): boolean {
   return callsIn(steps).some(({ call }) => call.includes('save'));
 }
 
-function callsIn(steps: readonly Step[]): CallStep[] {
+export function callsIn(steps: readonly Step[]): CallStep[] {
   return steps.flatMap((step) => (step.kind === 'call' ? step : 'steps' in step ? callsIn(step.steps) : []));
 }
 

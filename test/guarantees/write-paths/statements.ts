@@ -10,17 +10,17 @@ const updates = pathsOf('`update()`, `increment()`, `decrement()`', [
   {
     name: 'repository.update(criteria, values)',
     is: 'guarded',
-    write: (o, id) => rows(o).update({ id }, settled),
+    write: (o, id) => rows(o).update({ id }, { ...settled }),
   },
   {
     name: 'manager.update(Invoice, id, values)',
     is: 'guarded',
-    write: (o, id) => o.dataSource.manager.update(Invoice, id, settled),
+    write: (o, id) => o.dataSource.manager.update(Invoice, id, { ...settled }),
   },
   {
     name: 'Invoice.update(criteria, values) of active records',
     is: 'guarded',
-    write: (o, id) => activeRecord(o).update({ id }, settled),
+    write: (o, id) => activeRecord(o).update({ id }, { ...settled }),
   },
   {
     name: 'update() with frozen values',
@@ -52,19 +52,33 @@ const updates = pathsOf('`update()`, `increment()`, `decrement()`', [
   {
     name: 'update query builder of a repository',
     is: 'guarded',
-    write: (o, id) => rows(o).createQueryBuilder().update().set(settled).where('id = :id', { id }).execute(),
+    write: (o, id) =>
+      rows(o)
+        .createQueryBuilder()
+        .update()
+        .set({ ...settled })
+        .where('id = :id', { id })
+        .execute(),
   },
   {
     name: 'update query builder of a DataSource, with values first',
     is: 'guarded',
-    write: (o, id) => o.dataSource.createQueryBuilder().update(Invoice, settled).where({ id }).execute(),
+    write: (o, id) =>
+      o.dataSource
+        .createQueryBuilder()
+        .update(Invoice, { ...settled })
+        .where({ id })
+        .execute(),
   },
   {
     name: 'update query builder with an optimistic lock, which TypeORM ignores',
     is: 'guarded',
     write: (o, id) => {
       const query = rows(o).createQueryBuilder().setLock('optimistic', 1).update();
-      return query.set(settled).where({ id }).execute();
+      return query
+        .set({ ...settled })
+        .where({ id })
+        .execute();
     },
   },
 ]);

@@ -48,6 +48,7 @@ export async function changed(owner: Owner, id: string): Promise<Invoice> {
 const ofInvoice = (id: string): ObjectLiteral => ({
   where: { invoice: { id } },
   relations: { invoice: true },
+  order: { id: 'ASC' },
 });
 
 export async function line(owner: Owner, id: string): Promise<InvoiceLine> {
