@@ -2,6 +2,7 @@
 
 import { writeFileSync } from 'node:fs';
 import { Socket } from 'node:net';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 import { PrismaPg } from '@prisma/adapter-pg';
 import { FencedDatabase, prismaAdapter } from 'nestjs-distributed-lock/orm';
@@ -12,7 +13,7 @@ import { generatedPrismaClient, type PrismaClient } from '../../orm/prisma-clien
 import { Opened } from '../../support/opened.js';
 import { runCommand } from '../../support/processes/command-line.js';
 import { freePort } from '../../support/servers/free-port.js';
-import { describeWithServers } from '../../support/servers/index.js';
+import { describeWithServers, startProxy } from '../../support/servers/index.js';
 import {
   boot,
   GUIDE_POOLS,
@@ -32,7 +33,10 @@ async function failuresOf(call: (id: number) => Promise<unknown>): Promise<strin
   const ids = Array.from({ length: CALLS }, (_, i) => i + 1).values();
   const failures: string[] = [];
   const client = async () => {
-    for (const id of ids) await call(id).catch((error: unknown) => failures.push(String(error)));
+    for (const id of ids) {
+      await sleep(Math.random() * 30); // calls in lockstep would share their statements
+      await call(id).catch((error: unknown) => failures.push(String(error)));
+    }
   };
   await Promise.all(Array.from({ length: CLIENTS }, client));
   const errors = events.mock.calls
@@ -60,6 +64,10 @@ describeWithServers(['postgres'], 'a user with CONNECTION LIMIT 15', () => {
       CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL);
       INSERT INTO account SELECT id, 0 FROM invoice;
       GRANT ALL ON account TO billing_app`);
+    const network = opened.server(await startProxy(host.server.port));
+    network.delayReplies(5);
+    const url = host.url.replace(`:${host.server.port}`, `:${network.port}`);
+    Object.assign(process.env, { DATABASE_URL: url, LOCK_STORE: url });
   });
 
   it('finishes all payments of the guide, from cold pools', async () => {
