@@ -2,7 +2,7 @@
 // own. `OwnConnections` uses it. See ADR 58.
 
 import { newOwnerId } from '../core/index.js';
-import type { OwnSession } from './connection.js';
+import { type OwnSession, rollBackOrClose } from './connection.js';
 import type { ServerConnection } from './server-connection.js';
 import { LOCK_TIMEOUT_SECONDS } from './session-setup.js';
 
@@ -53,7 +53,7 @@ export class PoolerSession implements OwnSession {
       await this.#send('COMMIT');
       return rows;
     } catch (error) {
-      await this.#send('ROLLBACK').catch(() => undefined); // the connection has ended, and the transaction with it
+      await rollBackOrClose(this.session);
       throw error;
     }
   }

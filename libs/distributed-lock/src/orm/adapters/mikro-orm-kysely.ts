@@ -3,6 +3,7 @@
 
 import type { AdapterOptions, AdapterQuery } from '../adapter.js';
 import { closeThrough, type KyselyResult, rawQuery } from './kysely.js';
+import { discardNextRelease } from './pool-hooks.js';
 
 type Statement = [query: { readonly sql: string }, ...rest: unknown[]];
 
@@ -12,7 +13,9 @@ interface KyselyConnection {
 }
 
 export interface ControlledTransaction {
-  rollback: () => unknown;
+  readonly isCommitted: boolean;
+  readonly isRolledBack: boolean;
+  rollback: () => { execute(): Promise<void> };
   getExecutor(): {
     provideConnection<T>(use: (connection: KyselyConnection) => Promise<T>): Promise<T>;
   };
@@ -21,6 +24,7 @@ export interface ControlledTransaction {
 /** Runs `work` in a transaction that Kysely has begun. The caller ends it afterwards. */
 export async function guardingKysely(
   trx: ControlledTransaction,
+  findPool: () => Promise<object | undefined>,
   { guard, closeWith }: AdapterOptions,
   work: (query: AdapterQuery) => Promise<void>,
 ): Promise<void> {
@@ -42,9 +46,15 @@ export async function guardingKysely(
     trx.rollback = rollback;
     // Work that still runs stays guarded until Kysely ends the transaction. From then on, Kysely rejects it.
     const guarded = connection.executeQuery;
-    connection.executeQuery = (...args) => {
+    connection.executeQuery = async (...args) => {
       if (args[0].sql !== ending && args[0].sql !== 'rollback') return guarded(...args);
-      return Object.assign(connection, { executeQuery, streamQuery }).executeQuery(...args);
+      try {
+        return await Object.assign(connection, { executeQuery, streamQuery }).executeQuery(...args);
+      } catch (error) {
+        const pool = args[0].sql === 'rollback' && (await findPool());
+        if (pool) discardNextRelease(pool);
+        throw error;
+      }
     };
   }
 }
