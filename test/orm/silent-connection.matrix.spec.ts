@@ -110,7 +110,7 @@ describeOnMySqlDatabases('A transactional call', (start, _dialect, kind) => {
     });
 
     it('loses its record at maxHoldMs if its work gets no response', async () => {
-      const { network, fees, id, calls } = await startTypeOrm();
+      const { network, fees, id, calls, dataSource } = await startTypeOrm();
       const stateOf = async () => (await calls.inspect(`check:${id}`))?.state;
       network.arm('silence', (chunk) => chunk.includes('of the work'));
       const outcome = fees.check(id).catch(() => 'failed');
@@ -119,6 +119,7 @@ describeOnMySqlDatabases('A transactional call', (start, _dialect, kind) => {
       await until('the record is free', async () => (await stateOf()) !== 'running');
       await network.reset();
       expect(await outcome).toBe('failed');
+      await until('the pool has a new connection', () => dataSource.query('SELECT 1').then(Boolean));
     });
 
     it('waits for a slow statement of a subscriber', async () => {
