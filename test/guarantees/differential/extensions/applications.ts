@@ -84,7 +84,9 @@ class Generator {
     return {
       ...listening,
       subscribes: this.#pick(MOMENTS),
-      wrappers: names.map((name) => ({ name, place: this.#pick(places), moment: this.#pick(MOMENTS) })),
+      wrappers: prototypesFirst(
+        names.map((name) => ({ name, place: this.#pick(places), moment: this.#pick(MOMENTS) })),
+      ),
       view,
       requests,
     };
@@ -144,6 +146,11 @@ class Generator {
   #chance(probability: number): boolean {
     return this.#random() < probability;
   }
+}
+
+/** In plain TypeORM, an application's wrapper on an instance would hide its own later patch of the prototype. */
+function prototypesFirst(wrappers: Wrapping[]): Wrapping[] {
+  return wrappers.sort((one, other) => PLACES.indexOf(other.place) - PLACES.indexOf(one.place));
 }
 
 function inTurn<T>(values: readonly T[], turn: number): T {

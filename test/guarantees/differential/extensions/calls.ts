@@ -120,7 +120,7 @@ function* finds(): Iterable<[string, Call]> {
 export const READS: Record<string, Call> = {
   ...Object.fromEntries(finds()),
   'read beside a transaction': (m) => m.transaction(() => m.connection.manager.count(Reminder)),
-  "read the session's tenant": (m) => m.query(`SELECT ${tenantExpression(m)} AS tenant FROM note`),
+  "read the session's tenant": (m) => m.query(`SELECT ${tenantExpression(m)} AS tenant FROM invoice_payer`),
 };
 
 export const CALLS: Record<string, Call> = {

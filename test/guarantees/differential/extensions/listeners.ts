@@ -120,7 +120,8 @@ export class Listeners {
   }
 
   #handle(hook: Hook, carried: object, row?: ObjectLiteral, manager?: EntityManager): unknown {
-    if (!position.getStore()) return undefined;
+    // Before the first request, the events are those of the guard's self-test.
+    if (!this.recorder.tenant) return undefined;
     this.recorder.note(hook, carried);
     const action = this.listening.hooks[hook];
     if (action === 'changes a value') return change(row, hook);
