@@ -98,6 +98,21 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'After a failed ROLLBACK',
     ([name]) => runsOn(name, kind) && !name.endsWith('postgres.js'),
   );
   describe.each(libraries)('with %s', (name, library) => {
+    it('a ROLLBACK that succeeds keeps the connection', async () => {
+      const client = await library(database.url, kind, 1);
+      opened.atEnd(() => client.close());
+      const sql = `SELECT ${kind === 'postgres' ? 'pg_backend_pid' : 'CONNECTION_ID'}() AS id`;
+      const sessions: unknown[] = [];
+      const rollBack = () =>
+        client.adapter.transaction({ isolation: undefined, guard: (send) => send() }, async (_tx, query) => {
+          sessions.push((await query(sql, [])).rows[0]);
+          throw declined;
+        });
+      await expect(rollBack()).rejects.toBe(declined);
+      await expect(rollBack()).rejects.toBe(declined);
+      expect(sessions[1]).toEqual(sessions[0]);
+    });
+
     it.each([
       ['ROLLBACK', ROLLBACK],
       ['every statement', /^/],
