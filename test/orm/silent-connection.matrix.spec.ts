@@ -9,7 +9,7 @@ import type { EntityManager, TransactionStartEvent } from 'typeorm';
 import { type DatabaseKind, describeOnDatabases, describeOnMySqlDatabases } from '../support/databases.js';
 import { until } from '../support/eventually.js';
 import { Opened } from '../support/opened.js';
-import { FaultyNetwork, STEPS } from './faulty-network.js';
+import { FaultyNetwork, type RequestFilter, STEPS } from './faulty-network.js';
 import { runsOn } from './libraries.js';
 import { newConnectionName, ORMS, ORMS_IN_ROTATION, startModule } from './payment-app.js';
 import { type SweepDatabase, useSweepDatabase } from './sweep/replica.js';
@@ -70,7 +70,7 @@ describeOnMySqlDatabases('A transactional call', (start, _dialect, kind) => {
   const database = useSweepDatabase(start, kind);
   const orms = ORMS_IN_ROTATION.filter((orm) => hasBeginTimeout(orm, kind));
 
-  it.each([
+  it.each<readonly [string, string, RequestFilter]>([
     ...orms.map((orm) => [orm, 'BEGIN', STEPS.BEGIN] as const),
     ['TypeORM', 'the idle limit', (chunk: Buffer) => chunk.includes('LEAST(')],
     ['Kysely', 'the isolation level', (chunk: Buffer) => chunk.includes('isolation level')],
