@@ -5,9 +5,12 @@ import { CompiledQuery, PostgresDriver } from 'kysely';
 import { memoryStore } from 'nestjs-distributed-lock';
 import { FencedDatabase } from 'nestjs-distributed-lock/orm';
 
-import { sqlOf } from '../../libs/distributed-lock/src/orm/adapter.js';
-import { OwnConnections, sqlDatabase } from '../../libs/distributed-lock/src/sql/index.js';
-import { PoolerSession } from '../../libs/distributed-lock/src/sql/pooler-session.js';
+import {
+  OwnConnections,
+  PoolerSession,
+  sqlDatabase,
+  sqlOf,
+} from '../../libs/distributed-lock/test/connection-internals.js';
 import { describeOnDatabases } from '../support/databases.js';
 import { Opened } from '../support/opened.js';
 import {

@@ -4,7 +4,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { sqlStore } from 'nestjs-distributed-lock/sql';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
 
-import { OwnConnections, sqlDatabase } from '../../../libs/distributed-lock/src/sql/index.js';
+import { OwnConnections, sqlDatabase } from '../../../libs/distributed-lock/test/connection-internals.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';

@@ -3,10 +3,10 @@
 import crypto from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 
-import type * as Core from '../../../libs/distributed-lock/src/core/index.js';
-import { holderNumber } from '../../../libs/distributed-lock/src/core/store/permit-slots.js';
-import { memoryStore } from '../../../libs/distributed-lock/src/stores/memory/index.js';
-import { ManualClock } from '../../../libs/distributed-lock/src/testing/manual-clock.js';
+import type * as Core from '../index.js';
+import { holderNumber } from '../store/permit-slots.js';
+import { memoryStore } from '../../stores/memory/index.js';
+import { ManualClock } from '../../testing/manual-clock.js';
 
 const DAY_MS = 86_400_000;
 
@@ -21,7 +21,7 @@ afterEach(() => jest.restoreAllMocks());
 
 async function clone(): Promise<typeof Core> {
   jest.resetModules();
-  const core = await import('../../../libs/distributed-lock/src/core/index.js');
+  const core = await import('../index.js');
   core.newOwnerId(); // as its boot does
   return core;
 }

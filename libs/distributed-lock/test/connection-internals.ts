@@ -1,0 +1,5 @@
+// Internal names for the specs that test our own connections on real servers.
+
+export { sqlOf } from '../src/orm/adapter.js';
+export { OwnConnections, sqlDatabase } from '../src/sql/index.js';
+export { PoolerSession } from '../src/sql/pooler-session.js';
