@@ -6,7 +6,7 @@ import { performance } from 'node:perf_hooks';
 import type * as Core from '../index.js';
 import { holderNumber } from '../store/permit-slots.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { ManualClock } from '../../testing/manual-clock.js';
+import { ManualClock } from '../../../test/lock-bench.js';
 
 const DAY_MS = 86_400_000;
 
