@@ -24,7 +24,7 @@ export const OUTCOME_MISTAKES = [
     instead: 'await onUnresponsive();',
     write: ';',
     ...QUERY_TIMEOUTS,
-    test: 'Knex leaves no write',
+    test: 'cannot be closed leaves no write',
   },
   {
     name: 'the opening statement reads the fence row without locking it',
