@@ -2,7 +2,7 @@
 import { PINGS_MS, ROWS } from '../book/cases.mjs';
 import { labelOf, LOADS } from '../busy/cases.mjs';
 import { TABLES } from '../requests/comparisons.mjs';
-import { figureIn, tableOf } from './tables.mjs';
+import { figureIn, rangeIn, tableOf } from './tables.mjs';
 
 /** @typedef {(string | undefined)[]} Row A cell is undefined if the page lacks its figure. */
 
@@ -30,14 +30,15 @@ function bookRowsOf(table = '') {
 
 /** @param {import('../requests/comparisons.mjs').Comparison[]} comparisons @param {string} [table] @returns {Row[]} */
 function requestRowsOf(comparisons, table = '') {
-  return comparisons.flatMap(({ labels, readme = [] }) =>
-    readme.map(([title, name]) => [
+  return comparisons.flatMap(({ labels, readme = [], showsRange }) => {
+    const read = showsRange ? rangeIn : figureIn;
+    return readme.map(([title, name]) => [
       title,
       '',
-      figureIn(table, labels[name], 'CPU ratio'),
-      figureIn(table, labels[name], 'Ratio'),
-    ]),
-  );
+      read(table, labels[name], 'CPU ratio'),
+      read(table, labels[name], 'Ratio'),
+    ]);
+  });
 }
 
 /** @param {string} [table] @returns {Row[]} */

@@ -33,9 +33,22 @@ export function ratesIn(markdown) {
  * @param {string} markdown @param {string} label @param {string} column @returns {string | undefined}
  */
 export function figureIn(markdown, label, column) {
+  return cellIn(markdown, label, column)?.split(' ')[0];
+}
+
+/**
+ * Reads the range of one cell back from a table. A cell whose runs agree has only its figure.
+ * @param {string} markdown @param {string} label @param {string} column @returns {string | undefined}
+ */
+export function rangeIn(markdown, label, column) {
+  return cellIn(markdown, label, column)?.replace(/^.* \((.+)\)$/, '$1');
+}
+
+/** @param {string} markdown @param {string} label @param {string} column @returns {string | undefined} */
+function cellIn(markdown, label, column) {
   const lines = markdown.match(/(?<=^\|).+/gm) ?? [];
   const [head, ...rows] = lines.map((line) => line.split('|').map((cell) => cell.trim()));
-  return rows.find(([first]) => first === label)?.[head.indexOf(column)].split(' ')[0];
+  return rows.find(([first]) => first === label)?.[head.indexOf(column)];
 }
 
 /** @param {import('../setup/results.mjs').Cell} cell @returns {string} */

@@ -6,6 +6,7 @@
  * @property {string} baseline
  * @property {Record<string, string>} labels by the names of `application.mjs`. Those of this library are bold
  * @property {[title: string, contender: string][]} [readme] its rows in the README
+ * @property {boolean} [showsRange] the README gives the range of its runs, because their median repeats badly
  */
 /**
  * @typedef {object} Table Its comparisons share their applications and servers.
@@ -136,6 +137,7 @@ export const TABLES = [
           no_locks_22: '**Guarded, Node 22**',
         },
         readme: [['Read and `save()` without a lock', 'no_locks']],
+        showsRange: true,
       },
     ],
   },

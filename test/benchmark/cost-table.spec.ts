@@ -23,15 +23,27 @@ const TABLES = {
 | Requests/s, 64 clients | | 0.70 | 9.00 |`,
 };
 
+function rowsFor(tables: Record<string, string>) {
+  const args = ['--input-type=module', '--eval', PROGRAM, JSON.stringify(Object.entries(tables))];
+  return execFileSync(process.execPath, args, { cwd: REPOSITORY, encoding: 'utf8' }).split('\n').slice(2);
+}
+
 it("begins the README's table with book(), and gives the ratios of all that the page shows", () => {
-  const args = ['--input-type=module', '--eval', PROGRAM, JSON.stringify(Object.entries(TABLES))];
-  const table = execFileSync(process.execPath, args, { cwd: REPOSITORY, encoding: 'utf8' });
-  expect(table.split('\n').slice(2)).toEqual([
+  expect(rowsFor(TABLES)).toEqual([
     '| `book()` on different loans | 1.50 | 1.40 | 0.70 |',
     '| The same, servers 1 ms away | 1.10 |  |  |',
     '| The same, servers 5 ms away | 0.90 |  |  |',
     '| Payment with steps |  | 1.80 | 0.40 |',
     '| `book()`, 10 clients on one loan, median | 5.00 |  | 0.50 |',
     '| The same, at p99 | 0.25 |  |  |',
+  ]);
+});
+
+it('gives the range of the runs for code without locks, or their figure if they agree', () => {
+  const table = `
+| Contender | Requests/s | Ratio | CPU ratio |
+| **Guarded** | 400 (390–410) | 0.80 | 1.20 (1.10–1.30) |`;
+  expect(rowsFor({ 'no-locks': table })).toEqual([
+    '| Read and `save()` without a lock |  | 1.10–1.30 | 0.80 |',
   ]);
 });
