@@ -121,6 +121,8 @@ export const sectionNames = Object.keys(SECTIONS) as SectionName[];
 
 type Watcher = (sql: string) => Promise<void>;
 const watchers = new AsyncLocalStorage<Watcher>();
+/** Only the first advisory locks of a DataSource send it, so it would shift the numbers of their later statements. */
+const GALERA_CHECK = "SHOW VARIABLES LIKE 'wsrep_on'";
 
 /** Reports each statement that `work` sends through a watched DataSource, before it is sent. */
 export function watching<T>(watcher: Watcher, work: () => T): T {
@@ -134,7 +136,7 @@ export function watch({ driver }: DataSource): void {
     const runner = create(mode);
     const query = runner.query.bind(runner) as (...args: unknown[]) => Promise<unknown>;
     const watched = async (...args: unknown[]): Promise<unknown> => {
-      await watchers.getStore()?.(String(args[0]));
+      if (args[0] !== GALERA_CHECK) await watchers.getStore()?.(String(args[0]));
       return query(...args);
     };
     return Object.assign(runner, { query: watched });
