@@ -26,6 +26,7 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
   '1.1': [],
   '1.2': [],
   '1.3': [],
+  '1.4': [],
 };
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');

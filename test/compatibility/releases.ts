@@ -21,6 +21,7 @@ export const COMMITS = {
   '1.1': '70dd2f4d',
   '1.2': '0460f6b3',
   '1.3': '81cc5582',
+  '1.4': '802a6507',
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];
