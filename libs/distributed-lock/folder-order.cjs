@@ -52,6 +52,7 @@ module.exports = {
     'jobs',
     'boot',
   ],
+  sql: ['text', 'connections', 'tables', 'drivers', 'batch', 'write-trigger', 'fence'],
   'typeorm/guard': [
     'hooks',
     'expression',

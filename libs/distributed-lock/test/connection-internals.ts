@@ -2,4 +2,4 @@
 
 export { sqlOf } from '../src/orm/adapter.js';
 export { OwnConnections, sqlDatabase } from '../src/sql/index.js';
-export { PoolerSession } from '../src/sql/pooler-session.js';
+export { PoolerSession } from '../src/sql/connections/pooler-session.js';

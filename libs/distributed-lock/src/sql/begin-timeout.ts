@@ -2,7 +2,7 @@
 // would otherwise renew its record for ever. The TypeORM guard and the adapters use it. See ADR 60.
 
 import { AsyncContext, onResponseTimeout } from '../core/index.js';
-import { cut, type ServerConnection } from './server-connection.js';
+import { cut, type ServerConnection } from './connections/server-connection.js';
 
 /** A statement has timed out when this many further checks have found it running. */
 const CHECKS_PER_TIMEOUT = 4;

@@ -1,5 +1,5 @@
 import type { SnapshotProbe } from '../transaction/index.js';
-import type { Dialect } from './dialect.js';
+import type { Dialect } from './text/dialect.js';
 
 /**
  * Reads the isolation level from the server, because it may be a default of the server, the user or the session.

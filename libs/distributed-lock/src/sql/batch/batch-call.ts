@@ -1,7 +1,7 @@
 // Describes a store call so that `Batcher` can send it in a batch or alone. The SQL stores and the fence build these
 // calls.
 
-import type { OwnSession } from '../connection.js';
+import type { OwnSession } from '../connections/connection.js';
 
 export type BatchRow = Readonly<Record<string, unknown>>;
 

@@ -2,11 +2,11 @@
 // have a `Batcher`.
 
 import { markUnsent } from '../../core/index.js';
-import type { OwnSession } from '../connection.js';
-import { noFreeConnection } from '../connection-turns.js';
-import type { Dialect } from '../dialect.js';
-import type { OwnConnections } from '../own-connections.js';
-import { countdown, isReadOnly } from '../transient.js';
+import type { OwnSession } from '../connections/connection.js';
+import { noFreeConnection } from '../connections/connection-turns.js';
+import type { Dialect } from '../text/dialect.js';
+import type { OwnConnections } from '../connections/own-connections.js';
+import { countdown, isReadOnly } from '../connections/transient.js';
 import type { BatchCall, BatchSender, Operation, ChangeResults } from './batch-call.js';
 import { BATCH_SIZE, BatchQueue, STALL_MS } from './batch-queue.js';
 import { MysqlBatches } from './mysql-batches.js';

@@ -2,7 +2,7 @@
 // changes, and the lease table's store runs them.
 
 import type { LockClaim, LockStore } from '../../core/index.js';
-import type { OwnConnections } from '../own-connections.js';
+import type { OwnConnections } from '../connections/own-connections.js';
 import type { BatchCall } from './batch-call.js';
 
 /** The lock stores that run {@link changesAfterClaim}, with their connections. */

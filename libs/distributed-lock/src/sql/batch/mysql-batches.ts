@@ -1,7 +1,7 @@
 // Sends batches to MySQL and MariaDB, for `Batcher`.
 
-import type { OwnSession, SqlSession } from '../connection.js';
-import { driverCode, isTransient } from '../transient.js';
+import type { OwnSession, SqlSession } from '../connections/connection.js';
+import { driverCode, isTransient } from '../connections/transient.js';
 import {
   type BatchRow,
   type BatchSender,

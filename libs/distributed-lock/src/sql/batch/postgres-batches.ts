@@ -1,7 +1,7 @@
 // Sends batches to PostgreSQL, for `Batcher`.
 
-import { type OwnSession, queryPrepared } from '../connection.js';
-import { driverCode } from '../transient.js';
+import { type OwnSession, queryPrepared } from '../connections/connection.js';
+import { driverCode } from '../connections/transient.js';
 import {
   type BatchRow,
   type BatchSender,

@@ -1,7 +1,7 @@
 // Imports the optional driver package of a dialect, when a database that was given as a URL opens its pool.
 
 import { missingPackageError, warnOfOldPeer } from '../../addresses/index.js';
-import type { Dialect } from '../dialect.js';
+import type { Dialect } from '../text/dialect.js';
 import type { MysqlDriver } from './mysql.js';
 import type { PgPoolClass } from './postgres.js';
 import type { SqliteDriver } from './sqlite.js';

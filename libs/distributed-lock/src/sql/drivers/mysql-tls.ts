@@ -1,7 +1,7 @@
 // Implements `ssl-mode=PREFERRED`, which the MySQL drivers lack, for `openMysql()`.
 
-import type { SqlPool } from '../connection.js';
-import { driverCode } from '../transient.js';
+import type { SqlPool } from '../connections/connection.js';
+import { driverCode } from '../connections/transient.js';
 
 const NOT_OFFERED = 'HANDSHAKE_NO_SSL_SUPPORT';
 const HANDSHAKE_FAILED = 'HANDSHAKE_SSL_ERROR';

@@ -1,7 +1,7 @@
 // Opens a `SqlPool` on `mysql2` or `mysql`, for `sqlDatabase()` and the TypeORM integration.
 
-import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connection.js';
-import { noteClosed, type ServerConnection, supervise } from '../server-connection.js';
+import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connections/connection.js';
+import { noteClosed, type ServerConnection, supervise } from '../connections/server-connection.js';
 import { tryOpenWithTls } from './mysql-tls.js';
 
 /** The options of `createPool()`. */

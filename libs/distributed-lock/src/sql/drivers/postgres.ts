@@ -3,10 +3,10 @@
 
 import { TransientSet } from '../../core/index.js';
 import { isQueryTimeout } from '../../transaction/index.js';
-import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connection.js';
-import { cut, type ServerConnection, supervise } from '../server-connection.js';
-import { setUpSession, sharesBackends } from '../session-setup.js';
-import { driverCode } from '../transient.js';
+import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connections/connection.js';
+import { cut, type ServerConnection, supervise } from '../connections/server-connection.js';
+import { setUpSession, sharesBackends } from '../connections/session-setup.js';
+import { driverCode } from '../connections/transient.js';
 
 /** The options of `pg.Pool`. */
 export interface PgSettings {

@@ -5,7 +5,7 @@ import type { ConnectionOptions } from 'node:tls';
 
 import { parseStoreAddress, type StoreAddress } from '../../addresses/index.js';
 import { LockConfigInvalidError, readOptions } from '../../core/index.js';
-import type { SqlDatabase } from '../connection.js';
+import type { SqlDatabase } from '../connections/connection.js';
 import { connectionOptions, prefersTls, withDefaultTlsMode } from './connection-options.js';
 import { loadDriver } from './load-driver.js';
 import { type MysqlPool, openMysql, openMysqlLike } from './mysql.js';

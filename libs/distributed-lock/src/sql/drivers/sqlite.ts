@@ -4,7 +4,7 @@ import { mkdir } from 'node:fs/promises';
 import { dirname } from 'node:path';
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import type { OwnSession, SqlPool } from '../connection.js';
+import type { OwnSession, SqlPool } from '../connections/connection.js';
 import { settleStatements, type SqliteHandle, type SqliteStatement } from './sqlite-handle.js';
 
 /** The class that `better-sqlite3` and `libsql` export. */

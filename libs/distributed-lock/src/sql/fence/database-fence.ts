@@ -27,15 +27,10 @@ import {
   type TenantKeys,
   voidTransaction,
 } from '../../transaction/index.js';
-import {
-  countdown,
-  OwnConnections,
-  type OwnSession,
-  type SqlDatabase,
-  type SqlSession,
-  isMissingTable,
-  resetTable,
-} from '../index.js';
+import type { OwnSession, SqlDatabase, SqlSession } from '../connections/connection.js';
+import { OwnConnections } from '../connections/own-connections.js';
+import { isMissingTable, resetTable } from '../connections/test-resets.js';
+import { countdown } from '../connections/transient.js';
 import { evictHolder } from './eviction.js';
 import { FenceRaises } from './fence-raises.js';
 import { FenceRows } from './fence-rows.js';

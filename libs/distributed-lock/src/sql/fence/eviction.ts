@@ -2,7 +2,7 @@
 // `DatabaseFence` and the fence of the command line call it.
 
 import { isLockError } from '../../core/index.js';
-import { countdown } from '../index.js';
+import { countdown } from '../connections/transient.js';
 import type { Owner } from './session-marks.js';
 import type { StaleSessions } from './stale-sessions.js';
 

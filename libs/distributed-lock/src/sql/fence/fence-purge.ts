@@ -2,20 +2,11 @@
 // raise.
 
 import { isLive, type Lease, runOutside, systemClock, TaskFailures } from '../../core/index.js';
-import {
-  backgroundConnection,
-  countdown,
-  type Dialect,
-  FIRST_PURGE_CHECK_MS,
-  NOW_MICROS,
-  type OldRows,
-  quoteName,
-  removeOldRows,
-  rowsMatched,
-  textLiteral,
-  type SqlDatabase,
-  type SqlSession,
-} from '../index.js';
+import type { SqlDatabase, SqlSession } from '../connections/connection.js';
+import { type Dialect, NOW_MICROS, quoteName, rowsMatched, textLiteral } from '../text/dialect.js';
+import { FIRST_PURGE_CHECK_MS, type OldRows, removeOldRows } from '../tables/old-rows.js';
+import { backgroundConnection } from '../connections/own-connections.js';
+import { countdown } from '../connections/transient.js';
 import { KEY_PLACEHOLDER, keyParameter, type StoredFence } from './fence-table.js';
 import { isOrderedAcrossKeys, type OrderedToken } from './token-order.js';
 

@@ -6,14 +6,14 @@ import {
   type BatchCall,
   Batcher,
   chainingStores,
-  countdown,
   type Operation,
-  type OwnConnections,
-  type SqlDatabase,
   changesAfterClaim,
   changesOf,
-  storedKey,
-} from '../index.js';
+} from '../batch/index.js';
+import type { SqlDatabase } from '../connections/connection.js';
+import { storedKey } from '../text/dialect.js';
+import type { OwnConnections } from '../connections/own-connections.js';
+import { countdown } from '../connections/transient.js';
 import type { Floor } from './fence-purge.js';
 import type { FenceRows } from './fence-rows.js';
 import { type BatchedRaise, fenceTable, mysqlRaises, postgresRaises } from './fence-table.js';

@@ -2,7 +2,8 @@
 
 import type { Lease } from '../../core/index.js';
 import type { FenceRow, PinOwner } from '../../transaction/index.js';
-import { type Dialect, storedKey, type SqlDatabase, type SqlSession } from '../index.js';
+import type { SqlDatabase, SqlSession } from '../connections/connection.js';
+import { type Dialect, storedKey } from '../text/dialect.js';
 import { FencePurge, type Floor } from './fence-purge.js';
 import {
   fenceRowOf,

@@ -2,16 +2,8 @@
 // statements.
 
 import type { FenceRow } from '../../transaction/index.js';
-import {
-  derivedTable,
-  type Dialect,
-  type MysqlOperation,
-  type PostgresOperation,
-  NOW_MICROS,
-  tableIn,
-  type TablePlace,
-  textLiteral,
-} from '../index.js';
+import { derivedTable, type MysqlOperation, type PostgresOperation } from '../batch/index.js';
+import { type Dialect, NOW_MICROS, tableIn, type TablePlace, textLiteral } from '../text/dialect.js';
 
 export const FENCE_TABLE = 'lock_fence';
 

@@ -2,7 +2,7 @@
 // The TypeORM guard and the adapters use them.
 
 import { type Lease, NumberRule } from '../../core/index.js';
-import { isSerializationFailure } from '../index.js';
+import { isSerializationFailure } from '../connections/transient.js';
 
 /** The option `idleLimitMs`, where it is a number. Its default depends on the lock: see {@link idleLimitFor}. */
 export const IDLE_LIMIT_RULE = new NumberRule('idleLimitMs', {

@@ -6,7 +6,7 @@
 // The name has room for two keys. With more it ends in `+`, and each further key is a pair of shared advisory locks.
 
 import { type Lease, sha256 } from '../../core/index.js';
-import { textLiteral } from '../dialect.js';
+import { textLiteral } from '../text/dialect.js';
 
 export type Owner = Pick<Lease, 'key' | 'template' | 'store' | 'qualifiedKey' | 'token'>;
 

@@ -1,7 +1,9 @@
 // Stores the signatures of `NamespaceWatch` as rows of `lock_fence`. `DatabaseFence` creates it.
 
 import type { Signature, SignatureStore } from '../../core/index.js';
-import { OwnConnections, quoteName, type SqlDatabase, storedKey, textLiteral } from '../index.js';
+import type { SqlDatabase } from '../connections/connection.js';
+import { quoteName, storedKey, textLiteral } from '../text/dialect.js';
+import { OwnConnections } from '../connections/own-connections.js';
 import { fenceRowOf, fenceTable } from './fence-table.js';
 
 /** No lock store has this id, so no release purges these rows, or takes them for fences. */

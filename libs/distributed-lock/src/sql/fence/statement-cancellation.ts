@@ -2,12 +2,12 @@
 // that outlast their lock.
 
 import { runOutside } from '../../core/index.js';
-import type { SqlSession } from '../connection.js';
-import { type Dialect, textLiteral } from '../dialect.js';
-import { asLoginUser } from '../login-user.js';
-import type { OwnConnections } from '../own-connections.js';
-import { cut, type ServerConnection } from '../server-connection.js';
-import { driverCode } from '../transient.js';
+import type { SqlSession } from '../connections/connection.js';
+import { type Dialect, textLiteral } from '../text/dialect.js';
+import { asLoginUser } from '../connections/login-user.js';
+import type { OwnConnections } from '../connections/own-connections.js';
+import { cut, type ServerConnection } from '../connections/server-connection.js';
+import { driverCode } from '../connections/transient.js';
 import type { SlowStatements } from './slow-statements.js';
 
 interface RunningStatement {

@@ -3,7 +3,8 @@
 
 import type { TokenCheck } from '../../core/index.js';
 import { isNewestToken, requireFromThePast, staleTokenError } from '../../transaction/index.js';
-import { type Dialect, NOW_MICROS, type SqlSession } from '../index.js';
+import type { SqlSession } from '../connections/connection.js';
+import { type Dialect, NOW_MICROS } from '../text/dialect.js';
 import type { FenceRows } from './fence-rows.js';
 
 /** The owner id that is stored with a received token. The real owner replaces it when it raises the fence itself. */

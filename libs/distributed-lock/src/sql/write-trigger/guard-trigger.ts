@@ -1,7 +1,7 @@
 // The write trigger without a key. It accepts only what the TypeORM guard has marked.
 
-import type { Dialect } from '../dialect.js';
-import { checkedName, type TableName } from '../table-names.js';
+import type { Dialect } from '../text/dialect.js';
+import { checkedName, type TableName } from '../tables/table-names.js';
 import {
   createMysqlTrigger,
   createPostgresFunction,

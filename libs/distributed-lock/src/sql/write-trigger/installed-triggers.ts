@@ -1,7 +1,7 @@
 // Reads from the catalog which tables have the write trigger. `doctor` and the TypeORM guard's self-test call it.
 
-import type { SqlSession } from '../connection.js';
-import type { Dialect } from '../dialect.js';
+import type { SqlSession } from '../connections/connection.js';
+import type { Dialect } from '../text/dialect.js';
 
 export interface InstalledTrigger {
   readonly schema: string;

@@ -2,8 +2,8 @@
 // that has declared a repair.
 
 import type { KeyTemplate } from '../../core/index.js';
-import { asBinaryText, textLiteral } from '../dialect.js';
-import { checkedName, type TableName } from '../table-names.js';
+import { asBinaryText, textLiteral } from '../text/dialect.js';
+import { checkedName, type TableName } from '../tables/table-names.js';
 import { IS_UNMARKED } from './guard-trigger.js';
 import { HAS_KEYS, lacksKeySql, type ServerDialect } from './published-keys.js';
 import {

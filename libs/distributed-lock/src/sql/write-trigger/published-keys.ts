@@ -4,8 +4,8 @@
 import { createHash } from 'node:crypto';
 
 import { type KeyTemplate, matchKey, spellingsOf } from '../../core/index.js';
-import { asBinaryText } from '../dialect.js';
-import { checkedName } from '../table-names.js';
+import { asBinaryText } from '../text/dialect.js';
+import { checkedName } from '../tables/table-names.js';
 
 export const KEYS_SETTING = 'nestjs_distributed_lock.keys';
 export const KEYS_VARIABLE = '@lock_keys';

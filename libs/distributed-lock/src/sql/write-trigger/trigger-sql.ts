@@ -1,8 +1,8 @@
 // The public functions that give the SQL of the write trigger. They validate its options, and need no ORM or driver.
 
 import { LockConfigInvalidError, type OptionRules, parseKeyTemplate, readOptions } from '../../core/index.js';
-import type { Dialect } from '../dialect.js';
-import { tableName, type TableName } from '../table-names.js';
+import type { Dialect } from '../text/dialect.js';
+import { tableName, type TableName } from '../tables/table-names.js';
 import { createGuardTrigger } from './guard-trigger.js';
 import { checkColumns, createKeyedTrigger } from './keyed-trigger.js';
 import { dropTriggers, postgresFunction } from './trigger-objects.js';

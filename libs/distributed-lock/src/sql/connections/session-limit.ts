@@ -1,9 +1,9 @@
 // Bounds the sessions that one pool has on its server, including those that it has dropped after a timeout.
 // `OwnConnections` and the session lock stores use it. See ADR 58.
 
-import { systemClock, TurnQueue } from '../core/index.js';
+import { systemClock, TurnQueue } from '../../core/index.js';
 import type { OwnSession } from './connection.js';
-import type { Dialect } from './dialect.js';
+import type { Dialect } from '../text/dialect.js';
 import { asLoginUser } from './login-user.js';
 import { TAG_OF_ACTIVITY, tagOf } from './pooler-session.js';
 import { isClosed, type ServerConnection } from './server-connection.js';

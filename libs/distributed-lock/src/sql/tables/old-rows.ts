@@ -3,8 +3,8 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { type Dialect, quoteName, textLiteral } from './dialect.js';
-import type { OwnConnections } from './own-connections.js';
+import { type Dialect, quoteName, textLiteral } from '../text/dialect.js';
+import type { OwnConnections } from '../connections/own-connections.js';
 
 /** Selects the obsolete rows of one of our tables. Its primary key is `key`. */
 export interface OldRows {

@@ -1,7 +1,7 @@
 // Decides which statement gets the next free connection of a pool, for `OwnConnections`. A driver's own queue is first
 // come, first served, so a renewal would wait there behind all claims and polls.
 
-import { systemClock, TurnQueue } from '../core/index.js';
+import { systemClock, TurnQueue } from '../../core/index.js';
 import { NoTimeLeftError } from './transient.js';
 
 /**

@@ -1,7 +1,7 @@
 // Takes connections from a driver's pool, and makes do with the open ones while the server refuses logins.
 // `OwnConnections` and `TimedSessions` use it. See ADR 58.
 
-import { nextSequenceNumber, runOutside, sanitizedError, systemClock, type Timer } from '../core/index.js';
+import { nextSequenceNumber, runOutside, sanitizedError, systemClock, type Timer } from '../../core/index.js';
 import type { OwnSession } from './connection.js';
 import { isClosed } from './server-connection.js';
 

@@ -1,7 +1,7 @@
 // Says what a text of SQL does. The TypeORM guard, the adapters and the SQLite driver ask here, and match no SQL
 // themselves. The answers come from tokens, so comments, letter case and white space change none of them.
 
-import type { Effect, SavepointCommand } from '../transaction/index.js';
+import type { Effect, SavepointCommand } from '../../transaction/index.js';
 import type { Dialect } from './dialect.js';
 import { firstReadTableOf } from './sql-reads.js';
 import { callsRoutine } from './sql-routines.js';

@@ -1,10 +1,10 @@
 // Runs statements on the library's own connections, with timeouts and retries. The SQL stores and the fence use it.
 
-import { nextSequenceNumber, NumberRule, Opening, systemClock, withinTime } from '../core/index.js';
+import { nextSequenceNumber, NumberRule, Opening, systemClock, withinTime } from '../../core/index.js';
 import { Checkouts } from './checkouts.js';
 import type { OwnSession, SqlDatabase, SqlPool, SqlSession } from './connection.js';
 import { ConnectionTurns, type Priority } from './connection-turns.js';
-import type { Dialect } from './dialect.js';
+import type { Dialect } from '../text/dialect.js';
 import { SessionLimit } from './session-limit.js';
 import { pauseSqliteRetry } from './sqlite-retries.js';
 import { TimedSessions } from './timed-sessions.js';

@@ -8,11 +8,11 @@ import {
   rootCauseMessage,
   sanitizedError,
   RESET_ADVICE,
-} from '../core/index.js';
-import type { SqlDatabase } from './connection.js';
-import type { TablePlace } from './dialect.js';
-import { createOnce } from './own-connections.js';
-import { driverCode, isReadOnly } from './transient.js';
+} from '../../core/index.js';
+import type { SqlDatabase } from '../connections/connection.js';
+import type { TablePlace } from '../text/dialect.js';
+import { createOnce } from '../connections/own-connections.js';
+import { driverCode, isReadOnly } from '../connections/transient.js';
 
 const BOOT_TIMEOUT_MS = 5_000;
 const MISSING = /^(?:42|3F)...$|^SQLITE_ERROR$|^ER_(?:NO_SUCH_TABLE|BAD_FIELD_ERROR|NO_DB_ERROR)$/;

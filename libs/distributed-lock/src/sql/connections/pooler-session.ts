@@ -1,7 +1,7 @@
 // Sends our statements through a pooler of PostgreSQL, where a connection has neither a backend nor settings of its
 // own. `OwnConnections` uses it. See ADR 58.
 
-import { newOwnerId } from '../core/index.js';
+import { newOwnerId } from '../../core/index.js';
 import { type OwnSession, rollBackOrClose } from './connection.js';
 import type { ServerConnection } from './server-connection.js';
 import { LOCK_TIMEOUT_SECONDS } from './session-setup.js';

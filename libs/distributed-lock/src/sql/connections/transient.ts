@@ -1,8 +1,8 @@
 // Classifies the errors of SQL drivers, and retries after the transient ones. The SQL stores, the fence and the TypeORM
 // guard use it.
 
-import { countdown, backoffMs, jittered, type BackoffPolicy } from '../core/index.js';
-import { driverCode } from '../transaction/index.js';
+import { countdown, backoffMs, jittered, type BackoffPolicy } from '../../core/index.js';
+import { driverCode } from '../../transaction/index.js';
 
 /**
  * Errors after which a retry may succeed: serialization failure, deadlock, lock not available (PostgreSQL, MySQL), or

@@ -1,11 +1,11 @@
 // Lends the connections of one pool for a limited time, and decides what happens after a timeout. `OwnConnections`
 // uses it. See ADR 58.
 
-import { nextSequenceNumber, onResponseTimeout, systemClock, withinTime } from '../core/index.js';
+import { nextSequenceNumber, onResponseTimeout, systemClock, withinTime } from '../../core/index.js';
 import type { CheckoutRequest, Checkouts } from './checkouts.js';
 import type { OwnSession } from './connection.js';
 import { noFreeConnection } from './connection-turns.js';
-import type { Dialect } from './dialect.js';
+import type { Dialect } from '../text/dialect.js';
 import { PoolerSession } from './pooler-session.js';
 import { allowSilence, cut, isClosed, type ServerConnection } from './server-connection.js';
 import type { SessionLimit } from './session-limit.js';

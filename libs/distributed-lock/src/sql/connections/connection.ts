@@ -1,7 +1,7 @@
 // The interfaces through which the SQL stores and the fence reach a database. The drivers and the TypeORM integration
 // implement them.
 
-import type { TablePlace } from './dialect.js';
+import type { TablePlace } from '../text/dialect.js';
 import { cut, type ServerConnection } from './server-connection.js';
 
 /** One connection or transaction that runs SQL. Placeholders are `$1` on PostgreSQL, and `?` elsewhere. */

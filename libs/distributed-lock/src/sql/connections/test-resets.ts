@@ -1,7 +1,7 @@
 // Restores the library's tables after a test suite has emptied its database, and tells a suite that has not done so.
 // The SQL stores and the fence call it for `LockTesting.resetDatabase()`.
 
-import { RESET_ADVICE } from '../core/index.js';
+import { RESET_ADVICE } from '../../core/index.js';
 import { driverCode } from './transient.js';
 
 /** The library's required tables. The journal is not among them, because it is optional. */

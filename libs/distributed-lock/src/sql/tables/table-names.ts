@@ -2,8 +2,8 @@
 
 import { createHash } from 'node:crypto';
 
-import { LockConfigInvalidError } from '../core/index.js';
-import { type Dialect, quoteName } from './dialect.js';
+import { LockConfigInvalidError } from '../../core/index.js';
+import { type Dialect, quoteName } from '../text/dialect.js';
 
 const NAME = /^[\p{L}_][\p{L}\p{N}_$-]*$/u;
 /** PostgreSQL truncates longer names, and MySQL and MariaDB reject them. */

@@ -2,7 +2,7 @@
 // them before a connection's first statement.
 
 import type { OwnSession } from './connection.js';
-import type { Dialect } from './dialect.js';
+import type { Dialect } from '../text/dialect.js';
 import type { ServerConnection } from './server-connection.js';
 
 /** A session runs the `statements` of a pool, waits for `notifications`, or holds session `locks`. */

@@ -1,7 +1,7 @@
 // Lets our own statements write between two SQLite transactions of this process. Back-to-back transactions leave no gap
 // in which a timer could fire, so a fence or a renewal that only retried after a delay would starve.
 
-import { nextTurn } from '../core/index.js';
+import { nextTurn } from '../../core/index.js';
 
 /** One set for all files, because different paths can name one file. A needless early retry is harmless. */
 const pausedRetries = new Set<() => void>();
