@@ -5,11 +5,12 @@ import {
   removeWriteTriggerSql,
   unfenced,
 } from 'nestjs-distributed-lock/typeorm';
+import type { EntityManager } from 'typeorm';
 
 import { describeOnDatabases, describeOnEachDatabase } from '../support/databases.js';
 import { Invoice, InvoiceLine } from '../support/invoices.js';
 import { outsiderOf, type Outsider } from './outsiders.js';
-import { empty, Owners, seed, type Owner } from '../support/owners.js';
+import { empty, Owners, seed, withOwners, type Owner } from '../support/owners.js';
 
 const TABLES = ['invoice', 'invoice_line'];
 const SENTENCE = /Rejected, nothing was changed: \w+ of table invoice did not come through the guards/;
@@ -233,4 +234,23 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'installWriteTrigger() wit
     await expect(pay(plain)).rejects.toThrow('UNFENCED_WRITE');
     expect(await plain.repository(Invoice).findOneBy({ id: '1' })).toMatchObject({ paid: 2 });
   });
+});
+
+describeOnDatabases(['mariadb', 'mysql'], 'The trigger, with resetOnRelease of mysql2', (start) => {
+  it('accepts each write of the owner on a connection that was reset', () =>
+    withOwners(start, async (owners) => {
+      const owner = await owners.add({}, { extra: { resetOnRelease: true, connectionLimit: 1 } });
+      const plain = await owners.add({ plain: true });
+      for (const sql of installWriteTriggerSql('mysql', 'invoice')) await plain.dataSource.query(sql);
+      await seed(owner, '1');
+      const pay = (manager: EntityManager) => manager.increment(Invoice, { id: '1' }, 'paid', 1);
+      await owner.locks.withLock('invoice:1', async () => {
+        await pay(owner.dataSource.manager);
+        await owner.dataSource.transaction(pay);
+        await Promise.all([pay(owner.dataSource.manager), pay(owner.dataSource.manager)]);
+      });
+      await unfenced('repair', () => pay(owner.dataSource.manager));
+      await expect(pay(plain.dataSource.manager)).rejects.toThrow(SENTENCE);
+      expect(await plain.repository(Invoice).findOneBy({ id: '1' })).toMatchObject({ paid: 5 });
+    }));
 });
