@@ -1,4 +1,7 @@
+import { compileFunction } from 'node:vm';
+
 import { transformSync } from '@swc/core';
+import { buildSync } from 'esbuild';
 import * as library from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
@@ -34,6 +37,24 @@ function minified(className: string, template: string): { new (): Billing; proto
   return exported.made as { new (): Billing; prototype: Billing };
 }
 
+/** Without minifying. The parameter has the name of a top-level function, so esbuild renames it. */
+function bundled(template: string): { transfer(from: string): Promise<string> } {
+  const contents = `
+    export function from() {}
+    export class Bank {
+      @library.Locked('${template}')
+      async transfer(from) { return library.currentLease().key; }
+    }`;
+  const { outputFiles } = buildSync({
+    stdin: { contents, loader: 'ts' },
+    tsconfigRaw: { compilerOptions: { experimentalDecorators: true } },
+    bundle: true,
+    globalName: 'bundle',
+    write: false,
+  });
+  return compileFunction(`${outputFiles[0]!.text} return new bundle.Bank();`, ['library'])(library);
+}
+
 describe('minified code', () => {
   beforeEach(() => void LockTesting.install());
   afterEach(() => LockTesting.uninstall());
@@ -47,6 +68,11 @@ describe('minified code', () => {
     await expect(new Refund().settle('42', 7)).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
     await expect(new Refund().settle('43', 7)).resolves.toBe('invoice:43');
     await release();
+  });
+
+  it('names a bundler as a cause of a renamed parameter, and then locks by position', async () => {
+    expect(() => bundled('account:<from>')).toThrow(/There are: <from2>.*<0>.*bundler/);
+    expect(await bundled('account:<0>').transfer('7')).toBe('account:7');
   });
 
   it('is rejected while it is loaded when a template names a parameter that was renamed', () => {
