@@ -1,4 +1,9 @@
-import { Controller, Logger, Post } from '@nestjs/common';
+import { mkdtemp, readFile, rm } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+
+import { Controller, Logger, Post, UploadedFile, UseInterceptors } from '@nestjs/common';
+import { FileInterceptor } from '@nestjs/platform-express';
 import { Idempotent, LockContext } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 import request from 'supertest';
@@ -29,6 +34,48 @@ it('replays the result of runOnce() until it is erased', async () => {
   ]);
   expect(await create('de')).toMatchObject({ language: 'de' });
 });
+
+it('replays a failure that was returned, and runs again after one that was thrown', async () => {
+  const { calls } = await boot({});
+  await calls.runOnce('returned', {}, () => ({ ok: false }));
+  await told(calls.runOnce('thrown', {}, () => Promise.reject(new Error('timeout'))));
+  const retry = (key: string) => calls.runOnce(key, {}, () => ({ ok: true }));
+  expect([await retry('returned'), await retry('thrown')]).toEqual([{ ok: false }, { ok: true }]);
+});
+
+it.each([
+  ['a business key', Idempotent('import:<id>'), [201, 201, 422], ['1 a']],
+  ['an argument key', Idempotent(), [201, 201, 201], ['1 a', '1 b']],
+])(
+  'replays a service with %s that gets the content of an upload on disk',
+  async (_, Once, statuses, runs) => {
+    const dest = await mkdtemp(join(tmpdir(), 'uploads-'));
+    afterTest(() => rm(dest, { recursive: true }));
+    const seen = { statuses: [] as number[], runs: [] as string[] };
+    class Imports {
+      @Once
+      async add(id: string, content: Buffer) {
+        seen.runs.push(`${id} ${content.toString()}`);
+      }
+    }
+    @Controller('imports')
+    class Uploads {
+      constructor(private readonly imports: Imports) {}
+
+      @Post()
+      @UseInterceptors(FileInterceptor('file', { dest }))
+      async upload(@UploadedFile() file: { path: string }) {
+        await this.imports.add('1', await readFile(file.path));
+      }
+    }
+    const { app } = await boot({ controllers: [Uploads], providers: [Imports] });
+    for (const content of ['a', 'a', 'b']) {
+      const upload = request(app.getHttpServer()).post('/imports');
+      seen.statuses.push((await upload.attach('file', Buffer.from(content), 'invoices.csv')).status);
+    }
+    expect(seen).toEqual({ statuses, runs });
+  },
+);
 
 it('erases the response to a client key', async () => {
   @Controller('orders')
