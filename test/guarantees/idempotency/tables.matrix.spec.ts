@@ -1,8 +1,11 @@
 import { IdempotencyService, type IdempotencyStore } from 'nestjs-distributed-lock';
+import { sqlDatabase, sqlIdempotencyStore } from 'nestjs-distributed-lock/sql';
 import { createIdempotencyTable, typeormIdempotencyStore } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
-import { describeOnMySqlKin, describeWithServers } from '../../support/servers/index.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
+import { Opened } from '../../support/opened.js';
+import { describeOnMySqlKin, describeWithServers, startPostgres } from '../../support/servers/index.js';
 import {
   sendClaim,
   assertDone,
@@ -209,6 +212,35 @@ describeWithServers(['postgres'], 'PostgreSQL', () => {
       });
       expect(runs).toBe(0);
       await calls.close();
+    });
+  });
+});
+
+describeWithServers(['postgres'], 'the encoding of a PostgreSQL database', () => {
+  const opened = new Opened();
+
+  it('is reported at boot exactly if it cannot store every result', async () => {
+    const { url } = opened.server(await startPostgres());
+    const admin = await new DataSource({ type: 'postgres', url }).initialize();
+    const spy = jest.spyOn(process, 'emitWarning').mockImplementation();
+    opened.atEnd(() => admin.destroy());
+    opened.atEnd(async () => spy.mockRestore());
+    const outcomes: Record<string, unknown> = {};
+    for (const encoding of ['UTF8', 'SQL_ASCII', 'WIN1252']) {
+      await admin.query(`CREATE DATABASE "${encoding}" ENCODING '${encoding}' LOCALE 'C' TEMPLATE template0`);
+      const database = sqlDatabase(new URL(`/${encoding}`, url).href, { createTables: true });
+      const store = sqlIdempotencyStore({ database });
+      opened.atEnd(() => store.close());
+      await store.open?.();
+      const claim = claimOn(newId());
+      await take(store, claim);
+      const outcome = await settle(store, claim, done('"🎁"')).catch(() => 'failed');
+      outcomes[encoding] = [outcome, ...warningsIn(spy, 'RECORDS_NOT_UTF8')];
+    }
+    expect(outcomes).toEqual({
+      UTF8: ['settled'],
+      SQL_ASCII: ['settled'],
+      WIN1252: ['failed', expect.stringContaining('the encoding WIN1252')],
     });
   });
 });

@@ -1,6 +1,7 @@
 // The statements of the idempotency table on PostgreSQL and SQLite, which share most of their SQL. `RecordTableStore`
 // runs them.
 
+import { warn } from '../../../core/index.js';
 import {
   type ClaimAnswer,
   claimedFrom,
@@ -81,11 +82,15 @@ export function postgresRecords(table: string, name: string): RecordStatements {
       );
       const [found = {}] = await rowsOf<Record<string, unknown>>(
         session,
-        `SELECT pg_is_in_recovery() AS standby, ${times.join(', ')}`,
+        `SELECT pg_is_in_recovery() AS standby, current_setting('server_encoding') AS encoding, ${times.join(', ')}`,
       );
       if (found['standby'] === true) return 'this server is a standby. Connect to the primary';
       if (found['leased_until'] !== TIME || found['expires_at'] !== TIME) return `its times are not ${TIME}`;
       await session.query(`EXPLAIN ${claim}`, ['', '', '', 0, 0, '', 0, 0]);
+      const encoding = String(found['encoding']);
+      // SQL_ASCII stores any bytes unchanged.
+      if (encoding !== 'UTF8' && encoding !== 'SQL_ASCII')
+        warn('RECORDS_NOT_UTF8', { table: name, encoding });
       return null;
     },
     claim: claimed,
