@@ -21,3 +21,31 @@ it.each([
 ])('rejects a file with the message: %s', (message, csv) => {
   expect(() => dueInvoicesIn(Buffer.from(csv))).toThrow(message);
 });
+
+describe('a row with a payment date', () => {
+  const amountsDue = (headers: string, cells: string) =>
+    dueInvoicesIn(Buffer.from(`${HEADER},paid_at,${headers}\n${ROW},16 May 2025,${cells}`)).map(
+      ({ amountMinor }) => amountMinor,
+    );
+
+  it.each([
+    ['status,balance', 'Partially Paid,0.60', [60n]],
+    ['status,balance,voided_at', 'Partially Paid,0.60,17 May 2025', []],
+    ['status,balance', 'Paid,0.60', []],
+    ['balance', '', []],
+    ['amount_paid,balance', '1.40,0', []],
+    ['amount_paid', '1.50', []],
+    ['amount_due,notes', '1.50,paid by cheque', []],
+    ['amount_due,amount_paid', '1.50,1.50', []],
+  ])('and with %s of "%s" leaves %p to charge', (headers, cells, amounts) => {
+    expect(amountsDue(headers, cells)).toEqual(amounts);
+  });
+
+  it.each([
+    ['status', 'Partially Paid', 'does not say how much is left'],
+    ['balance', '0.60', 'may be the date of a part payment'],
+    ['status,amount_paid', 'Overdue,0.90', 'may be the date of a part payment'],
+  ])('and with only %s of "%s" is rejected', (headers, cells, message) => {
+    expect(() => amountsDue(headers, cells)).toThrow(message);
+  });
+});

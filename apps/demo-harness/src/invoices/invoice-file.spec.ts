@@ -82,6 +82,8 @@ describe('the invoice file', () => {
       ['InvoiceAmountDue', '600.00', '0.00', '1000.00'],
       ['Total paid;Amount remaining', '400;600', '1000;0', '0;1000'],
       ['Status;Balance', 'Partially Paid;600', 'Paid;0', 'Open;1000'],
+      ['Status;Paid at;Balance', 'Partially Paid;16 May 2025;600', 'Paid;16 May 2025;0', 'Open;;1000'],
+      ['Date paid;State;Amount paid', '2025-05-16;part paid;400', '2025-05-16;;1000', ';;'],
       ['Financial status;Amount paid', 'partially_paid;400', 'paid;1000', 'pending;0'],
     ])('in %s charges only the rest', (headers, partly, fully, unpaid) => {
       const [onSkipped, onPartlyPaid] = [jest.fn(), jest.fn()];
@@ -134,6 +136,13 @@ describe('the invoice file', () => {
 
     it.each(['0', ''])('stops at a partly paid invoice whose paid amount is "%s"', (paid) => {
       expect(errorFor(withCells('Status;Amount paid', `partly paid;${paid}`))).toContain('how much is left');
+    });
+
+    it.each([
+      ['Status;Paid at', 'Partially Paid;2025-05-16', 'does not say how much is left'],
+      ['Paid at;Balance', '2025-05-16;600', 'Paid at "2025-05-16" may be the date of a part payment'],
+    ])('stops at a payment date in %s that may not close the invoice', (headers, cells, problem) => {
+      expect(errorFor(withCells(headers, cells))).toContain(problem);
     });
 
     it('names the columns that it has not read', () => {
