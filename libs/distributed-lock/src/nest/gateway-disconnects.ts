@@ -2,13 +2,13 @@
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import type { Lifecycle } from '../core/index.js';
+import { type Lifecycle, wrapMethod } from '../core/index.js';
 import { copyMetadata } from './framework/copy-metadata.js';
 import { isGateway, providersOf } from './framework/nest-internals.js';
 
-type Handler = (...args: unknown[]) => unknown;
+type Gateway = { readonly [LIFECYCLE]?: Lifecycle; handleDisconnect: (...args: unknown[]) => unknown };
 
-const wrappers = new WeakSet<Handler>();
+const wrappers = new WeakSet<object>();
 /**
  * The key under which a gateway holds its `Lifecycle`. A property also works through a proxy, as under Nest's option
  * `instrument`.
@@ -26,21 +26,13 @@ export function admitDisconnects(modules: ModulesContainer, lifecycle: Lifecycle
   for (const { metatype, instance } of providersOf(modules)) {
     if (typeof metatype !== 'function' || !isGateway(metatype)) continue;
     if (instance) Reflect.defineProperty(instance, LIFECYCLE, { value: lifecycle, configurable: true });
-    const prototype = metatype.prototype as { handleDisconnect?: Handler };
+    const prototype = metatype.prototype as Gateway;
     const handler = prototype.handleDisconnect;
-    if (handler && !wrappers.has(handler)) prototype.handleDisconnect = admitted(handler);
+    if (!handler || wrappers.has(handler)) continue;
+    wrapMethod(prototype, 'handleDisconnect', ({ [LIFECYCLE]: ofGateway }, handle, ...args) =>
+      ofGateway ? ofGateway.runAdmitted(() => handle(...args)) : handle(...args),
+    );
+    copyMetadata(handler, prototype.handleDisconnect);
+    wrappers.add(prototype.handleDisconnect);
   }
-}
-
-function admitted(handler: Handler): Handler {
-  const wrapper = new Proxy(handler, {
-    apply(_, gateway: { readonly [LIFECYCLE]?: Lifecycle } | undefined, args: unknown[]): unknown {
-      const run = (): unknown => handler.apply(gateway, args);
-      const lifecycle = gateway?.[LIFECYCLE];
-      return lifecycle ? lifecycle.runAdmitted(run) : run();
-    },
-  });
-  copyMetadata(handler, wrapper);
-  wrappers.add(wrapper);
-  return wrapper;
 }

@@ -2,23 +2,14 @@
 // which no plugin sees, and each savepoint is a new object. All of them share only the connection.
 
 import type { AdapterOptions, AdapterQuery } from '../adapter.js';
-import { closeThrough, type KyselyResult, rawQuery } from './kysely.js';
+import { connectionHooksOf, type ConnectionOwner } from './kysely-connection.js';
+import { closeThrough, rawQuery } from './kysely.js';
 import { discardNextRelease } from './pool-hooks.js';
 
-type Statement = [query: { readonly sql: string }, ...rest: unknown[]];
-
-interface KyselyConnection {
-  executeQuery: (...args: Statement) => Promise<KyselyResult>;
-  streamQuery: (...args: Statement) => unknown;
-}
-
-export interface ControlledTransaction {
+export interface ControlledTransaction extends ConnectionOwner {
   readonly isCommitted: boolean;
   readonly isRolledBack: boolean;
   rollback: () => { execute(): Promise<void> };
-  getExecutor(): {
-    provideConnection<T>(use: (connection: KyselyConnection) => Promise<T>): Promise<T>;
-  };
 }
 
 /** Runs `work` in a transaction that Kysely has begun. The caller ends it afterwards. */
@@ -28,15 +19,13 @@ export async function guardingKysely(
   { guard, closeWith }: AdapterOptions,
   work: (query: AdapterQuery) => Promise<void>,
 ): Promise<void> {
-  const connection = await trx.getExecutor().provideConnection((given) => Promise.resolve(given));
-  const { executeQuery, streamQuery } = connection;
-  connection.executeQuery = async (...args) =>
-    await guard(() => executeQuery.apply(connection, args), args[0].sql);
-  connection.streamQuery = (...args) => guard(() => streamQuery.apply(connection, args), args[0].sql);
+  const hooks = await connectionHooksOf(trx);
+  hooks.onQuery = async (send, sql) => await guard(send, sql);
+  hooks.onStream = guard;
   // Kysely would return the connection to its pool, even though the guard has rejected the ROLLBACK.
   const { rollback } = trx;
   trx.rollback = () => guard(rollback, 'ROLLBACK');
-  const query = rawQuery({ executeQuery: executeQuery.bind(connection) });
+  const query = rawQuery(hooks);
   closeWith?.(() => closeThrough(query));
   let ending = 'rollback';
   try {
@@ -45,13 +34,13 @@ export async function guardingKysely(
   } finally {
     trx.rollback = rollback;
     // Work that still runs stays guarded until Kysely ends the transaction. From then on, Kysely rejects it.
-    const guarded = connection.executeQuery;
-    connection.executeQuery = async (...args) => {
-      if (args[0].sql !== ending && args[0].sql !== 'rollback') return guarded(...args);
+    hooks.onQuery = async (send, sql) => {
+      if (sql !== ending && sql !== 'rollback') return await guard(send, sql);
+      hooks.onQuery = hooks.onStream = undefined;
       try {
-        return await Object.assign(connection, { executeQuery, streamQuery }).executeQuery(...args);
+        return await send();
       } catch (error) {
-        const pool = args[0].sql === 'rollback' && (await findPool());
+        const pool = sql === 'rollback' && (await findPool());
         if (pool) discardNextRelease(pool);
         throw error;
       }
