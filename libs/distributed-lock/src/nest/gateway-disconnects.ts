@@ -4,7 +4,8 @@ import type { ModulesContainer } from '@nestjs/core';
 
 import { type Lifecycle, wrapMethod } from '../core/index.js';
 import { copyMetadata } from './framework/copy-metadata.js';
-import { isGateway, providersOf } from './framework/nest-internals.js';
+import { providersOf } from './framework/nest-core.js';
+import { isGateway } from './framework/nest-messages.js';
 
 type Gateway = { readonly [LIFECYCLE]?: Lifecycle; handleDisconnect: (...args: unknown[]) => unknown };
 

@@ -19,7 +19,7 @@ import { Campaigns } from './boot/campaigns.js';
 import { warnOfEarlyDisconnects } from './diagnostics/early-disconnects.js';
 import { UnguardedEntities } from './diagnostics/unguarded-entities.js';
 import { logOutages } from './errors/store-outages.js';
-import { isUnderTest } from './framework/nest-internals.js';
+import { isUnderTest } from './framework/nest-core.js';
 import { admitDisconnects } from './gateway-disconnects.js';
 import { warnOfLostLocks } from './lost-locks.js';
 import { idempotencyOf } from './methods/app-services.js';

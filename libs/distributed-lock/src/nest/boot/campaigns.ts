@@ -16,7 +16,7 @@ import {
   warn,
 } from '../../core/index.js';
 import { EscapingLogger } from '../framework/loggers.js';
-import { providersOf, type NestProvider } from '../framework/nest-internals.js';
+import { providersOf, type NestProvider } from '../framework/nest-core.js';
 import { prototypeOf } from '../framework/unless-it-throws.js';
 import { leadingMethodsOf } from '../locked/leading.js';
 import { chainOf } from '../methods/method-source.js';

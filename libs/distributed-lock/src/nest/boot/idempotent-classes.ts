@@ -2,7 +2,7 @@
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import { providersOf } from '../framework/nest-internals.js';
+import { providersOf } from '../framework/nest-core.js';
 import { classPrototypeOf } from '../framework/unless-it-throws.js';
 import { chainOf, isOwn } from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';

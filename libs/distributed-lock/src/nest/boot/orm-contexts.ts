@@ -3,7 +3,7 @@
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import { providersOf } from '../framework/nest-internals.js';
+import { providersOf } from '../framework/nest-core.js';
 import { hasMembers, ownValueOf, prototypeOf, unlessItThrows } from '../framework/unless-it-throws.js';
 import { alreadyLoaded } from './transaction-libraries.js';
 

@@ -2,7 +2,9 @@
 // `DecoratedProviders` calls it at boot. See docs/adr/0027-stored-identities.md.
 
 import { LockConfigInvalidError, warn } from '../../core/index.js';
-import { isHttpHandler, scheduleOf, type NestProvider } from '../framework/nest-internals.js';
+import { isHttpHandler } from '../framework/nest-common.js';
+import type { NestProvider } from '../framework/nest-core.js';
+import { scheduleOf } from '../framework/nest-schedule.js';
 import { isLocked } from '../locked/locked-call.js';
 import { chainOf, type DecoratedMethod } from '../methods/method-source.js';
 import { setStoredName } from '../methods/provider-identity.js';

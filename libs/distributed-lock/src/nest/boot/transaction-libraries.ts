@@ -9,7 +9,7 @@ import type { ModulesContainer } from '@nestjs/core';
 import type { AmbientSource } from '../../core/index.js';
 import { dataSourcesOf } from '../diagnostics/data-sources.js';
 import { hasGuard } from '../diagnostics/unguarded-entities.js';
-import { providersOf } from '../framework/nest-internals.js';
+import { providersOf } from '../framework/nest-core.js';
 import { prototypeOf, unlessItThrows } from '../framework/unless-it-throws.js';
 
 interface TransactionHost {

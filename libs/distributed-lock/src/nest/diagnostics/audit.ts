@@ -12,7 +12,8 @@ import {
   type Warning,
 } from '../../core/index.js';
 import { missedPlaceholder } from '../diagnostics/likely-mistakes.js';
-import { changesData, isCronJob, isHttpHandler, scheduleOf } from '../framework/nest-internals.js';
+import { changesData, isHttpHandler } from '../framework/nest-common.js';
+import { isCronJob, scheduleOf } from '../framework/nest-schedule.js';
 import { isSkipped } from '../idempotent/skip-idempotency.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { filledParametersOf } from '../methods/filled-parameters.js';

@@ -3,15 +3,8 @@
 
 import { DEFAULT_STORE, LockConfigInvalidError, type LockService, warn } from '../../core/index.js';
 import { warnOfMethod } from '../diagnostics/likely-mistakes.js';
-import {
-  sendsOwnResponse,
-  isGraphQlMethod,
-  isGuarded,
-  isHttpHandler,
-  isMutation,
-  isQuery,
-  sendsEvents,
-} from '../framework/nest-internals.js';
+import { sendsOwnResponse, isGuarded, isHttpHandler, sendsEvents } from '../framework/nest-common.js';
+import { isGraphQlMethod, isMutation, isQuery } from '../framework/nest-graphql.js';
 import { notConfigured } from '../idempotent/idempotent-call.js';
 import { checkOnUnavailable } from '../idempotent/on-unavailable.js';
 import { isAccepting, moveTokenHeaders, type AcceptingMethod } from '../locked/accept-fencing-token.js';

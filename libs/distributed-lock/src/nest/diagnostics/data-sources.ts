@@ -4,7 +4,7 @@
 import type { ModulesContainer } from '@nestjs/core';
 
 import type { EntitySource, NamedSource } from '../../idempotency/index.js';
-import { providersOf, type NestProvider } from '../framework/nest-internals.js';
+import { providersOf, type NestProvider } from '../framework/nest-core.js';
 import { ownValueOf } from '../framework/unless-it-throws.js';
 
 /** TypeORM marks its objects, so that they are recognised across copies of the package. */

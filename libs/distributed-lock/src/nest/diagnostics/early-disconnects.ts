@@ -4,7 +4,7 @@
 import type { ModulesContainer } from '@nestjs/core';
 
 import { warn } from '../../core/index.js';
-import { providersOf } from '../framework/nest-internals.js';
+import { providersOf } from '../framework/nest-core.js';
 import { hasMembers, unlessItThrows } from '../framework/unless-it-throws.js';
 import { type Method, type MethodPlace, readMethodSource } from '../methods/method-source.js';
 import { memberCall, nodesIn } from './method-syntax.js';

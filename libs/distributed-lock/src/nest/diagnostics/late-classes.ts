@@ -2,7 +2,7 @@
 // `DecoratedProviders` starts it after its own checks.
 
 import { raise, warningOf, warningText, type LockService, type Warning } from '../../core/index.js';
-import { isHttpHandler } from '../framework/nest-internals.js';
+import { isHttpHandler } from '../framework/nest-common.js';
 import { unstorableParameters } from '../idempotent/stored-arguments.js';
 import { onInjection } from '../methods/app-services.js';
 import { chainOf } from '../methods/method-source.js';

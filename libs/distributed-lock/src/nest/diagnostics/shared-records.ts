@@ -5,13 +5,8 @@ import { VersioningType, type VersioningOptions } from '@nestjs/common';
 import type { ModulesContainer } from '@nestjs/core';
 
 import { warningOf, type Warning } from '../../core/index.js';
-import {
-  hostParametersOf,
-  isGraphQlMethod,
-  isHttpHandler,
-  routesOf,
-  versionOf,
-} from '../framework/nest-internals.js';
+import { hostParametersOf, isHttpHandler, routesOf, versionOf } from '../framework/nest-common.js';
+import { isGraphQlMethod } from '../framework/nest-graphql.js';
 import { type AppIdempotency, hasCaller } from '../methods/app-services.js';
 import { methodsOf, readMethodSource } from '../methods/method-source.js';
 import { labelOf } from '../methods/wrap-method.js';

@@ -16,7 +16,7 @@ import {
   warningOf,
   type Warning,
 } from '../../core/index.js';
-import { providersOf } from '../framework/nest-internals.js';
+import { providersOf } from '../framework/nest-core.js';
 import { isDataSource } from './data-sources.js';
 
 /** The mark that typeorm/fence/fenced-by.ts sets. */

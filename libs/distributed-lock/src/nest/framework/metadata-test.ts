@@ -1,4 +1,4 @@
-// Tests at boot that the installed Nest stores its metadata where nest-internals.ts reads it. It applies Nest's own
+// Tests at boot that the installed Nest stores its metadata where nest-common.ts reads it. It applies Nest's own
 // decorators to a class, and reads them back.
 
 import { Body, Headers, Post, Res, UseGuards, UseInterceptors } from '@nestjs/common';
@@ -11,7 +11,7 @@ import {
   isHttpHandler,
   nestParametersOf,
   sendsOwnResponse,
-} from './nest-internals.js';
+} from './nest-common.js';
 
 /** Logs an error for each kind of metadata that cannot be read, and names the guarantee that depends on it. */
 export function testNestMetadata(): void {

@@ -19,21 +19,18 @@ import { Test } from '@nestjs/testing';
 import {
   sendsOwnResponse,
   filtersOf,
-  intervalMsOf,
-  isCronJob,
   isGuarded,
   isHttpHandler,
-  isMessageHandler,
-  isUnderTest,
   nestParametersOf,
-  overriddenModules,
-  providersOf,
   sendsEvents,
   setFilters,
-} from './nest-internals.js';
+} from './nest-common.js';
+import { isUnderTest, overriddenModules, providersOf } from './nest-core.js';
+import { isMessageHandler } from './nest-messages.js';
+import { intervalMsOf, isCronJob } from './nest-schedule.js';
 
 /*
- * The names in nest-internals.ts against the Nest that is installed. When one of these fails with a new version, Nest has changed that name.
+ * The names in this folder against the Nest that is installed. When one of these fails with a new version, Nest has changed that name.
  * The names of gateways and GraphQL are tested with real applications, in test/nest/transports and test/nest/idempotent.
  */
 

@@ -5,7 +5,7 @@ import { EventEmitter } from 'node:events';
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import { providersOf } from './nest-internals.js';
+import { providersOf } from './nest-core.js';
 import { unlessItThrows } from './unless-it-throws.js';
 
 /**

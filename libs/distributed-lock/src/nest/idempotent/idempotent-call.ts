@@ -28,7 +28,7 @@ import {
   type UnprotectedRun,
 } from '../../idempotency/index.js';
 import { markRetryWithSameKey } from '../errors/lock-problem.js';
-import { isGraphQlMethod } from '../framework/nest-internals.js';
+import { isGraphQlMethod } from '../framework/nest-graphql.js';
 import { dropMockedLocks, idempotencyOf, locksFor, type AppIdempotency } from '../methods/app-services.js';
 import { WITHOUT_RECORD, type BodyRunner, type MethodCall } from '../methods/method-plan.js';
 import { warnIfWorkIsReturned } from '../methods/returned-work.js';

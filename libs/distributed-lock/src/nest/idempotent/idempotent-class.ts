@@ -2,7 +2,8 @@
 // calls it.
 
 import { LockConfigInvalidError, warn } from '../../core/index.js';
-import { sendsOwnResponse, changesData, isMutation } from '../framework/nest-internals.js';
+import { sendsOwnResponse, changesData } from '../framework/nest-common.js';
+import { isMutation } from '../framework/nest-graphql.js';
 import {
   methodsOf,
   readMethodSource,

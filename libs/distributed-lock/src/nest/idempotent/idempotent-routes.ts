@@ -5,7 +5,7 @@ import { Module, type DynamicModule } from '@nestjs/common';
 import { InitializeOnPreviewAllowlist, ModulesContainer } from '@nestjs/core';
 
 import { LockConfigInvalidError, readOptions, type LockService, type OptionRules } from '../../core/index.js';
-import { changesData } from '../framework/nest-internals.js';
+import { changesData } from '../framework/nest-common.js';
 import { wrapRoutes, wrapScans } from '../framework/route-patches.js';
 import { idempotencyOf } from '../methods/app-services.js';
 import { methodsOf, type MethodPlace } from '../methods/method-source.js';

@@ -9,7 +9,7 @@ import {
   type IdempotentCall,
   type ResultClasses,
 } from '../../idempotency/index.js';
-import { isContextOfNest } from '../framework/nest-internals.js';
+import { isContextOfNest } from '../framework/nest-core.js';
 import { TokenHeader } from '../locked/accept-fencing-token.js';
 import { anyUserIdOf, credentialsOf, userIdOf } from '../requests/callers.js';
 import { ifComparable, type CallData } from '../requests/equivalent-calls.js';

@@ -3,7 +3,7 @@
 //
 // It only writes metadata, so that package need not be installed. What the application has declared takes precedence.
 
-import { headerParametersOf, isHttpHandler, successStatusOf } from '../framework/nest-internals.js';
+import { headerParametersOf, isHttpHandler, successStatusOf } from '../framework/nest-common.js';
 import { isAccepting } from '../locked/accept-fencing-token.js';
 import { isLocked } from '../locked/locked-call.js';
 import type { DecoratedMethod } from '../methods/method-source.js';

@@ -2,7 +2,7 @@
 // would under the class decorator, and has the same record. idempotent-routes.ts creates one `WriteRoute` for each route.
 
 import { warn, WarnOnce, type LockService } from '../../core/index.js';
-import { sendsEvents, sendsOwnResponse } from '../framework/nest-internals.js';
+import { sendsEvents, sendsOwnResponse } from '../framework/nest-common.js';
 import type { AroundHandler } from '../framework/route-patches.js';
 import { bindLocks, type AppIdempotency } from '../methods/app-services.js';
 import { enter } from '../methods/invoke.js';

@@ -2,7 +2,7 @@
 // module.ts calls it.
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import { isUnderTest } from '../framework/nest-internals.js';
+import { isUnderTest } from '../framework/nest-core.js';
 import { explainUnknownDependencies } from '../framework/nest-patches.js';
 import { LOCKS, NO_LOCKS, TEST_SETUP_ADVICE } from '../methods/app-services.js';
 import { SERVICE_TOKENS } from './service-providers.js';

@@ -7,7 +7,8 @@ import { ApplicationConfig, ExternalContextCreator, HttpAdapterHost, ModulesCont
 import { LockService } from '../../core/index.js';
 import { filterFor } from '../filters/application-filters.js';
 import { adaptCatchAllFilters } from '../filters/catch-all-filters.js';
-import { isHttpHandler, isUnderTest, providersOf } from '../framework/nest-internals.js';
+import { isHttpHandler } from '../framework/nest-common.js';
+import { isUnderTest, providersOf } from '../framework/nest-core.js';
 import { addGlobalProviders } from '../framework/nest-patches.js';
 import { classPrototypeOf } from '../framework/unless-it-throws.js';
 import { LOCKS, standaloneLocks } from '../methods/app-services.js';

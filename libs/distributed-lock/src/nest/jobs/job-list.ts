@@ -14,7 +14,7 @@ import {
   warn,
   warnOnce,
 } from '../../core/index.js';
-import { cronJobsOf } from '../framework/nest-internals.js';
+import { cronJobsOf } from '../framework/nest-schedule.js';
 import type { PlannedRun } from '../methods/scheduled-call.js';
 import { isEnabled, type CronJob } from './cron-job.js';
 import { Job, type JobHistory, type RepeatRequest } from './job.js';

@@ -28,7 +28,7 @@ import {
   type TickStatus,
 } from '../../core/index.js';
 import { requireRetainedRecords } from '../../idempotency/index.js';
-import type { ScheduledFunction } from '../framework/nest-internals.js';
+import type { ScheduledFunction } from '../framework/nest-schedule.js';
 import { unlessItThrows } from '../framework/unless-it-throws.js';
 import type { PlannedRun } from '../methods/scheduled-call.js';
 import { CronCalls, isCronJob, TimerGaps, type CronJob } from './cron-job.js';

@@ -28,7 +28,7 @@ import { errorLine } from '../../idempotency/index.js';
 import { AUDIT } from '../diagnostics/audit.js';
 import { withCode } from '../errors/error-log.js';
 import { logger } from '../framework/loggers.js';
-import { cronJobsOf, onCronJobAdded } from '../framework/nest-internals.js';
+import { cronJobsOf, onCronJobAdded } from '../framework/nest-schedule.js';
 import { CATCH_UP_RULE, type LockedMethod } from '../locked/locked-call.js';
 import type { CronJob } from './cron-job.js';
 import { JobAnnouncer } from './job-announcer.js';

@@ -23,7 +23,7 @@ import {
   sharesSchedule,
   type ScheduledFunction,
   type ScheduledMethod,
-} from '../framework/nest-internals.js';
+} from '../framework/nest-schedule.js';
 import { isLocked, type LockedMethod } from '../locked/locked-call.js';
 import { locksFor } from '../methods/app-services.js';
 import { chainOf, readMethodSource, type Method } from '../methods/method-source.js';

@@ -6,13 +6,8 @@ import 'reflect-metadata';
 import type { ModulesContainer } from '@nestjs/core';
 
 import { warningOf, type Warning } from '../../core/index.js';
-import {
-  enabledSchedules,
-  providersOf,
-  scheduleKindOf,
-  type NestProvider,
-  type ScheduleKind,
-} from '../framework/nest-internals.js';
+import { providersOf, type NestProvider } from '../framework/nest-core.js';
+import { enabledSchedules, scheduleKindOf, type ScheduleKind } from '../framework/nest-schedule.js';
 import { unlessItThrows } from '../framework/unless-it-throws.js';
 import { isLocked } from '../locked/locked-call.js';
 import { chainOf, isStaticOwner } from '../methods/method-source.js';

@@ -25,7 +25,7 @@ import {
   argumentCountOf,
   hiddenPositionsOf,
   removeHiddenParameters,
-} from '../framework/nest-internals.js';
+} from '../framework/nest-common.js';
 import { locksFor, standaloneLocks } from '../methods/app-services.js';
 import { GETS_ARGUMENTS, keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';
 import type { MethodCall } from '../methods/method-plan.js';

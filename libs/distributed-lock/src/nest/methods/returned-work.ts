@@ -2,7 +2,7 @@
 // work after our decorators have ended. The decorators check the result of a route, and the boot checks routers.
 
 import { warningOf, WarnOnce, warnOnce, type Warning } from '../../core/index.js';
-import { isHttpHandler } from '../framework/nest-internals.js';
+import { isHttpHandler } from '../framework/nest-common.js';
 import { declaredSourceOf, methodsOf, type DecoratedMethod } from './method-source.js';
 
 const checked = new WarnOnce();

@@ -6,7 +6,8 @@ import { createReadStream, existsSync } from 'node:fs';
 
 import { LockConfigInvalidError } from '../../core/index.js';
 import { fingerprintFor, fingerprintOfRequest, type FingerprintRules } from '../../idempotency/index.js';
-import { hasInterceptors, hasScopedProviders } from '../framework/nest-internals.js';
+import { hasInterceptors } from '../framework/nest-common.js';
+import { hasScopedProviders } from '../framework/nest-core.js';
 import { userIdOf } from './callers.js';
 import type { HttpRequest } from './http-request.js';
 import { oncePerMethod, type IdempotentMethod } from './idempotent-method.js';

@@ -8,7 +8,7 @@ import {
   argumentCountOf,
   hiddenPositionsOf,
   removeHiddenParameters,
-} from '../framework/nest-internals.js';
+} from '../framework/nest-common.js';
 import type { IdempotentMethod } from './idempotent-method.js';
 
 /** The part of a request of Express or Fastify that is used here. */

@@ -10,7 +10,7 @@ import {
   isHttpHandler,
   nestParametersOf,
   type NestParameters,
-} from '../framework/nest-internals.js';
+} from '../framework/nest-common.js';
 import type { UserFunction } from '../methods/app-services.js';
 import { filledParametersOf } from '../methods/filled-parameters.js';
 import { keyOfMethod, type KeyOf, type KeySource } from '../methods/method-key.js';

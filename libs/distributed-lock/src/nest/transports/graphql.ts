@@ -6,7 +6,7 @@ import type { ModulesContainer } from '@nestjs/core';
 import type { LockError } from '../../core/index.js';
 import type { ResultClasses } from '../../idempotency/index.js';
 import { toMessageProblem } from '../errors/lock-problem.js';
-import { graphQlObjectTypes } from '../framework/nest-internals.js';
+import { graphQlObjectTypes } from '../framework/nest-graphql.js';
 import { userIn, type CallerRequest, type Transport } from './transport.js';
 
 interface ResolverContext {

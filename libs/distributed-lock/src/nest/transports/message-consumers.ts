@@ -15,7 +15,7 @@ import {
   type Lifecycle,
   type RequestScope,
 } from '../../core/index.js';
-import { providersOf } from '../framework/nest-internals.js';
+import { providersOf } from '../framework/nest-core.js';
 import { AbandonedMessages, type SettlingChannel } from './abandoned-messages.js';
 import { dropRepliesAfterQuit } from './redis-replies.js';
 

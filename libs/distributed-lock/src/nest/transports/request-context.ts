@@ -18,7 +18,9 @@ import {
   warn,
 } from '../../core/index.js';
 import { redacted } from '../errors/redacted-error.js';
-import { handlersOf, isEventHandler, wrapConsumers } from '../framework/nest-internals.js';
+import { handlersOf } from '../framework/handlers.js';
+import { wrapConsumers } from '../framework/nest-core.js';
+import { isEventHandler } from '../framework/nest-messages.js';
 import { arrivalMsOf, watchArrivals } from './arrivals.js';
 import { type DispatchedRequest, unlessTooLate } from './late-requests.js';
 import { type FetchedMessage, MessageConsumers } from './message-consumers.js';
