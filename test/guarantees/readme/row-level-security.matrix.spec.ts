@@ -8,6 +8,7 @@ import * as typeorm from 'typeorm';
 import type { DataSource, EntityManager, ObjectLiteral } from 'typeorm';
 
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
+import { elsewhere } from '../../support/owners.js';
 import { NEWEST_STRICT } from '../../support/strict.js';
 import { copyForTenant } from '../differential/extensions/wrappers.js';
 import { exportsOf } from '../payments/recipe-files.js';
@@ -43,6 +44,8 @@ describeOnDatabases(['postgres'], "the README's service with row-level security"
     await createLockTables(admin);
     // A session without a tenant sees no loan, but all instalments. So a lost tenant shows in both directions.
     await admin.query(`
+      CREATE EXTENSION citext;
+      ALTER TABLE loan ALTER id TYPE citext;
       ALTER TABLE loan ADD tenant text DEFAULT ${TENANT}, ENABLE ROW LEVEL SECURITY;
       ALTER TABLE instalment ADD tenant text DEFAULT ${TENANT}, ENABLE ROW LEVEL SECURITY;
       CREATE POLICY own ON loan USING (tenant = ${TENANT});
@@ -115,6 +118,23 @@ describeOnDatabases(['postgres'], "the README's service with row-level security"
 
       expect(await stored()).toEqual(['a has paid 0', 'a p 5', ...OF_B]);
     });
+  });
+
+  it('confirms only one of two equal payments in two spellings', async () => {
+    await boot('enforce');
+    await admin.query("UPDATE loan SET id = 'LN-1' WHERE id = '1'");
+    const book = (loanId: string, paymentId: string) => loansOn(managerOf('a')).book(loanId, paymentId, 5);
+    const afterLoad = jest.fn().mockImplementationOnce(() => elsewhere(() => book('LN-1', 'first')));
+    dataSource.subscribers.push({ listenTo: () => Loan, afterLoad });
+
+    await expect(book('ln-1', 'second')).rejects.toThrow('another spelling');
+    const saveCopy = () => managerOf('a').save(Loan, { id: 'LN-1', paid: 5 });
+    await expect(locks.withLock('loan:ln-1', saveCopy)).rejects.toThrow('another spelling');
+    await locks.withLock('loan:other', saveCopy);
+    expect(await stored()).toEqual(['a first 5', 'a has paid 5', ...OF_B]);
+
+    await book('LN-1', 'second');
+    expect(await stored()).toEqual(['a first 5', 'a has paid 10', 'a second 5', ...OF_B]);
   });
 
   describe('rejects a stale owner', () => {

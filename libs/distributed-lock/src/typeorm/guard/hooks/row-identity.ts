@@ -3,7 +3,7 @@
 
 import { isDate } from 'node:util/types';
 
-import type { ObjectLiteral } from 'typeorm';
+import type { Driver, ObjectLiteral } from 'typeorm';
 
 import type { ColumnMetadata, FencedEntity } from '../../fence/index.js';
 import type { StatementBuilder } from './typeorm-hooks.js';
@@ -37,6 +37,14 @@ export function validKeyOf(entity: FencedEntity, row: object): string | null {
   } catch {
     return null;
   }
+}
+
+/** The lock key of a row as the driver returns it. */
+export function keyOfStored(driver: Driver, entity: FencedEntity, stored: ObjectLiteral): string | null {
+  const row = {};
+  for (const column of entity.keyColumns)
+    column.setEntityValue(row, driver.prepareHydratedValue(stored[column.databaseName], column));
+  return entity.keyOf(row);
 }
 
 /** The type of a find operator, such as `moreThan`. Undefined for a plain value. */
