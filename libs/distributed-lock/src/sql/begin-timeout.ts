@@ -9,8 +9,8 @@ const CHECKS_PER_TIMEOUT = 4;
 const MIN_TIMEOUT_MS = 1_000;
 
 /** BEGIN, and what precedes it: the isolation level and our idle limit. A tracing agent may add comments. */
-const BEGINNING = /^\s*(?:begin|(?:start|set) transaction[\w\s,]*|set @lock_wait_timeout = [^;]*)\s*;?\s*$/i;
-const COMMENTS = /\/\*.*?\*\//gs;
+const BEGINNING = /^(?:begin\s*|(?:start|set) transaction[\w\s,]*|set @lock_wait_timeout = [^;]*);?$/i;
+const COMMENTS = /\/\*.*?(?:\*\/|$)/gs;
 
 interface MysqlConnection extends ServerConnection {
   /** The command whose response `mysql2` awaits. Later ones have not been sent. */
@@ -75,5 +75,5 @@ export class BeginTimeout {
 }
 
 function isBeginning(sql: unknown): boolean {
-  return typeof sql === 'string' && BEGINNING.test(sql.replace(COMMENTS, ''));
+  return typeof sql === 'string' && BEGINNING.test(sql.replace(COMMENTS, '').trim());
 }

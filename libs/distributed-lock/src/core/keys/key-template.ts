@@ -163,24 +163,42 @@ export function matchKey(template: KeyTemplate, key: string): readonly string[] 
   if (!key.startsWith(template.literals[0] ?? '')) return null;
   const matcher = matcherOf(template);
   if (matcher.lastKey !== key) {
-    matcher.lastValues = valuesIn(key, matcher.pattern);
+    matcher.lastValues = valuesIn(key, template, matcher);
     matcher.lastKey = key;
   }
   return matcher.lastValues;
 }
 
-function valuesIn(key: string, pattern: RegExp): readonly string[] | null {
-  const match = pattern.exec(key);
-  if (!match) return null;
-  const values = match.slice(1).map(unescapeValue);
-  return values.every((value, i) => value !== null && escapeValue(canonicalText(value)) === match[i + 1])
-    ? (values as string[])
-    : null;
+function valuesIn(key: string, { literals }: KeyTemplate, { separators }: Matcher): readonly string[] | null {
+  const values: string[] = [];
+  let at = (literals[0] as string).length;
+  for (let i = 1; i < literals.length; i += 1) {
+    const literal = literals[i] as string;
+    // No value contains a separator, so the key's next one must be the first of this literal.
+    const end = nextSeparator(key, at) - (separators[i] as number);
+    if (end <= at || !key.startsWith(literal, end)) return null;
+    const escaped = key.slice(at, end);
+    const value = unescapeValue(escaped);
+    if (value === null || escapeValue(canonicalText(value)) !== escaped) return null;
+    values.push(value);
+    at = end + literal.length;
+  }
+  return at === key.length ? values : null;
+}
+
+const ESCAPED_VALUE = /[\w.%-]*/y;
+
+/** The position of the next character that no value can contain, or the end of the text. */
+function nextSeparator(text: string, from: number): number {
+  ESCAPED_VALUE.lastIndex = from;
+  ESCAPED_VALUE.test(text);
+  return ESCAPED_VALUE.lastIndex;
 }
 
 /** One guarded write matches the same key several times, so the last result is kept. */
 interface Matcher {
-  readonly pattern: RegExp;
+  /** The position of the first separator in each literal. */
+  readonly separators: readonly number[];
   lastKey: string | undefined;
   lastValues: readonly string[] | null;
 }
@@ -190,8 +208,8 @@ const matchers = new WeakMap<KeyTemplate, Matcher>();
 function matcherOf(template: KeyTemplate): Matcher {
   const cached = matchers.get(template);
   if (cached) return cached;
-  const pattern = new RegExp(`^${template.literals.map(escapePattern).join('([A-Za-z0-9_.%-]+)')}$`);
-  const matcher = { pattern, lastKey: undefined, lastValues: null };
+  const separators = template.literals.map((literal) => nextSeparator(literal, 0));
+  const matcher = { separators, lastKey: undefined, lastValues: null };
   matchers.set(template, matcher);
   return matcher;
 }

@@ -1,7 +1,7 @@
 // Finds the tables that SQL writes, for `classify()`.
 
 import type { Dialect } from './dialect.js';
-import { readingsOf, scan, type Token } from './sql-scanner.js';
+import { isSign, readingsOf, scan, type Token } from './sql-scanner.js';
 
 export type WriteVerb = 'INSERT' | 'UPDATE' | 'DELETE' | 'REPLACE' | 'MERGE' | 'TRUNCATE' | 'COPY' | 'LOAD';
 
@@ -49,8 +49,31 @@ export function writesOf(
     : new WriteReader(dialect, readings()[0] ?? []).read();
 }
 
+/** Finds words ahead of a reader. It resumes its last search for each word, so many verbs in one statement cost one pass. */
+class Lookahead {
+  readonly #stops = new Map<string, number>();
+
+  constructor(private readonly tokens: readonly Token[]) {}
+
+  /** The offset of `word` in the rest of the statement, or Infinity. `from` must never decrease. */
+  offsetOf(word: string, from: number): number {
+    let at = Math.max(from + 1, this.#stops.get(word) ?? 0);
+    while (at < this.tokens.length && !isSign(this.tokens[at], ';') && keywordOf(this.tokens[at]) !== word)
+      at += 1;
+    this.#stops.set(word, at);
+    return keywordOf(this.tokens[at]) === word ? at - from : Infinity;
+  }
+}
+
+function keywordOf(token: Token | undefined): string {
+  return token?.kind === 'word' ? token.text.toUpperCase() : '';
+}
+
 class WriteReader {
   #at = 0;
+  #lookahead: Lookahead | undefined;
+  /** The positions of the tables that TRUNCATE lists. Lists can overlap, because a column may have that name. */
+  #listed: Set<number> | undefined;
 
   constructor(
     private readonly dialect: Exclude<Dialect, 'mysql'>,
@@ -91,8 +114,8 @@ class WriteReader {
     if (rule.verb === 'TRUNCATE' && this.#isWord(next, 'TABLE')) next += 1;
     const tables = this.#tablesAt(next, rule.verb === 'TRUNCATE');
     const isName = this.#isWord(1, 'FROM') || this.#isWord(1, 'AS'); // SELECT copy FROM …
-    if (rule.verb === 'COPY' && (isName || !this.#comesBefore('FROM', 'TO'))) return [];
-    const onConflict = orElse || (rule.verb === 'INSERT' && this.#comesBefore('CONFLICT', ';'));
+    if (rule.verb === 'COPY' && (isName || this.#find('FROM') >= this.#find('TO'))) return [];
+    const onConflict = orElse || (rule.verb === 'INSERT' && this.#find('CONFLICT') < Infinity);
     return tables.map((table) => ({ verb: rule.verb, table, onConflict }));
   }
 
@@ -100,6 +123,10 @@ class WriteReader {
     const tables: string[][] = [];
     let next = offset;
     do {
+      if (several) {
+        if (this.#listed?.has(this.#at + next)) break;
+        (this.#listed ??= new Set()).add(this.#at + next);
+      }
       if (this.#isWord(next, 'ONLY')) next += this.#isSign(next + 1, '(') ? 2 : 1;
       const path: string[] = [];
       for (;;) {
@@ -117,13 +144,8 @@ class WriteReader {
     return tables;
   }
 
-  /** True when `word` comes before the end of the statement, and before `other`. */
-  #comesBefore(word: string, other: string): boolean {
-    for (let next = 1; ; next += 1) {
-      const token = this.tokens[this.#at + next];
-      if (!token || (token.kind === 'sign' && token.text === ';') || this.#isWord(next, other)) return false;
-      if (this.#isWord(next, word)) return true;
-    }
+  #find(word: string): number {
+    return (this.#lookahead ??= new Lookahead(this.tokens)).offsetOf(word, this.#at);
   }
 
   /**
@@ -137,8 +159,7 @@ class WriteReader {
   }
 
   #word(offset: number): string {
-    const token = this.tokens[this.#at + offset];
-    return token?.kind === 'word' ? token.text.toUpperCase() : '';
+    return keywordOf(this.tokens[this.#at + offset]);
   }
 
   #isWord(offset: number, word: string): boolean {
@@ -174,12 +195,19 @@ function mysqlWritesOf(readings: readonly (readonly Token[])[]): readonly SqlWri
 
 class MysqlWriteReader {
   #at = 0;
+  #statementStart = 0;
+  #lookahead: Lookahead | undefined;
+  /** Where the last table list of each kind has ended. A column such as `a.update` seems to begin another inside it. */
+  readonly #listEnds = new Map<string, number>();
 
   constructor(private readonly tokens: readonly Token[]) {}
 
   read(): readonly SqlWrite[] {
     const writes: SqlWrite[] = [];
-    for (this.#at = 0; this.#at < this.tokens.length; this.#at += 1) writes.push(...this.#writesHere());
+    for (this.#at = 0; this.#at < this.tokens.length; this.#at += 1) {
+      if (isSign(this.#token(0), ';')) this.#statementStart = this.#at + 1;
+      else writes.push(...this.#writesHere());
+    }
     return writes;
   }
 
@@ -196,7 +224,7 @@ class MysqlWriteReader {
       case 'TRUNCATE':
         return this.#one(verb, this.#word(1) === 'TABLE' ? 2 : 1);
       case 'LOAD':
-        return this.#one(verb, this.#find('TABLE') + 1);
+        return this.#one(verb, this.#find('TABLE') < Infinity ? this.#find('TABLE') + 1 : 0);
       case 'PREPARE':
         return this.#inText(3);
       case 'EXECUTE':
@@ -208,15 +236,14 @@ class MysqlWriteReader {
 
   /** MariaDB: SET STATEMENT max_statement_time = 1 FOR UPDATE invoice … */
   #endsSettings(): boolean {
-    let start = 0;
-    while (this.#token(start - 1) && this.#spelled(start - 1) !== ';') start -= 1;
+    const start = this.#statementStart - this.#at;
     return this.#word(-1) === 'FOR' && this.#word(start) === 'SET' && this.#word(start + 1) === 'STATEMENT';
   }
 
   /** INSERT() and REPLACE() are functions as well; INTO may be left out. */
   #insert(verb: WriteVerb): readonly SqlWrite[] {
     const { next, ignores } = this.#modifiers();
-    const onDuplicate = verb === 'INSERT' && this.#find('DUPLICATE') > 0;
+    const onDuplicate = verb === 'INSERT' && this.#find('DUPLICATE') < Infinity;
     return this.#one(verb, this.#word(next) === 'INTO' ? next + 1 : next, ignores || onDuplicate);
   }
 
@@ -224,12 +251,16 @@ class MysqlWriteReader {
     const { next, ignores } = this.#modifiers();
     const isEnd = (offset: number): boolean =>
       this.#token(offset) === undefined || (LISTS[verb] as RegExp).test(this.#spelled(offset));
+    const kind = ignores ? `${verb} IGNORE` : verb;
+    if (this.#at + next < (this.#listEnds.get(kind) ?? 0)) return this.#one(verb, next, ignores);
     const writes: SqlWrite[] = [];
-    for (let offset = next; !isEnd(offset); offset += 1) {
+    let offset = next;
+    for (; !isEnd(offset); offset += 1) {
       const isOuterJoin = this.#spelled(offset - 2) === '{'; // { OJ a LEFT OUTER JOIN b … }
       if (offset === next || isOuterJoin || BEFORE_TABLE.test(this.#spelled(offset - 1)))
         writes.push(...this.#one(verb, offset, ignores));
     }
+    this.#listEnds.set(kind, this.#at + offset);
     return writes;
   }
 
@@ -262,11 +293,8 @@ class MysqlWriteReader {
     }
   }
 
-  /** The offset of `word` in the rest of the statement, or -1. */
   #find(word: string): number {
-    for (let next = 1; this.#token(next) && this.#spelled(next) !== ';'; next += 1)
-      if (this.#word(next) === word) return next;
-    return -1;
+    return (this.#lookahead ??= new Lookahead(this.tokens)).offsetOf(word, this.#at);
   }
 
   #token(offset: number): Token | undefined {
@@ -274,8 +302,7 @@ class MysqlWriteReader {
   }
 
   #word(offset: number): string {
-    const token = this.#token(offset);
-    return token?.kind === 'word' ? token.text.toUpperCase() : '';
+    return keywordOf(this.#token(offset));
   }
 
   /** The text of a word or a sign. Empty for a quoted token. */
