@@ -43,11 +43,19 @@ export function shownState(job: Job, tick: Tick): Tick['state'] | 'interrupted' 
     : tick.state;
 }
 
-function lastTickLabel(job: Job): string {
-  const { lastTick, paused } = job;
-  if (!lastTick) return LABELS.unknown;
+function LastTick({ job }: { job: Job }): JSX.Element {
+  const { lastTick, paused, isEnabled, nextTickAt, unresolvedTicks } = job;
+  const isUnresolved = unresolvedTicks.some(({ plannedAt }) => plannedAt === lastTick?.plannedAt);
+  // No record is expected of a tick from before the first deploy, or of one that an idle poller has left out.
+  if (!lastTick || (lastTick.state === 'unknown' && !isUnresolved))
+    return <span class="soft">{isEnabled && !paused && nextTickAt && 'Scheduled'}</span>;
   const isInPause = paused && isoOf(lastTick.plannedAt) >= isoOf(paused.since);
-  return isInPause && lastTick.state === 'ended' ? 'Skipped' : LABELS[shownState(job, lastTick)];
+  const label = isInPause && lastTick.state === 'ended' ? 'Skipped' : LABELS[shownState(job, lastTick)];
+  return (
+    <span>
+      <b>{label}</b> <span class="soft small">{timeOf(lastTick.plannedAt)}</span>
+    </span>
+  );
 }
 
 /** First the jobs that have not succeeded since their failure, then those that have, the paused ones, and the healthy ones. */
@@ -115,7 +123,7 @@ function JobRow({
   onAction: OnAction;
   onControl: OnAction;
 }): JSX.Element {
-  const { name, schedule, nextTickAt, lastTick, isEnabled, paused, runs, unresolvedTicks } = job;
+  const { name, schedule, nextTickAt, isEnabled, paused, runs, unresolvedTicks } = job;
   const [isOpen, setOpen] = useState(false);
   const toggle = paused ? 'Resume' : 'Pause';
   const ticks = unresolvedTicks.map((tick) => (
@@ -126,10 +134,7 @@ function JobRow({
       <details onToggle={({ currentTarget }) => setOpen(currentTarget.open)}>
         <summary>
           <span class="key">{name}</span>
-          <span>
-            <b>{lastTickLabel(job)}</b>{' '}
-            {lastTick && <span class="soft small">{timeOf(lastTick.plannedAt)}</span>}
-          </span>
+          <LastTick job={job} />
           <span class="soft small">
             {schedule}
             {isEnabled

@@ -128,6 +128,19 @@ describeWithServers(['redis', 'chromium'], 'Scheduled jobs in the dashboard', ()
     SLOW_MS,
   );
 
+  it('shows a job that has not been due yet as scheduled, without emphasis or a past time', async () => {
+    class Archive {
+      @Cron(dailyAt(new Date(Date.now() + 12 * 3_600_000)), { name: 'archive', timeZone: 'UTC' })
+      @Locked('archive')
+      async write() {}
+    }
+    const page = await browser.newPage();
+    await page.goto(await serve(Archive, {}));
+    const row = page.locator('#jobs li', { hasText: 'archive' });
+    expect(await row.innerText({ timeout: SLOW_MS })).toMatch(/^archive\s+Scheduled\n[^]* · next /);
+    expect(await row.locator('b').count()).toBe(0);
+  });
+
   it(
     'pauses a billing, runs it by hand twice, and resumes it, and bills each customer once',
     async () => {
