@@ -13,7 +13,7 @@ import { generatedPrismaClient, type PrismaClient } from '../../orm/prisma-clien
 import { Opened } from '../../support/opened.js';
 import { runCommand } from '../../support/processes/command-line.js';
 import { freePort } from '../../support/servers/free-port.js';
-import { describeWithServers, startProxy } from '../../support/servers/index.js';
+import { describeWithServers, startProxy, startRedis } from '../../support/servers/index.js';
 import {
   boot,
   GUIDE_POOLS,
@@ -82,6 +82,18 @@ describeWithServers(['postgres'], 'a user with CONNECTION LIMIT 15', () => {
     const accounts = (await boot(opened, AppModule)).get(Accounts);
     expect(await failuresOf((id) => accounts.deposit(id, 7))).toEqual([]);
     expect(await host.count('account WHERE balance = 7')).toBe(CALLS);
+  });
+
+  describeWithServers(['redis'], 'and with locks on Redis', () => {
+    it("finishes all deposits of Prisma's page without the last change, as the error says", async () => {
+      process.env['LOCK_STORE'] = opened.server(await startRedis()).url;
+      const withAllChanges = await loadPrismaPage(PRISMA_POOLS);
+      await expect(boot(opened, withAllChanges.AppModule)).rejects.toThrow(/no option poolSize.*Remove it/);
+      const { AppModule, Accounts } = await loadPrismaPage(PRISMA_POOLS.replace(/^-store:.*/ms, ''));
+      const accounts = (await boot(opened, AppModule)).get(Accounts);
+      expect(await failuresOf((id) => accounts.deposit(id, 7))).toEqual([]);
+      expect(await host.count('account WHERE balance = 7')).toBe(CALLS);
+    });
   });
 
   it("passes doctor with the page's sizes, but not with the defaults", async () => {

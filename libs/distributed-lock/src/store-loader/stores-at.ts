@@ -48,7 +48,7 @@ function requireSupported({ kind }: StoreAddress, options: StoreUrlOptions): voi
   for (const [name, kinds] of Object.entries(SUPPORTED_BY)) {
     if (kind === 'memory' || kinds.includes(kind) || !options[name as keyof StoreUrlOptions]) continue;
     throw new LockConfigInvalidError(
-      `The ${kind} store has no option ${name}. It applies to: ${kinds.join(', ')}.`,
+      `The ${kind} store has no option ${name}. It applies to: ${kinds.join(', ')}. Remove it.`,
     );
   }
 }
