@@ -19,10 +19,18 @@ export const LOCK_WARNINGS = {
     fix: 'Write the default as a literal, always pass the value, or use a key function with the same default.',
   },
   KEY_NOT_CANONICAL: {
-    message: ({ key, column }: Values<'key' | 'column'>) =>
-      `The key "${key}" names the integer column ${column}, and is not written as the row has it. So one row has several ` +
+    message: ({ key, column, stored }: Values<'key' | 'column' | 'stored'>) =>
+      `The key "${key}" names the integer column ${column}, which stores that id as "${stored}". So one row has several ` +
       'locks.',
     fix: 'Parse the id before it becomes a key, for example with ParseIntPipe or BigInt().',
+  },
+  KEY_REWRITTEN: {
+    message: ({ key, column, stored }: Values<'key' | 'column' | 'stored'>) =>
+      `The key "${key}" names the column ${column}, whose type reads that id as "${stored}". A caller with that spelling gets ` +
+      'another lock for the same row, and inserts and upserts pass under both.',
+    fix:
+      'Convert the id to that spelling before it becomes a key. This changes the lock, so do not run the old and the new ' +
+      'code side by side.',
   },
   KEY_NUMBER_UNSAFE: {
     message: ({ key }: Values<'key'>) =>
