@@ -38,6 +38,19 @@ class Money {
   }
 }
 const transformer = { from: (cents: number) => new Money(cents), to: (money?: Money) => money?.cents };
+
+/** Like a date of Luxon, it caches what it has formatted. Its JSON omits the cache, and here also the hour. */
+class Deadline {
+  readonly formats: string[] = [];
+  constructor(readonly hours: number) {}
+  format() {
+    return (this.formats[0] ??= `day ${this.toJSON()}`);
+  }
+  toJSON() {
+    return Math.floor(this.hours / 24);
+  }
+}
+const asDeadline = { from: (hours: number) => new Deadline(hours), to: (due?: Deadline) => due?.hours };
 let loads = 0;
 
 @Entity()
@@ -52,6 +65,7 @@ class Purchase {
   @Column('varchar', { default: 'OPEN' }) status!: string;
   @Column('varchar', { default: '' }) note!: string;
   @Column('int', { default: 100, transformer }) total!: Money;
+  @Column('int', { default: 24, transformer: asDeadline }) due!: Deadline;
   @CreateDateColumn() createdAt!: Date;
   @ManyToMany(() => Tag) @JoinTable() tags!: Tag[];
   @LockTokenColumn() lockToken!: number;
@@ -401,6 +415,24 @@ describeOnDatabases(
       await expect(
         locked(() => purchases.update(id, { total: new Money(total.cents - 10) })),
       ).rejects.toMatchObject(changed('total'));
+    });
+
+    it('takes a filled cache of a value object for no change', async () => {
+      const { purchases, locked, load, stored } = await shop();
+      const old = await load();
+      await locked(() => purchases.save(Object.assign(old, { note: old.due.format() })));
+
+      expect(await stored()).toMatchObject({ note: 'day 1' });
+    });
+
+    it('sees a change that the JSON of a value object omits', async () => {
+      const { id, purchases, locked, load, other } = await shop();
+      const old = await load();
+      await other(() => purchases.update(id, { due: new Deadline(25) }));
+
+      await expect(
+        locked(() => purchases.save(Object.assign(old, { note: old.due.format() }))),
+      ).rejects.toMatchObject(changed('due'));
     });
 
     it('removes the old object only if its row is unchanged', async () => {
