@@ -3,6 +3,7 @@
 import {
   AfterUpdate,
   BeforeUpdate,
+  Brackets,
   Column,
   DataSource,
   Entity,
@@ -17,7 +18,7 @@ import {
 import { FencedBy, LockTokenColumn, unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase } from '../../support/databases.js';
-import { contents, type Owner, Owners } from '../../support/owners.js';
+import { contents, elsewhere, type Owner, Owners } from '../../support/owners.js';
 
 @Entity()
 @FencedBy('customer:<id>')
@@ -52,17 +53,23 @@ class Product {
   @LockTokenColumn() lockToken!: number;
 }
 
+@Entity()
+class Review {
+  @PrimaryGeneratedColumn({ type: 'int' }) id!: number;
+  @ManyToOne(() => Product, { createForeignKeyConstraints: false }) product!: Product;
+}
+
 class PriceChange {
   price = 1;
 }
 
-describeOnEachDatabase('With the guard', (start) => {
+describeOnEachDatabase('With the guard', (start, dialect) => {
   let owners: Owners, owner: Owner, successor: Owner, observer: Owner;
   let customers: Repository<Customer>, products: Repository<Product>;
   let id = 0;
 
   beforeAll(async () => {
-    owners = await Owners.on(await start(), [Customer, Product]);
+    owners = await Owners.on(await start(), [Customer, Product, Review]);
     [owner, successor] = [await owners.add(), await owners.add()];
     observer = await owners.add({ mode: 'observe' });
     [customers, products] = [owner.repository(Customer), owner.repository(Product)];
@@ -166,6 +173,79 @@ describeOnEachDatabase('With the guard', (start) => {
     ]);
     expect(affected).toEqual([1, 0, 1]);
   });
+
+  describe('a loaded entity, whose token is an undefined class field,', () => {
+    const load = async (sku?: string) => products.findOneByOrFail({ id: (await newProduct(sku)).id });
+    const deletion = (rows: Repository<Product>) => rows.createQueryBuilder().delete().where('1 = 1');
+
+    it.each(
+      Object.entries<(rows: Repository<Product>, product: Product) => Promise<unknown>>({
+        'delete()': (rows, product) => rows.delete(product),
+        'update()': (rows, product) => rows.update(product, { price: 1 }),
+        'increment()': (rows, product) => rows.increment(product, 'price', 1),
+        'andWhere() with a list': (rows, product) => deletion(rows).andWhere([product]).execute(),
+        Brackets: (rows, product) =>
+          deletion(rows)
+            .andWhere(new Brackets((inner) => inner.where(product)))
+            .execute(),
+      }),
+    )('selects its row in %s, unless the owner is stale', async (_, write) => {
+      const [product, observed] = [await elsewhere(load), await elsewhere(() => load(`observed ${id}`))];
+      await expectRejectedWhenStale(`product:${product.id}`, () => write(products, product));
+      expect([
+        await owner.locks.withLock(`product:${product.id}`, () => write(products, product)),
+        await observer.locks.withLock(`product:${observed.id}`, () =>
+          write(observer.repository(Product), observed),
+        ),
+      ]).toMatchObject([{ affected: 1 }, { affected: 1 }]);
+    });
+
+    it('selects its row in a query, also through a relation', async () => {
+      const product = await load();
+      await owner.repository(Review).insert({ product });
+      expect(Object.keys(product)).toContain('lockToken');
+      expect(await products.findBy(product)).toEqual([product]);
+      expect(await products.createQueryBuilder().where(product).getMany()).toEqual([product]);
+      expect(await owner.repository(Review).countBy({ product })).toBe(1);
+    });
+
+    it('still compares its other columns, and a token that it has', async () => {
+      const product = await load();
+      for (const change of [{ price: 1 }, { lockToken: 1 }])
+        expect(await products.countBy(Object.assign(new Product(), product, change))).toBe(0);
+    });
+
+    it('differs from plain criteria with an undefined token, which delete nothing', async () => {
+      const criteria = { id: (await load()).id, lockToken: undefined };
+      await Promise.allSettled([
+        owner.locks.withLock(`product:${criteria.id}`, () => deletion(products).andWhere(criteria).execute()),
+      ]);
+      expect(await products.countBy({ id: criteria.id })).toBe(1);
+    });
+  });
+
+  it('each parallel write of a stale transaction gets FENCED_OUT', async () => {
+    await customers.insert({ id });
+    let codes: unknown[] = [];
+    await expectRejectedWhenStale(`customer:${id}`, () =>
+      owner.dataSource.transaction(async (manager) => {
+        const writes = ['first', 'second'].map((value) => manager.update(Customer, id, { password: value }));
+        codes = await Promise.all(writes.map((write) => write.catch(({ code }) => code)));
+      }),
+    );
+    expect(codes).toEqual(['FENCED_OUT', 'FENCED_OUT']);
+  });
+
+  if (dialect === 'postgres')
+    it('an INSERT in a common table expression is rejected with a fix that works', async () => {
+      const insertion = () => insert().values({ id, password: 'new' }).returning('id');
+      const query = owner.dataSource.createQueryBuilder().addCommonTableExpression(insertion(), 'added');
+      await expect(locked(() => query.select('id').from('added', 'added').getRawMany())).rejects.toThrow(
+        /not sent\. The guard cannot check a write inside a common table expression/,
+      );
+      await locked(() => insertion().execute());
+      expect(await password()).toBe('new');
+    });
 
   it('only the owner upserts a row with an auto-increment id by a unique column', async () => {
     const [product, other] = [await newProduct(), await newProduct(`other ${id}`)];

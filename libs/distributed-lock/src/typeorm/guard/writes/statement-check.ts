@@ -18,6 +18,10 @@ const FOREIGN_BUILDER_ADVICE =
   "createQueryBuilder() that skips the guard's. Take the builder from the guarded createQueryBuilder(). For a subclass, " +
   'write Object.setPrototypeOf(builder, YourBuilder.prototype). Raw SQL cannot be guarded. ';
 
+const CTE_ADVICE =
+  'The guard cannot check a write inside a common table expression. Execute it as a statement of its own, in the same ' +
+  'transaction, with a builder from the guarded createQueryBuilder(). ';
+
 /** Runs just before a statement: a check, a stamp or a probe. */
 type Step = Pick<Stamp, 'run'>;
 
@@ -91,8 +95,8 @@ export class StatementCheck {
     const stamps = this.#takeStamps(writes);
     if (stamps.length > 0) return stamps;
     const isExempt = statement.isUnfenced || (writes.length === 1 && built?.exempt === true);
-    const isForeignBuilder = statement.isStructured && !current && !hasGuard;
-    return [...probes, ...writes.flatMap((write) => this.#withoutGuard(write, isExempt, isForeignBuilder))];
+    const advice = builderAdviceFor(statement, current !== undefined || hasGuard);
+    return [...probes, ...writes.flatMap((write) => this.#withoutGuard(write, isExempt, advice))];
   }
 
   /** False if the statement certainly needs no guard, stamp or probe. */
@@ -150,11 +154,11 @@ export class StatementCheck {
   #withoutGuard(
     { entity, verb, onConflict }: FencedWrite,
     isExempt: boolean,
-    isForeignBuilder: boolean,
+    builderAdvice: string | undefined,
   ): readonly Step[] {
     const { violations, policy, writeTokens } = this.shared;
     const write = { entity, path: pathOf(verb, onConflict) };
-    const advice = isForeignBuilder ? FOREIGN_BUILDER_ADVICE : adviceFor(verb, onConflict, entity);
+    const advice = builderAdvice ?? adviceFor(verb, onConflict, entity);
     if (!isExempt)
       violations.unguarded(
         write,
@@ -184,6 +188,13 @@ function endsAlike(written: readonly string[], fenced: readonly string[]): boole
 
 function pathOf(verb: WriteVerb, onConflict: boolean): string {
   return onConflict ? `${verb} with a conflict clause (upsert, orUpdate, orIgnore)` : `${verb} in SQL`;
+}
+
+/** Undefined for raw SQL, and for a builder whose own write the guard knows. */
+function builderAdviceFor({ isStructured, classified }: Statement, isKnown: boolean): string | undefined {
+  if (!isStructured) return undefined;
+  if (classified.verb === 'with' && (!isKnown || classified.writes.length > 1)) return CTE_ADVICE;
+  return isKnown ? undefined : FOREIGN_BUILDER_ADVICE;
 }
 
 function adviceFor(verb: WriteVerb, onConflict: boolean, { template }: FencedEntity): string {
