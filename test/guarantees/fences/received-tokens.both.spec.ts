@@ -186,6 +186,18 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
     await expect(owners.hold(holder, 'invoice:45')).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
   });
 
+  it('treats decimal text as the same token', async () => {
+    const save = (around: number | string, expectedLockToken: number | string): Promise<unknown> =>
+      withExpectedLockToken({ 'invoice:42': around }, () =>
+        downstream.repository(Invoice).save({ id: '42', status: 'SETTLED' }, { data: { expectedLockToken } }),
+      );
+    const [text, other] = [String(lease.token), String(lease.token + 1)];
+    await expect(save(other, other)).rejects.toMatchObject({ code: 'FENCED_OUT' });
+    await save(text, lease.token);
+    await save(lease.token, text);
+    expect(await downstream.repository(Invoice).findOneBy({ id: '42' })).toMatchObject({ status: 'SETTLED' });
+  });
+
   it('has to agree with expectedLockToken of the call itself', async () => {
     const save = (expectedLockToken: number): Promise<unknown> =>
       withExpectedLockToken({ 'invoice:42': lease.token }, () =>
@@ -260,7 +272,9 @@ describeOnEachDialect('withExpectedLockToken()', (start) => {
 });
 
 describe('withExpectedLockToken() with invalid arguments', () => {
-  it.each([undefined, null, '41', '', Number.NaN, -1, 1.5, 2 ** 53, Infinity, 41n, {}])(
+  const texts = ['', ' 41', '41\n', '041', '+41', '-1', '41.0', '4e1', '0x29', '41,41', String(2 ** 53)];
+
+  it.each([undefined, null, ...texts, Number.NaN, -1, 1.5, 2 ** 53, Infinity, 41n, {}])(
     'rejects %p as a token, and the work does not run',
     async (token) => {
       const work = jest.fn();

@@ -279,7 +279,20 @@ describeOnEachDatabase('A guarded write', (start) => {
     const save = (expectedLockToken: unknown) =>
       lease.run(() => invoices().save({ id, status: 'SETTLED' }, { data: { expectedLockToken } }));
     await expect(save(lease.token - 1)).rejects.toMatchObject({ code: 'FENCED_OUT' });
-    for (const nonsense of [undefined, null, '41', Number.NaN, 0, -1, 1.5, 2 ** 53]) {
+    for (const nonsense of [
+      undefined,
+      null,
+      '',
+      '0',
+      '4e1',
+      ' 41',
+      ['41'],
+      Number.NaN,
+      0,
+      -1,
+      1.5,
+      2 ** 53,
+    ]) {
       await expect(save(nonsense)).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
     }
     await save(lease.token);

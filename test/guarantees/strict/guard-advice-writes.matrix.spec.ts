@@ -100,18 +100,19 @@ async function saveFee({ id, bills, load, race }: Scene, expectedLockToken: unkn
 
 const TOKENS: Case[] = [
   {
-    mistake: 'passes a token as text to save()',
-    advice: 'a positive safe integer',
-    run: (scene, isFixed) => withToken(scene, (token) => saveFee(scene, isFixed ? token : String(token))),
+    mistake: 'passes a formatted token to save()',
+    advice: 'a positive safe integer or its decimal digits',
+    run: (scene, isFixed) =>
+      withToken(scene, (token) => saveFee(scene, isFixed ? String(token) : token.toFixed(2))),
     bill: WITH_FEE,
   },
   ...(
     [
       ['expects no token', 'each key with the token that was received for it', () => ({})],
       [
-        'expects a token as text',
+        'expects a formatted token',
         'a safe integer',
-        (key: string, token: number) => ({ [key]: String(token) }),
+        (key: string, token: number) => ({ [key]: token.toFixed(2) }),
       ],
     ] as const
   ).map(([mistake, advice, wrong]): Case => ({

@@ -16,6 +16,7 @@ import {
   type Settings,
   TokenInvalidError,
   TokenRequiredError,
+  tryParseToken,
   valueRule,
   type OpenReceivedTokens,
   type TokenOrigin,
@@ -258,16 +259,13 @@ function observeWithReceivedTokens(
   });
 }
 
-/** A whole number as JavaScript prints it: no sign, no leading zero, no fraction. */
-const WRITTEN_TOKEN = /^(?:0|[1-9]\d{0,15})$/;
-
 /**
  * @param given a number, or its digits
  * @throws {TokenInvalidError} it is something else, e.g. two tokens
  */
 function readToken(given: unknown, label: string): number {
-  const token = typeof given === 'string' && WRITTEN_TOKEN.test(given) ? Number(given) : given;
-  if (Number.isSafeInteger(token) && (token as number) >= 0) return token as number;
+  const token = tryParseToken(given);
+  if (token !== null) return token;
   throw new TokenInvalidError(
     `${label} was sent ${describe(given)} as fencing token, and did not run. A token is one safe integer; HTTP libraries ` +
       'join a header that was sent twice with a comma.',

@@ -5,6 +5,7 @@ import {
   type HandedOverToken,
   labelledKey,
   LockConfigInvalidError,
+  tryParseToken,
   withReceivedTokens,
 } from '../../core/index.js';
 
@@ -25,11 +26,11 @@ import {
  *
  * @throws {FencedOutError} the work around it was given another token for one of the keys; `work` did not run. If the key is locked here
  *   with another token, the write is rejected instead
- * @throws {LockConfigInvalidError | LockKeyInvalidError} a token is not a non-negative safe integer, a key is invalid, or `tokens` is empty; `work`
- *   did not run
+ * @throws {LockConfigInvalidError | LockKeyInvalidError} a token is neither a non-negative safe integer nor its decimal
+ *   digits, a key is invalid, or `tokens` is empty; `work` did not run
  */
 export async function withExpectedLockToken<T>(
-  tokens: Readonly<Record<string, number>>,
+  tokens: Readonly<Record<string, number | string>>,
   work: () => Promise<T> | T,
 ): Promise<T> {
   return withReceivedTokens(expectedTokens(tokens), work);
@@ -46,10 +47,11 @@ function expectedTokens(tokens: Readonly<Record<string, unknown>> | undefined): 
 
 function expectedToken(text: string, token: unknown): HandedOverToken {
   const { key } = labelledKey(text);
-  if (Number.isSafeInteger(token) && (token as number) >= 0) return { key, token: token as number };
+  const parsed = tryParseToken(token);
+  if (parsed !== null) return { key, token: parsed };
   throw new LockConfigInvalidError(
     `The token expected for "${key}" is ${typeof token === 'string' ? `'${token}'` : String(token)}. Pass the token of ` +
-      'the hold, a safe integer. The work did not run.',
+      'the hold, a safe integer or its decimal digits. The work did not run.',
     { key },
   );
 }
