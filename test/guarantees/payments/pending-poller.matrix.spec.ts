@@ -24,7 +24,7 @@ import { MINUTE, page, start } from './withdrawals.js';
 it('is small enough to read before copying', () => {
   const folder = join(REPOSITORY, 'apps/demo-billing/src/pending-payments');
   const source = readdirSync(folder).map((name) => readFileSync(join(folder, name), 'utf8'));
-  expect(source.join('').trimEnd().split('\n').length).toBeLessThanOrEqual(660);
+  expect(source.join('').trimEnd().split('\n').length).toBeLessThanOrEqual(880);
 });
 
 describe('two providers', () => {

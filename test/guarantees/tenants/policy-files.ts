@@ -12,7 +12,10 @@ export type Orm = 'TypeORM' | 'Prisma';
 const TENANTS = 'docs/locks/tenants.md';
 const GUIDE = 'docs/payments/guide.md';
 const TEXT = readFileSync(join(REPOSITORY, TENANTS), 'utf8');
+const PENDING = 'docs/payments/pending.md';
+const PENDING_TENANTS = readFileSync(join(REPOSITORY, PENDING), 'utf8').split('\n## Tenants')[1]!;
 
+export const VIEW = /^```sql\n(.*?)^```/ms.exec(PENDING_TENANTS)![1]!;
 export const POLICY = /^```sql\n(.*?)^```/ms.exec(TEXT)![1]!;
 
 const INVOICE_MODEL = `model Invoice {
@@ -29,15 +32,33 @@ const CRASH = `import { payAndCrash } from '../../test/guarantees/tenants/policy
 
 /** Returns a folder with `manual.ts`, which exports all, and the program `crash.ts`. */
 export function writeManual(orm: Orm): string {
-  const files = {
+  return writeFolder(CRASH, {
     ...fileOf(TENANTS, 'src/tenancy.ts'),
     ...fileOf(GUIDE, 'src/billing/payment-gateway.ts'),
     ...(orm === 'TypeORM' ? typeormFiles() : prismaFiles()),
-  };
+  });
+}
+
+/** As {@link writeManual}, for a reader who follows "Tenants" on the page for pending payments. */
+export function writePendingManual(): string {
+  const [imports, member] = /^```js\n(.*?)^```/ms.exec(PENDING_TENANTS)![1]!.split('// in Withdrawals');
+  return writeFolder(CRASH.replace('policy-replica', 'pending-replica'), {
+    ...Object.fromEntries(stepsOf(PENDING).flatMap((step) => step.map(({ name, code }) => [name, code]))),
+    ...fileOf(TENANTS, 'src/tenancy.ts'),
+    ...fileOf(TENANTS, 'src/tenant-subscriber.ts'),
+    ...fileOf(PENDING, 'src/withdrawals.ts', {
+      'import { PendingPayment }': `${imports}import { TenantPayment }`,
+      'extends PendingPayment': 'extends TenantPayment',
+      'entity = Withdrawal;': `entity = Withdrawal;${member}`,
+    }),
+  });
+}
+
+function writeFolder(crash: string, files: Record<string, string>): string {
   const all = Object.keys(files).map((name) => `export * from './${name.replace(/ts$/, 'js')}';`);
   mkdirSync(join(REPOSITORY, '.cache'), { recursive: true });
   const folder = mkdtempSync(join(REPOSITORY, '.cache/recipe-'));
-  for (const [name, code] of Object.entries({ ...files, 'manual.ts': all.join('\n'), 'crash.ts': CRASH })) {
+  for (const [name, code] of Object.entries({ ...files, 'manual.ts': all.join('\n'), 'crash.ts': crash })) {
     mkdirSync(dirname(join(folder, name)), { recursive: true });
     writeFileSync(join(folder, name), code);
   }

@@ -104,6 +104,18 @@ describeOnDatabases(['postgres'], 'The recipe for row-level security', (start) =
       expect([await outsideTransaction.count(), warnings]).toEqual([0, []]);
     });
 
+    if (orm === 'Prisma')
+      it("lists a tenant's rows outside a lock only with requireLock: false", async () => {
+        const { app } = await replica();
+        const count = (tx: Manual): Promise<number> => tx.invoice.count();
+        const forBoth = (work: () => unknown) =>
+          Promise.all(TENANTS.map((tenant) => manual.tenants.run(tenant, work)));
+        const db = app.get(manual.Database);
+        await expect(forBoth(() => db.transaction(count))).rejects.toMatchObject({ code: 'LOCK_NOT_HELD' });
+        expect(await forBoth(() => app.get(manual.PRISMA).$transaction(count))).toEqual([0, 0]);
+        expect(await forBoth(() => db.transaction(count, { requireLock: false }))).toEqual([4, 3]);
+      });
+
     it('books once for each tenant after a crash, a stale owner and a timeout', async () => {
       const child = spawn(process.execPath, [RUNNER, join(folder, 'crash.ts')], { env: process.env });
       const [said, complained] = [textOf(child.stdout), textOf(child.stderr)];

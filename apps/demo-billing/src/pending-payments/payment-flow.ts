@@ -13,11 +13,13 @@ import {
   Not,
   type EntityManager,
   type EntityMetadata,
-  type EntityTarget,
   type ObjectLiteral,
+  type Repository,
 } from 'typeorm';
 
-import type { PaymentProblem, PaymentStatus, PendingPayment } from './pending-payment.js';
+import type { PaymentTenants } from './payment-tenants.js';
+import type { PaymentProblem, PaymentStatus, PendingPayment, TenantPayment } from './pending-payment.js';
+import { copyWrites, snapshotOf, updatesDuring, valueAt } from './pending-payment.js';
 
 /** What the provider says about one try. */
 export interface ProviderReport {
@@ -52,7 +54,10 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   @Inject(LockService) private readonly locks!: LockService;
 
   protected abstract readonly entity: new () => Row;
-  /** The poller's rate for this flow, over all replicas. Stripe allows 25 requests per second and endpoint. */
+  /**
+   * The poller's rate for this flow, over all replicas and tenants. The default serves about 27,000 payments a day.
+   * Stripe allows 25 requests per second and endpoint.
+   */
   readonly lookUpsPerSecond: number = 5;
   /** The wait before the first look-up. Later waits grow with the row's age. */
   protected readonly pollMs: number = 5_000;
@@ -66,6 +71,8 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   protected readonly callerRetries: boolean = false;
   /** Of the hooks' transactions. A hook that takes a second lock needs READ COMMITTED, so MySQL gets that by default. */
   protected readonly isolation?: 'READ COMMITTED' | 'REPEATABLE READ' | 'SERIALIZABLE';
+  /** Set it under row-level security. The poller then settles each payment inside its tenant. */
+  readonly tenancy?: PaymentTenants;
 
   #recentRequests = 0;
   #isSearching = false;
@@ -103,7 +110,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     }
     const fingerprint = fingerprintOf({ ...request });
     const { row, isNew } = await this.#locked(subjectId, async (lease) => {
-      const earlier = (await this.#rows().findOneBy({ subjectId, requestId })) as Row | null;
+      const earlier = (await this.#query((rows) => rows.findOneBy({ subjectId, requestId }))) as Row | null;
       return { row: earlier ?? (await this.#reserveAndSend(request, fingerprint, lease)), isNew: !earlier };
     });
     if (isNew) return row;
@@ -118,7 +125,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     throw new HttpException({ statusCode: 422, message, id, status }, 422);
   }
 
-  /** Asks the provider, and books its result. Returns null for an id of another flow or application. */
+  /** Asks the provider, and books its result. Returns null for an id of another flow, tenant or application. */
   async settle(id: string): Promise<Row | null> {
     const askedAtMs = this.#now();
     const asked = await this.read(id);
@@ -174,15 +181,32 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   async read(id: string): Promise<Row | null> {
     // The id may come from a webhook, so validate it before the query.
     if (typeof id !== 'string' || !/^[\da-f-]{36}$/.test(id)) return null;
-    return (await this.#rows().findOneBy({ id })) as Row | null;
+    return (await this.#query((rows) => rows.findOneBy({ id }))) as Row | null;
   }
 
   /** The rows that need a person: those with a `problem`, and pending ones that are overdue. */
   async problems(): Promise<Row[]> {
     const where = [{ problem: Not(IsNull()) }, { overdueAtMs: LessThanOrEqual(this.#now()) }];
-    const rows = (await this.#rows().find({ where, order: { createdAtMs: 'ASC' } })) as Row[];
+    const rows = (await this.#query((all) => all.find({ where, order: { createdAtMs: 'ASC' } }))) as Row[];
     for (const row of rows) row.problem ??= 'overdue'; // the poller has not marked it yet
     return rows;
+  }
+
+  /** The tenants whose `problems()` has rows. It needs no current tenant, so an alert can call it. */
+  async tenantsWithProblems(): Promise<string[]> {
+    if (!this.tenancy) throw new Error(`${this.constructor.name} has no tenancy. Call problems().`);
+    return this.tenancy.withProblems(this.db, this.#now());
+  }
+
+  /** For the poller: reports at boot if it could not reach the payments of all tenants. */
+  async checkTenancy(): Promise<void> {
+    if (this.tenancy) return this.tenancy.checkSetup(this.db, this.entityMetadata.tablePath);
+    if (!this.#lacksTenant()) return;
+    Logger.warn(
+      'The poller has no tenant, so a payment without a webhook stays pending. Set the tenancy of this flow. ' +
+        'See "Tenants" in nestjs-distributed-lock/docs/payments/pending.md.',
+      this.constructor.name,
+    );
   }
 
   /** For the poller: the table that holds this flow's rows. */
@@ -204,33 +228,56 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   /** For the poller: false only if the primary database has no due row. A read replica could lag behind. */
   async mayHaveDueRows(): Promise<boolean> {
     if (this.#isSearching) return true; // searches must not pile up behind a slow database
-    const runner = this.db.createQueryRunner('master');
     this.#isSearching = true;
     try {
-      const where = { checkAtMs: LessThanOrEqual(this.#now()) };
-      const search = this.#rows(runner.manager).createQueryBuilder('due').select('due.id').where(where);
-      if (await search.orderBy('due.checkAtMs').limit(1).cache(false).getRawOne()) return true;
+      if (await this.#hasDueRow()) return true;
       this.#recentRequests = 0; // they count only against the look-ups of their own second
       return false;
     } catch {
       return true; // the poll logs the error, if it lasts
     } finally {
       this.#isSearching = false;
+    }
+  }
+
+  async #hasDueRow(): Promise<boolean> {
+    if (this.tenancy) return this.tenancy.hasDueRow(this.db, this.#now());
+    const runner = this.db.createQueryRunner('master');
+    try {
+      const where = { checkAtMs: LessThanOrEqual(this.#now()) };
+      const search = this.#rows(runner.manager).createQueryBuilder('due').select('due.id').where(where);
+      return Boolean(await search.orderBy('due.checkAtMs').limit(1).cache(false).getRawOne());
+    } finally {
       await runner.release();
     }
   }
 
   /** For the poller: the ids of up to `limit` due rows. What `start()` has sent since the last call counts, too. */
   async takeDue(limit: number): Promise<string[]> {
+    return this.#shareLookUps(limit, (isPending, count) => this.#claimDue(isPending, count));
+  }
+
+  /** For the poller: starts the due look-ups of all tenants. */
+  async pollTenants(tenancy: PaymentTenants): Promise<void> {
+    const take = tenancy.nextTurns.bind(tenancy, this.db, this.#now());
+    const turns = await this.#shareLookUps(this.lookUpsPerSecond, take);
+    tenancy.startTurns(turns, this, (isPending, count) => this.#claimDue(isPending, count));
+  }
+
+  async #shareLookUps<T>(
+    limit: number,
+    take: (isPending: boolean, count: number) => Promise<T[]>,
+  ): Promise<T[]> {
     // Pending rows go first. But each kind keeps one look-up, so that no load can hide money that has come back.
     const free = Math.floor(Math.min(limit, Math.max(2, limit - this.#recentRequests)));
     this.#recentRequests = 0;
-    const ids = await this.#claimDue(true, Math.max(1, free - 1));
-    return ids.length < free ? [...ids, ...(await this.#claimDue(false, free - ids.length))] : ids;
+    const taken = await take(true, Math.max(1, free - 1));
+    return taken.length < free ? [...taken, ...(await take(false, free - taken.length))] : taken;
   }
 
   /** Postpones due rows, so that those whose look-up fails go to the back, and marks the overdue ones. */
   async #claimDue(isPending: boolean, limit: number): Promise<string[]> {
+    this.#requireTenant();
     const now = this.#now();
     const where = { finishedAtMs: isPending ? IsNull() : Not(IsNull()), checkAtMs: LessThanOrEqual(now) };
     const order = { checkAtMs: 'ASC' } as const;
@@ -463,6 +510,32 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return isolation ? this.db.transaction(isolation, work) : this.db.transaction(work);
   }
 
+  /** Runs a read. Row-level security knows the tenant only inside a transaction. */
+  #query<T>(read: (rows: Repository<PendingPayment>) => Promise<T>): Promise<T> {
+    this.#requireTenant();
+    const mayHavePolicy = this.tenancy ?? (this.locks.hasTenants && this.db.options.type === 'postgres');
+    return mayHavePolicy ? this.db.transaction((manager) => read(this.#rows(manager))) : read(this.#rows());
+  }
+
+  /** Outside a tenant, a webhook would find no payment, and an alert no problem. */
+  #requireTenant(): void {
+    if (!this.tenancy || !this.#lacksTenant()) return;
+    throw new Error(
+      `${this.constructor.name} was called outside a tenant, where it sees no payments. Enter the tenant first. ` +
+        'For an alert, call tenantsWithProblems().',
+    );
+  }
+
+  /** True if the application has tenants, and this code runs in none. */
+  #lacksTenant(): boolean {
+    try {
+      this.locks.qualify('payment');
+      return false;
+    } catch {
+      return true;
+    }
+  }
+
   #locked<T>(subjectId: string, work: (lease: Lease) => Promise<T>): Promise<T> {
     return this.locks.withLock(this.lockOf(subjectId), work);
   }
@@ -471,65 +544,8 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
     return manager.getRepository<PendingPayment>(this.entity);
   }
 
-  #log(level: 'log' | 'warn', { id, subjectId }: PendingPayment, message: unknown): void {
-    Logger[level](`Payment ${id} for ${subjectId}: ${String(message)}`, this.constructor.name);
+  #log(level: 'log' | 'warn', { id, subjectId, tenant }: TenantPayment, message: unknown): void {
+    const place = this.tenancy && tenant ? ` in tenant ${tenant}` : '';
+    Logger[level](`Payment ${id} for ${subjectId}${place}: ${String(message)}`, this.constructor.name);
   }
-}
-
-type Shape = Pick<EntityMetadata, 'embeddeds' | 'columns'>;
-type Update = [target: EntityTarget<ObjectLiteral>, where: unknown, valuesOrColumn: ObjectLiteral | string];
-
-/** Runs `work`, and returns the updates that it has made through a transaction's manager or its repositories. */
-async function updatesDuring(manager: EntityManager, work: () => Promise<unknown>): Promise<Update[]> {
-  const updates: Update[] = [];
-  const originals: ObjectLiteral = {};
-  for (const name of ['update', 'increment', 'decrement']) {
-    const original = Reflect.get(manager, name) as (...update: Update) => unknown;
-    originals[name] = original;
-    Reflect.set(manager, name, (...update: Update) => {
-      updates.push(update);
-      return original.apply(manager, update);
-    });
-  }
-  try {
-    await work();
-    return updates;
-  } finally {
-    Object.assign(manager, originals);
-  }
-}
-
-function valueAt(row: ObjectLiteral, path: string[]): unknown {
-  return path.reduce((part, name) => part?.[name] as ObjectLiteral, row);
-}
-
-/** A copy of `row` that shows later what was assigned. It takes equal values from `stored`, to show changes in place too. */
-function snapshotOf({ embeddeds }: Shape, row: ObjectLiteral, stored?: ObjectLiteral): ObjectLiteral {
-  const copy = { ...row };
-  for (const [name, value] of Object.entries<unknown>(stored ?? {}))
-    if (isDeepStrictEqual(value, row[name])) copy[name] = value;
-  for (const each of embeddeds) {
-    const name = each.propertyName;
-    copy[name] &&= snapshotOf(each, row[name] as ObjectLiteral, stored?.[name] as ObjectLiteral);
-  }
-  return copy;
-}
-
-/**
- * Copies each property that differs between `before` and `after` into `row`. Returns the paths of those that it leaves
- * alone, because they were assigned since `given`.
- */
-function copyWrites({ embeddeds, columns }: Shape, versions: ObjectLiteral[]): string[][] {
-  const [row = {}, given = {}, before = {}, after = {}] = versions;
-  return Object.entries<unknown>(after).flatMap(([name, value]) => {
-    if (isDeepStrictEqual(value, before[name]) || isDeepStrictEqual(value, row[name])) return [];
-    const embedded = embeddeds.find(({ propertyName }) => propertyName === name);
-    const parts = versions.map((each) => each[name] as ObjectLiteral);
-    if (embedded && parts.every(Boolean)) return copyWrites(embedded, parts).map((path) => [name, ...path]);
-    const column = columns.find(({ propertyName }) => propertyName === name);
-    const isGenerated = column && (column.isVersion || column.isUpdateDate || column.asExpression); // save() assigns these
-    if (!isGenerated && !isDeepStrictEqual(row[name], given[name])) return [[name]];
-    row[name] = value;
-    return [];
-  });
 }

@@ -26,12 +26,13 @@ export class PendingPayments implements OnModuleInit {
     return [...providers].filter((each): each is PaymentFlow<PendingPayment> => each instanceof PaymentFlow);
   }
 
-  onModuleInit(): void {
+  async onModuleInit(): Promise<void> {
     this.#requireOwnRows();
+    for (const flow of this.flows) await flow.checkTenancy();
     // Each flow has its own job. With a common one, a service that lacks the flow could win every tick.
-    const options = { everyMs: 1_000, onBusy: 'skip' } as const;
     this.#jobs = this.flows.map((flow) => {
       const name = `pending payments ${flow.queueName}`;
+      const options = { everyMs: 1_000, onBusy: 'skip', ...(flow.tenancy && { tenant: null }) } as const;
       const takeTick = this.scheduled.oncePerTick(name, () => this.poll([flow]), options);
       // Each tick leaves rows in a SQL lock store, so an idle flow takes none.
       return async () => ((await flow.mayHaveDueRows()) ? takeTick() : undefined);
@@ -66,6 +67,11 @@ export class PendingPayments implements OnModuleInit {
     for (const flow of flows) {
       const warn = (what: string) => (error: unknown) =>
         Logger.warn(`${what}: ${String(error)}`, flow.constructor.name);
+      const { tenancy } = flow;
+      if (tenancy) {
+        await this.#detached.runInAsyncScope(() => flow.pollTenants(tenancy)).catch(warn('Polling'));
+        continue;
+      }
       const ids = await flow.takeDue(flow.lookUpsPerSecond).catch(warn('Polling'));
       for (const id of ids ?? [])
         this.#detached.runInAsyncScope(() => flow.settle(id)).catch(warn(`Payment ${id}`));
