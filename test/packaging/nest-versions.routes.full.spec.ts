@@ -1,5 +1,5 @@
-// Runs the API of test/nest/routes, and a deploy of test/guarantees/deploys, on the older versions of Nest. Their own
-// specs run them on the newest.
+// Runs the API of test/nest/routes, gRPC client streams, and a deploy of test/guarantees/deploys, on the older
+// versions of Nest. Their own specs run them on the newest.
 
 import { mkdtempSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -17,6 +17,7 @@ import {
 import { deployRentals, NOTHING_LOST, PLATFORMS, RENTALS } from '../guarantees/deploys/rentals-deploy.js';
 import { API, describeApi } from '../nest/routes/api-behaviour.js';
 import type { Commands } from '../nest/routes/api-process.js';
+import { CLIENT_STREAMS, describeClientStreams } from '../nest/transports/client-streams.js';
 import { inRotation } from '../support/rotation.js';
 import { describeWithServers } from '../support/servers/index.js';
 import { npm, packLibrary, type PackedLibrary } from './packed-library.js';
@@ -88,6 +89,9 @@ describeWithServers(['redis', 'nats', 'rabbitmq'], 'an existing API', () => {
     afterAll(() => api.kill());
 
     describeApi(() => api);
+    describeClientStreams(
+      () => new Replica('installed', compile(join(REPOSITORY, CLIENT_STREAMS), join(project, 'streams.cjs'))),
+    );
 
     it.each(PLATFORMS)('finishes accepted work at a deploy, on %s', async (platform) => {
       const program = compile(RENTALS, join(project, 'rentals.cjs'));

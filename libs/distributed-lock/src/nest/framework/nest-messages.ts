@@ -21,6 +21,13 @@ export function isMessageHandler(place: Place): boolean {
   return metadataAt(place, MESSAGE_PATTERN) !== undefined;
 }
 
+/** Whether the method has `@GrpcStreamMethod()`. */
+export function isClientStreamHandler(place: Place): boolean {
+  return [metadataAt(place, MESSAGE_PATTERN)]
+    .flat()
+    .some((pattern) => (Object(pattern) as { streaming?: unknown }).streaming === 'rx_stream');
+}
+
 /** Whether the handler has `@EventPattern()`, so that no sender waits for its result. */
 export function isEventHandler(handler: object): boolean {
   return Reflect.getMetadata(MESSAGE_HANDLER_TYPE, handler) === EVENT_HANDLER;

@@ -35,6 +35,7 @@ import {
 } from '../methods/method-source.js';
 import { warnIfWorkIsReturned } from '../methods/returned-work.js';
 import { checkRequestTransaction } from '../transports/request-transactions.js';
+import { KeptMessages } from './kept-messages.js';
 
 /** Options of `@Locked`. Durations are milliseconds. Omitted options come from the module's `defaults`. */
 export interface LockedOptions<Busy extends OnBusy = OnBusy> extends Omit<LockOptions, 'signal'> {
@@ -154,26 +155,28 @@ function templatesOf(keys: KeysSource): readonly KeyTemplate[] {
 }
 
 /** A call of a method that returns a promise. Streams are in locked-streams.ts. */
-export function lockedPromise(call: LockedCall): Promise<unknown> {
-  const work = async (lease: Lease): Promise<unknown> => {
+export function lockedPromise(given: LockedCall): Promise<unknown> {
+  const work = async (call: LockedCall, lease: Lease): Promise<unknown> => {
     const value = rejectStream(await runMethod(call, lease), call.method.label);
     warnIfWorkIsReturned(call.method, value);
     return call.pairedLock ? await call.pairedLock.beforeRelease(lease, value) : value;
   };
-  return underLock(call, work, (fallback) => fallback);
+  return underLock(given, work, (fallback) => fallback);
 }
 
 /**
  * Runs `work` under the lock of a call.
  *
+ * @param work must run the call that it gets, whose client streams have kept their messages
  * @param resultOf called if the lock stayed busy: converts the return value of `onBusy` into the result of the call
  */
 export async function underLock<T>(
-  { method, self, args, isTick, pairedLock, onBusy }: LockedCall,
-  work: (lease: Lease) => Promise<T> | T,
+  given: LockedCall,
+  work: (call: LockedCall, lease: Lease) => Promise<T> | T,
   resultOf: (fallback: unknown) => T | Promise<T>,
   signal?: AbortSignal,
 ): Promise<T> {
+  const { method, self, args, isTick, pairedLock, onBusy } = given;
   const locks = locksFor(method, self);
   const keys = pairedLock?.key ?? method.keysOf(args);
   const passed = pairedLock ? undefined : passedLease(method, args);
@@ -191,16 +194,18 @@ export async function underLock<T>(
     ? locks.untracked.check('@Locked', args, () => method.label)
     : undefined;
   if (checksTransaction && !untracked) checkRequestTransaction('@Locked', method, locks);
+  const kept = KeptMessages.of(given, method.kind);
+  const call = kept?.call ?? given;
   let hasLock = false;
   try {
     return await locks.withLock(keys, options, (lease) => {
       hasLock = true;
       if (method.counts) method.counts.acquired += 1;
       for (const { hold } of lease.each) hold.takenBy ??= method;
-      if (!isTick) return work(lease);
+      if (!isTick) return work(call, lease);
       return runJobBody(
         lease,
-        () => work(lease),
+        () => work(call, lease),
         () => {
           onBusy?.(); // an `@Idempotent` on the job must not store a dropped tick as its result
           return resultOf(undefined);
@@ -215,8 +220,9 @@ export async function underLock<T>(
     if (isTick && method.onBusy !== 'throw') skipCurrentTick();
     if (method.counts) method.counts.busy += 1;
     onBusy?.();
-    return resultOf(busyResult(error, method.onBusy, keys, locks.events, args));
+    return resultOf(busyResult(error, method.onBusy, keys, locks.events, call.args));
   } finally {
+    kept?.release();
     untracked?.onEnd();
   }
 }

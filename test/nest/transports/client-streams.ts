@@ -1,0 +1,35 @@
+import { join } from 'node:path';
+
+import type { Replica } from '../../compatibility/releases.js';
+import { freePort } from '../../support/servers/free-port.js';
+import type { Commands } from './client-streams-process.js';
+
+export const CLIENT_STREAMS = 'test/nest/transports/client-streams-process.ts';
+const ALL = [1, 2, 3, 4, 5];
+
+export function describeClientStreams(start: () => Replica<Commands>): void {
+  describe('a gRPC client stream', () => {
+    let server: Replica<Commands>;
+    beforeAll(async () => {
+      server = start();
+      await server.do('start', join(__dirname, 'imports.proto'), await freePort());
+    });
+    afterAll(() => server.kill());
+
+    describe.each(['a late store', 'a busy lock'] as const)('that waits for %s', (delay) => {
+      it.each([
+        ["with @Locked below Nest's decorator", 'below', ALL],
+        ["with @Locked above Nest's decorator", 'above', ALL],
+        ['under two locks', 'twoLocks', ALL],
+        ["with the lock's context, and with what a guard has attached", 'inContext', ALL],
+        ['through a pipe', 'piped', [10, 20, 30, 40, 50]],
+        ['from the subscription on', 'afterHeader', [2, 3, 4, 5]],
+        ['to an async method', 'promised', ALL],
+        ['to an async generator', 'iterated', ALL],
+      ])('delivers each message once, %s', async (_, handler, ids) => {
+        expect(await server.do('send', handler, delay, 2)).toEqual(ids);
+        expect(await server.do('send', handler, delay, 5)).toEqual(ids);
+      });
+    });
+  });
+}
