@@ -24,7 +24,7 @@ interface Waiter {
 
 /**
  * A driver fails the statement for which it has tried to log in. Here that statement waits for the next free connection.
- * Further logins run in the background, one at a time, so that no renewal waits for one.
+ * Further logins run in the background, one for each pause, so that no renewal waits for one.
  */
 export class Checkouts {
   /** At most this many connections are idle. The driver may have closed some, which the next checkout reveals. */
@@ -32,6 +32,8 @@ export class Checkouts {
   #borrowed = 0;
   /** The checkouts that the driver is working on. */
   #pending = 0;
+  /** Those of them that began beside an unanswered one. They must not delay the failure of a refused statement. */
+  #spare = 0;
   #isRefused = false;
   #lastFailure: unknown;
   #failedAt = 0;
@@ -67,7 +69,7 @@ export class Checkouts {
   /** @param error why a login has failed */
   noteIfRefusal(error: unknown): boolean {
     if (!isFromServer(error) || this.#isClosed) return false;
-    this.#pauseLogins(error);
+    this.#noteFailure(error);
     return true;
   }
 
@@ -101,8 +103,10 @@ export class Checkouts {
 
   #serve(): void {
     if (this.#waiters.size === 0) return;
-    if (this.#idle > 0 || (!this.#pause && this.#pending === 0)) runOutside(() => void this.#takeForWaiter());
-    else if (this.#borrowed + this.#pending === 0)
+    // One login more than there are waiters, so that a single one gets past a login without a response.
+    const isLoginDue = !this.#pause && this.#pending <= this.#waiters.size;
+    if (this.#idle > 0 || isLoginDue) runOutside(() => void this.#takeForWaiter());
+    else if (this.#borrowed + this.#pending === this.#spare)
       for (const waiter of this.#waiters) if (!this.#awaitsNextLogin(waiter.request)) this.#fail(waiter);
   }
 
@@ -113,23 +117,35 @@ export class Checkouts {
 
   async #takeForWaiter(): Promise<void> {
     const isLogin = this.#idle === 0;
+    if (isLogin) this.#pauseLogins(); // A login that gets no response must not hold up the next one.
+    const spare = isLogin && this.#pending > 0 ? 1 : 0;
+    this.#spare += spare;
     try {
       const session = await this.#take();
-      if (isLogin) this.#isRefused = false;
+      if (isLogin) {
+        this.#isRefused = false;
+        this.#pause?.cancel();
+        this.#pause = undefined;
+      }
       const waiters = [...this.#waiters];
       const next = waiters.find(({ request }) => request.isRenewal) ?? waiters[0];
       if (next) this.#remove(next).resolve(session);
       else this.release(session);
     } catch (error) {
-      if (!this.#isClosed) this.#pauseLogins(error);
+      if (!this.#isClosed) this.#noteFailure(error);
     }
+    this.#spare -= spare;
     this.#serve();
   }
 
-  #pauseLogins(failure: unknown): void {
+  #noteFailure(failure: unknown): void {
     this.#isRefused = true;
     this.#lastFailure = failure;
     this.#failedAt = nextSequenceNumber();
+    this.#pauseLogins();
+  }
+
+  #pauseLogins(): void {
     this.#pause ??= systemClock.schedule(LOGIN_PAUSE_MS, () => {
       this.#pause = undefined;
       this.#serve();
