@@ -133,7 +133,12 @@ export class ResponseTimeoutError extends Error {
   override readonly name = 'NoAnswer';
 
   constructor(timeoutMs: number) {
-    super(`no response within ${Math.round(timeoutMs)} ms`);
+    // A command gets what remains of its caller's time, which may be nothing.
+    super(
+      timeoutMs < 1
+        ? 'no time was left to wait for a response'
+        : `no response within ${Math.round(timeoutMs)} ms`,
+    );
   }
 }
 
