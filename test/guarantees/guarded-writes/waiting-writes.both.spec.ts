@@ -7,7 +7,10 @@ import { type Lease, type LockOptions } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { readAndFence } from 'nestjs-distributed-lock/typeorm';
 
-import { SlowStatements } from '../../../libs/distributed-lock/test/fence-internals.js';
+import {
+  SlowStatements,
+  StatementCancellation,
+} from '../../../libs/distributed-lock/test/fence-internals.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
@@ -138,6 +141,73 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
       expect(await stored()).toMatchObject({ paid: 0 });
     },
   );
+
+  it('reports the lost lock if it is cancelled before the next owner comes', async () => {
+    const { written } = await begin(update, SHORT);
+    await reachMaxHold();
+
+    expect(await written).toMatchObject(LOST);
+    expect(await enter()).toBe('entered');
+  });
+
+  describe('whose session ends before it is cancelled', () => {
+    beforeEach(() => {
+      const watch = jest
+        .spyOn(StatementCancellation.prototype, 'watch')
+        .mockImplementation((response) => response);
+      opened.atEnd(async () => watch.mockRestore());
+    });
+
+    async function endWaitingSession(): Promise<void> {
+      const isPostgres = dialect === 'postgres';
+      const waiting: { pid: number }[] = await outsider.dataSource.query(
+        isPostgres
+          ? "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+          : `SELECT ID AS pid FROM information_schema.PROCESSLIST
+              WHERE DB = DATABASE() AND ID <> CONNECTION_ID() AND INFO LIKE '%${id}%'`,
+      );
+      for (const { pid } of waiting)
+        await outsider.dataSource.query(isPostgres ? `SELECT pg_terminate_backend(${pid})` : `KILL ${pid}`);
+    }
+
+    it.each(Object.entries(WRITES))('reports the lost lock: %s', async (_name, write) => {
+      const { call, written } = await begin(write, SHORT);
+      await reachMaxHold();
+      await endWaitingSession();
+
+      expect(await written).toMatchObject({ ...LOST, cause: { name: 'QueryFailedError' } });
+      expect(await call).toMatchObject({ ...LOST, reason: 'max-hold' });
+      expect(await enter()).toBe('entered');
+      await report.commitTransaction();
+      expect(await stored()).toMatchObject({ paid: 0 });
+    });
+
+    it.each<[string, Write]>([
+      ['a write', update],
+      ['a locking read', (m, row) => m.query(`SELECT id FROM bill WHERE id = '${row}' FOR UPDATE`)],
+    ])('reports the lost lock if the rollback of its transaction waits behind %s', async (_name, wait) => {
+      const { written } = await begin(
+        (m, row) =>
+          m.transaction((inner) =>
+            inner.update(Bill, { id: 'none' }, { paid: 1 }).then(() => wait(inner, row)),
+          ),
+        SHORT,
+      );
+      await reachMaxHold();
+      // On PostgreSQL, the library terminates the session by itself.
+      if (dialect !== 'postgres') await endWaitingSession();
+
+      expect(await written).toMatchObject(LOST);
+    });
+
+    it("keeps the driver's error while its lock is held", async () => {
+      const { written } = await begin(update, LONG);
+      await untilSessionsWait(dialect, outsider.dataSource, 1);
+      await endWaitingSession();
+
+      expect(await written).toMatchObject({ name: 'QueryFailedError', outcome: 'unknown' });
+    });
+  });
 
   it('is cancelled after a forced release', async () => {
     const { lease, written } = await begin(update, LONG);
