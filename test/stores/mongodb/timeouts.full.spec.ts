@@ -3,6 +3,7 @@ import { mongodbStore } from 'nestjs-distributed-lock/mongodb';
 
 import { deferred } from '../../support/deferred.js';
 import { Opened } from '../../support/opened.js';
+import { inRotation } from '../../support/rotation.js';
 import {
   describeWithServers,
   type MongoReplicaSet,
@@ -11,6 +12,9 @@ import {
 import { type Bank, type Layer, openBank } from './bank.js';
 import { startSilentProxy } from './silent-proxy.js';
 import { watchWarnings } from './warnings.js';
+
+/** Longer than the timeout of any command. */
+const BEYOND_TIMEOUT_MS = 5_100;
 
 function limitsOfFenceWrites({ client }: Bank): number[] {
   const limitsMs: number[] = [];
@@ -157,6 +161,30 @@ describeWithServers(['mongodb'], 'a command for MongoDB', () => {
     for (const id of ids) await abandon(id);
     await Promise.all(ids.map((id) => bank.deposit(id, 1)));
     expect(await Promise.all(ids.map(bank.balanceOf))).toEqual([1, 1, 1, 1]);
+  });
+
+  it.each(
+    inRotation([
+      ['its blocked fence write', /findAndModify":"lock_fence/],
+      ['its read of the fence', /find":"lock_fence/],
+      ['its read of the sessions', /find":"lock_session/],
+      ['the kill', /killSessions/],
+    ] as const),
+  )('ends an abandoned transaction although the process pauses after %s', async (point, pattern) => {
+    const id = point.replaceAll(' ', '-');
+    const bank = await open(set.url);
+    await abandon(id);
+    let awaited: number | undefined;
+    const pause = jest.fn(() =>
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, BEYOND_TIMEOUT_MS),
+    );
+    const onResponse = ({ requestId }: { requestId: number }) => void (requestId === awaited && pause());
+    bank.client.on('commandSucceeded', onResponse).on('commandFailed', onResponse);
+    bank.client.on('commandStarted', ({ command, requestId }) => {
+      if (pattern.test(JSON.stringify(command))) awaited ??= requestId;
+    });
+    await bank.deposit(id, 1);
+    expect([await bank.balanceOf(id), pause.mock.calls.length]).toEqual([1, 1]);
   });
 
   it('warns if it may not kill a session, and leaves the pool to the application meanwhile', async () => {

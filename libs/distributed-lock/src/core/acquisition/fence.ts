@@ -69,6 +69,8 @@ export interface Fence {
    * Default: no limit.
    */
   readonly raisesAtOnce?: number;
+  /** @internal True if {@link raise} may need several commands, and enforces their timeouts itself. */
+  readonly isSelfTimed?: boolean;
   /**
    * Returns false if the fence stores no token for this lock, so that {@link raise} is skipped. If this method is
    * omitted, the fence is raised for every lock.
@@ -190,7 +192,7 @@ export class Fences {
     const earlier = this.#registrations.get(fence);
     if (!earlier && !this.#hasWarned) this.#warnIfLate(fence);
     this.#registrations.set(fence, {
-      raises: new ConcurrencyLimit(this.clock, fence.raisesAtOnce),
+      raises: new ConcurrencyLimit(this.clock, fence.raisesAtOnce, fence.isSelfTimed),
       removeTracker:
         earlier?.removeTracker ?? this.transactions.add(fence.tracker ?? trackerOfMembers(fence), tenant),
     });

@@ -127,10 +127,14 @@ export class ConcurrencyLimit {
   readonly #turns: TurnQueue | undefined;
   #respondedAtMs = -Infinity;
 
-  /** @param limit undefined: there is no limit */
+  /**
+   * @param limit undefined: there is no limit
+   * @param isSelfTimed the commands enforce their own timeouts, so only the wait for a turn is timed here
+   */
   constructor(
     private readonly clock: Clock,
     limit: number | undefined,
+    private readonly isSelfTimed = false,
   ) {
     if (limit !== undefined) this.#turns = new TurnQueue(limit);
   }
@@ -149,7 +153,8 @@ export class ConcurrencyLimit {
     command: () => Promise<Response>,
     { signals = [], read, recover }: CommandOptions<Response, Result> = {},
   ): Promise<Result> {
-    if (!this.#turns) return withinTime(this.clock, timeoutMs, command, { read, recover });
+    if (!this.#turns)
+      return withinTime(this.clock, this.isSelfTimed ? Infinity : timeoutMs, command, { read, recover });
     const inTurn = (): Promise<Response> =>
       this.#inTurn(this.#turns as TurnQueue, timeoutMs, command, signals);
     return withinTime(this.clock, Infinity, inTurn, { read, recover });
@@ -163,7 +168,7 @@ export class ConcurrencyLimit {
   ): Promise<T> {
     if (!turns.tryTake()) await this.#wait(turns, timeoutMs, signals);
     try {
-      const response = await withinTime(this.clock, timeoutMs, command);
+      const response = await withinTime(this.clock, this.isSelfTimed ? Infinity : timeoutMs, command);
       this.#respondedAtMs = this.clock.monotonicMs();
       return response;
     } finally {

@@ -36,6 +36,7 @@ type Key = Pick<Lease, 'key' | 'qualifiedKey'>;
 
 export class MongoFence implements Fence {
   readonly raisesAtOnce = COMMANDS_AT_ONCE;
+  readonly isSelfTimed = true;
   readonly documents: FenceDocuments;
   readonly opening = new Opening(() => runOutside(() => this.#open()));
   readonly #namespaces: NamespaceWatch;

@@ -19,6 +19,7 @@ const CONNECTION_ERROR = /Network|PoolCleared|ServerSelection|WaitQueueTimeout/;
 interface DriverError {
   readonly name?: string;
   readonly code?: unknown;
+  readonly cause?: unknown;
   readonly errorLabels?: readonly string[];
 }
 
@@ -36,6 +37,11 @@ export function isTimeout(error: unknown): boolean {
     code === MONGO_CODES.timeLimit ||
     name === 'MongoOperationTimeoutError'
   );
+}
+
+/** True if the server has responded that the command has reached its `maxTimeMS`. */
+export function isServerTimeout(error: unknown): boolean {
+  return [error, fieldsOf(error).cause].some((one) => mongoCodeOf(one) === MONGO_CODES.timeLimit);
 }
 
 /** True if the command may succeed when it is sent again. It may also have been executed, or still be on its way. */

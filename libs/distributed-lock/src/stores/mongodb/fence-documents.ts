@@ -4,7 +4,7 @@ import { setTimeout as pause } from 'node:timers/promises';
 
 import { countdown, type Lease, LockConfigInvalidError, type SignatureStore } from '../../core/index.js';
 import type { DriverSession } from './driver.js';
-import { isTimeout, isTransient } from './errors.js';
+import { isServerTimeout, isTimeout, isTransient } from './errors.js';
 import { all, any, firstOf, is, literal, not } from './expressions.js';
 import { BOOT_TIMEOUT_MS, type MongoServer } from './server.js';
 import { SessionList } from './session-list.js';
@@ -72,6 +72,9 @@ export class FenceDocuments {
    * delays the write while a transaction has pinned the key. So the write is sent with a short limit, and repeated:
    * it must leave the pool to the application, and to the commands that kill that transaction.
    *
+   * When the server first reports a delay, each command that ends it gets `timeoutMs`, and then the timeout begins again.
+   * Otherwise a pause of this process between two commands would fail the call, although the server responds.
+   *
    * @param onKill called with the token of the stale owner, if its session was killed for that reason
    */
   async raise(
@@ -86,16 +89,21 @@ export class FenceDocuments {
       { storeId: literal(storeId), token, ownerId: literal(ownerId) },
     ]);
     const change = { query: { _id: qualifiedKey }, update, upsert: true, new: true, fields: NEWEST };
-    const remainingMs = countdown(timeoutMs);
+    let remainingMs = countdown(timeoutMs);
     const graceMs = Math.min(GRACE_MS, timeoutMs / 4);
-    for (let serverLimitMs = graceMs, hasKilled = false; ;) {
+    for (let serverLimitMs = graceMs, wasDelayed = false, hasKilled = false; ;) {
       try {
         return await this.server.modify<NewestOwner>(FENCES, change, remainingMs(), { serverLimitMs });
       } catch (error) {
-        if (!isTransient(error) || remainingMs() <= 0) throw error;
+        const isFirstDelay = !wasDelayed && isServerTimeout(error);
+        if (!isFirstDelay && (!isTransient(error) || remainingMs() <= 0)) throw error;
         const delay = isTimeout(error)
-          ? await this.#unblock(owner, remainingMs).catch(() => undefined)
+          ? await this.#unblock(owner, isFirstDelay ? () => timeoutMs : remainingMs).catch(() => undefined)
           : undefined;
+        if (isFirstDelay) {
+          wasDelayed = true;
+          remainingMs = countdown(timeoutMs);
+        }
         if (delay?.kind === 'replication') serverLimitMs = timeoutMs;
         else if (delay?.kind === 'slow-server') serverLimitMs = 2 * Math.max(serverLimitMs, graceMs);
         else if (delay && !hasKilled) {
