@@ -102,6 +102,7 @@ describeWithServers(['postgres'], 'A DataSource with a primary and a replica', (
       await invoices.update({ id: '1' }, { paid: 1 });
       await invoices.increment({ id: '1' }, 'paid', 1);
       await invoices.save({ id: '1', status: 'SEEN' });
+      await invoices.save({ id: '2', paid: 0 }); // the guard asks whether the held key names this unchanged row
       const line = await lines.save({ invoice: { id: '1' }, text: 'line' });
       await lines.remove(line);
       await fencedTransaction((manager) => manager.update(Invoice, { id: '1' }, { paid: 3 }));

@@ -1,12 +1,15 @@
 // Runs the README's service with @avallone-io/rls, which gives each request a copy of the DataSource. That package needs
 // TypeORM 0.3, so typeorm-0.3-packages.matrix.spec.ts runs the real one. TypeORM 1 gets a copy of the same kind.
 import { randomUUID } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 
 import type { LockService } from 'nestjs-distributed-lock';
 import { createLockTables, fencedTransaction, readAndFence } from 'nestjs-distributed-lock/typeorm';
 import * as typeorm from 'typeorm';
 import type { DataSource, EntityManager, ObjectLiteral } from 'typeorm';
 
+import { REPOSITORY } from '../../architecture/repository-files.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { elsewhere } from '../../support/owners.js';
 import { NEWEST_STRICT } from '../../support/strict.js';
@@ -135,6 +138,15 @@ describeOnDatabases(['postgres'], "the README's service with row-level security"
 
     await book('LN-1', 'second');
     expect(await stored()).toEqual(['a first 5', 'a has paid 10', 'a second 5', ...OF_B]);
+  });
+
+  it("the upgrade steps' query finds a payment that was lost in another spelling", async () => {
+    await boot('enforce');
+    await admin.query(`UPDATE loan SET id = 'LN-1', paid = 5 WHERE id = '1';
+      INSERT INTO instalment ("loanId", "paymentId", cents) VALUES ('LN-1', 'p', 5), ('ln-1', 'q', 5)`);
+    const steps = readFileSync(join(REPOSITORY, 'docs/upgrading/index.md'), 'utf8');
+
+    expect(await admin.query(/SELECT loan\.id.*?;/s.exec(steps)![0])).toEqual([{ id: 'LN-1', missing: '5' }]);
   });
 
   describe('rejects a stale owner', () => {
