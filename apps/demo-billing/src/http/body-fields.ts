@@ -1,6 +1,7 @@
 // Reads the fields of a JSON request body, for the controllers. An invalid field gets a 400 that names it.
 import { BadRequestException } from '@nestjs/common';
 
+import { isIsoDate } from '../billing/iso-date.js';
 import { MoneyError, parseMoney, type Money } from '../money/money.js';
 
 /** With every character escaped, an id of this length still fits into a lock key. */
@@ -15,8 +16,7 @@ export function textField<Body>(body: Body | undefined, name: keyof Body & strin
 
 export function dateField<Body>(body: Body | undefined, name: keyof Body & string): string {
   const text = textField(body, name);
-  // Date rolls the 31st of a short month over into the next one, and toJSON() is null for an invalid date.
-  if (new Date(text).toJSON() === `${text}T00:00:00.000Z`) return text;
+  if (isIsoDate(text)) return text;
   throw new BadRequestException(`${name} must be a date, such as 2026-01-31.`);
 }
 

@@ -17,6 +17,10 @@ it.each([
 it.each([
   ['lacks these columns: tenant.', `${HEADER.replace('tenant', 'owner')}\n${ROW}`],
   ['Line 2 of SAMPLE_INVOICES: "n/a" is not an amount', `${HEADER}\n${ROW.replace('1.50', 'n/a')}`],
+  ...['01/02/2025', '45798', '2025-02-30', ''].map((date) => [
+    `due_date "${date}" is not a date`,
+    `${HEADER}\n${ROW.replace('2025-01-01', date)}`,
+  ]),
   ['Line 3 of SAMPLE_INVOICES: an invoice needs', `${HEADER}\n${ROW}\n,,Total,1.50,EUR,`],
 ])('rejects a file with the message: %s', (message, csv) => {
   expect(() => dueInvoicesIn(Buffer.from(csv))).toThrow(message);
