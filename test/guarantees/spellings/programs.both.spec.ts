@@ -116,17 +116,16 @@ describeOnEachDialect('With ids that ignore case', (start, _, kind) => {
     expect(await manager.count(Receipt)).toBe(1);
   });
 
-  it('a second spelling is found among 1,100 unchanged copies', async () => {
+  it('a second spelling is found among many unchanged copies', async () => {
+    const length = kind === 'sqlite' ? 1_100 : 10; // only SQLite limits a chain of ORs
     const copies = () =>
-      Array.from({ length: 1_100 }, (_, n) => ({ branch: 1, isJoint: true, id: `A${n}`, paid: 0 }));
+      Array.from({ length }, (_, n) => ({ branch: 1, isJoint: true, id: `A${length - n}`, paid: 0 }));
     await manager.createQueryBuilder().insert().into(Account).values(copies()).updateEntity(false).execute();
     const saveUnder = (key: string) =>
-      owner.locks.withLock(key, () => manager.save(Account, copies(), { chunk: 200 }));
-    await saveUnder(accountKey('A1099'));
-    for (const other of ['account:1:false:a1099', 'account:all:any:a1099']) await saveUnder(other);
-    await expect(saveUnder(accountKey('a1099'))).rejects.toThrow(
-      `the row's lock is "${accountKey('A1099')}"`,
-    );
+      owner.locks.withLock(key, () => manager.save(Account, copies(), { chunk: 20 }));
+    await saveUnder(accountKey('A1'));
+    for (const other of ['account:1:false:a1', 'account:all:any:a1']) await saveUnder(other);
+    await expect(saveUnder(accountKey('a1'))).rejects.toThrow(`the row's lock is "${accountKey('A1')}"`);
   });
 });
 
