@@ -70,6 +70,12 @@ describeOnEachDialect('With ids that ignore case', (start, _, kind) => {
     );
   });
 
+  it('a rejected update() names the spelling as a possible cause', async () => {
+    await expect(locked(typed, () => manager.update(Loan, typed, { paid: 5 }))).rejects.toThrow(
+      'another spelling',
+    );
+  });
+
   it("the manual's couponCode() lets one of many spellings insert a child row", async () => {
     const { couponCode } = await exportsOf('docs/locks/locking.md');
     const redeem = async (input: string) => {
@@ -106,7 +112,7 @@ describeOnEachDialect('With ids that ignore case', (start, _, kind) => {
   );
 
   it('a cascade may reach an untouched row in any spelling', async () => {
-    await locked(typed, async () => manager.save(Receipt, { loan: await load() }));
+    await locked(typed, async () => manager.save(Receipt, { loan: await load().then(load) }));
     expect(await ledger()).toEqual({ paid: 0, receipts: 1 });
   });
 

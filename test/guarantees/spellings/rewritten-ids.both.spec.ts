@@ -68,6 +68,14 @@ describeOnDatabases(['postgres'], 'A rewritten id', (start) => {
     await expect(locked(UUID.replaceAll('-', ''), save)).rejects.toThrow('another spelling');
   });
 
+  it('is not blamed on char(n) if it fills its column', async () => {
+    const { loans, locked } = await bank(start, { type: 'char', length: 4 });
+    await loans.insert({ id: 'LN-1' });
+    await expect(locked('LN-1 ', () => loans.update('LN-1 ', { paid: 5 }))).rejects.toThrow(
+      'lock is "loan:LN-1"',
+    );
+  });
+
   it('fails under both keys if it is too short for char(n), with a cure that works', async () => {
     const { loans, locked } = await bank(start, { type: 'char', length: 6 });
     await loans.insert({ id: 'LN-1' });

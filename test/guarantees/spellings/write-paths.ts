@@ -54,6 +54,9 @@ const UNCHANGED = {
   'unchanged save()': raced(paidLoan),
   'unchanged save() of one row': raced(paidLoan, ({ manager }, loan) => manager.save(loan)),
   'unchanged save() of a copy': raced(paidLoan, ({ manager, Loan }, loan) => manager.save(Loan, { ...loan })),
+  'unchanged save() after preload()': raced(paidLoan, async (call, { id, paid }) =>
+    withReceipt(call, (await call.manager.preload(call.Loan, { id, paid }))!),
+  ),
   'unchanged save() by a cascade': raced(paidLoan, ({ manager, Receipt }, loan) =>
     manager.save(Receipt, { loan }),
   ),
