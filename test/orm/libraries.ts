@@ -94,7 +94,7 @@ export async function postgresJs(url: string, max: number) {
   });
 }
 
-async function kyselyOn(dialect: Dialect, pool: object): Promise<Client> {
+export async function kyselyOn(dialect: Dialect, pool: object): Promise<Client> {
   const { CamelCasePlugin, CompiledQuery, Kysely } = await import('kysely');
   const db = new Kysely<{ account: Account }>({ dialect, plugins: [new CamelCasePlugin()] });
   return client({
