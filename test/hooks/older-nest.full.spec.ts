@@ -21,7 +21,7 @@ describeWithServers(['redis', 'postgres'], 'The hooks', () => {
   it.each(inRotation(RELEASES))(
     'keep their rules on Nest $nest',
     ({ nest, others }) => {
-      const packages = [...FRAMEWORK.map((name) => [name, nest]), ...Object.entries(others)];
+      const packages = [...FRAMEWORK.map((name) => [name, nest] as const), ...Object.entries(others)];
       const versions = Object.fromEntries(packages.map(([name, version]) => [`@nestjs/${name}`, version]));
       const folder = installPinned(`nest-${nest}`, versions);
       const usual = jest.requireActual<{ moduleNameMapper: object }>('../../jest.config.cjs');
