@@ -7,7 +7,7 @@ import { setImmediate as nextTurn } from 'node:timers/promises';
 
 import { Controller, type ExecutionContext, Inject, Module, UseGuards } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
-import { ClientGrpcProxy, GrpcStreamMethod, Transport } from '@nestjs/microservices';
+import { ClientGrpcProxy, GrpcStreamCall, GrpcStreamMethod, Transport } from '@nestjs/microservices';
 import {
   DistributedLockModule,
   LockContext,
@@ -42,10 +42,11 @@ const receiptOf = (rows: Observable<Row>): Observable<Receipt> =>
   );
 
 let onCall: (call: EventEmitter) => void;
+let onRawCall: (seen: { cancelled: boolean }) => void;
 const guard = {
   canActivate(context: ExecutionContext): boolean {
     Object.assign(context.getArgByIndex(0), { user: 'ada' });
-    onCall(context.getArgByIndex(2));
+    onCall(context.getArgByIndex(2) ?? context.getArgByIndex(0));
     return true;
   },
 };
@@ -91,6 +92,13 @@ class Imports {
   }
 
   @GrpcStreamMethod()
+  @Locked('import', { returns: 'observable' })
+  async afterAwait(rows: Observable<Row>): Promise<Observable<Receipt>> {
+    await nextTurn().then(nextTurn);
+    return receiptOf(rows);
+  }
+
+  @GrpcStreamMethod()
   promised(rows: Observable<Row>): Observable<Receipt> {
     return from(this.collect(rows));
   }
@@ -98,6 +106,12 @@ class Imports {
   @GrpcStreamMethod()
   iterated(rows: Observable<Row>): Observable<Receipt> {
     return from(this.generate(rows));
+  }
+
+  @GrpcStreamCall()
+  @Locked('import')
+  async raw({ cancelled }: { cancelled: boolean }): Promise<void> {
+    onRawCall({ cancelled });
   }
 
   @Locked('import')
@@ -153,6 +167,18 @@ const commands = {
     await app.listen();
     locks = app.get(LockService);
     imports = new ClientGrpcProxy(options).getService('Imports');
+  },
+
+  async cancelWhileWaiting() {
+    const endDelay = await DELAYS['a busy lock']();
+    const called = new Promise<EventEmitter>((resolve) => (onCall = resolve));
+    const seen = new Promise((resolve) => (onRawCall = resolve));
+    const client = imports['raw']!(new ReplaySubject<Row>()).subscribe({ error: () => undefined });
+    const cancellation = once(await called, 'cancelled');
+    client.unsubscribe();
+    await cancellation;
+    endDelay();
+    return seen;
   },
 
   /** Sends the rows 1 to 5, of which `early` arrive before the lock. If all do, so does the end of the stream. */

@@ -16,6 +16,10 @@ export function describeClientStreams(start: () => Replica<Commands>): void {
     });
     afterAll(() => server.kill());
 
+    it('shows a @GrpcStreamCall() handler that its client has cancelled during the wait', async () => {
+      expect(await server.do('cancelWhileWaiting')).toEqual({ cancelled: true });
+    });
+
     describe.each(['a late store', 'a busy lock'] as const)('that waits for %s', (delay) => {
       it.each([
         ["with @Locked below Nest's decorator", 'below', ALL],
@@ -24,6 +28,7 @@ export function describeClientStreams(start: () => Replica<Commands>): void {
         ["with the lock's context, and with what a guard has attached", 'inContext', ALL],
         ['through a pipe', 'piped', [10, 20, 30, 40, 50]],
         ['from the subscription on', 'afterHeader', [2, 3, 4, 5]],
+        ['to a handler that awaits before it returns its stream', 'afterAwait', ALL],
         ['to an async method', 'promised', ALL],
         ['to an async generator', 'iterated', ALL],
       ])('delivers each message once, %s', async (_, handler, ids) => {

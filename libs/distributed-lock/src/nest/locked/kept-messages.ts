@@ -31,8 +31,12 @@ export class KeptMessages<Call extends MethodCall> {
     if (isHandler && kind === 'observable') drainClientStream(args[0]);
     const proceed = (next: readonly unknown[] = args): unknown => {
       this.#context = captureContext('KeptMessages');
-      this.release();
-      return call.proceed(next);
+      const result = call.proceed(next);
+      const release = this.release.bind(this);
+      // An async handler gets its subscriber only when it has returned its Observable.
+      if (kind === 'observable' && result instanceof Promise) result.then(release, release);
+      else release();
+      return result;
     };
     this.call = { ...call, args, proceed };
   }

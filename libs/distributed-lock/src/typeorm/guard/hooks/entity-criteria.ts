@@ -47,7 +47,7 @@ export class EntityCriteria {
   #withoutUnsetToken(where: unknown, metadata: EntityMetadata): unknown {
     const isEntity = typeof metadata.target === 'function' && where instanceof metadata.target;
     const property = isEntity && this.entityOf(metadata)?.tokenColumn.propertyName;
-    if (!property || !Object.hasOwn(where as object, property)) return where;
+    if (!property || !Object.hasOwn(where, property)) return where;
     const { [property]: token, ...others } = where as ObjectLiteral;
     return token === undefined && metadata.hasId(others) ? others : where;
   }
