@@ -30,8 +30,17 @@ describeOnDatabases(['sqlite', 'postgres'], 'The review form', (_, kind) => {
       old: await submit({ balance: '300', token: old }),
       ofOtherAccount: await submit({ balance: '300', token: newest }, 2),
       malformed: await submit({ balance: '300', token: `${newest}x` }),
+      tooLarge: await submit({ balance: '300', token: '9'.repeat(16) }),
       missing: await submit({ balance: '300' }),
-    }).toEqual({ newest: 201, repeated: 201, old: 409, ofOtherAccount: 409, malformed: 400, missing: 400 });
+    }).toEqual({
+      newest: 201,
+      repeated: 201,
+      old: 409,
+      ofOtherAccount: 409,
+      malformed: 400,
+      tooLarge: 400,
+      missing: 400,
+    });
     expect(await db.manager.find(Account)).toMatchObject([{ id: 1, balance: 200 }]);
 
     lines.length = 0;

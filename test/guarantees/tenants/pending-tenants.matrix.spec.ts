@@ -152,6 +152,9 @@ describeOnDatabases(['postgres'], 'Pending payments under row-level security', (
       expect(await inTenant('north', () => flow[method](id, 'FAILED'))).toBeNull();
       await expect(flow[method](id, 'FAILED')).rejects.toThrow('outside a tenant');
     }
+    await expect(flow.start({ subjectId: 'w', requestId: 'b', cents: 1 })).rejects.toThrow(
+      'outside a tenant',
+    );
     await expect(flow.problems()).rejects.toThrow('call tenantsWithProblems()');
     await expect(db.query('DELETE FROM withdrawal_times')).rejects.toThrow('cannot delete from view');
     expect(await inTenant('south', () => flow.cancel(id))).toMatchObject({ status: 'FAILED' });
@@ -246,7 +249,7 @@ describeOnDatabases(['postgres'], 'Pending payments under row-level security', (
       ({ lines }) => lines.filter((line) => line.includes('Set the tenancy')).length,
     );
     expect(warnings).toEqual([1, 0]);
-    await expect(without.flow.tenantsWithProblems()).rejects.toThrow('has no tenancy');
+    await expect(without.flow.tenantsWithProblems()).rejects.toThrow('needs a tenancy');
     const { id } = await without.withdraw('south', 'a');
     finish(`south ${id}`);
     await makeDue().then(other.poll);

@@ -194,7 +194,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
 
   /** The tenants whose `problems()` has rows. It needs no current tenant, so an alert can call it. */
   async tenantsWithProblems(): Promise<string[]> {
-    if (!this.tenancy) throw new Error(`${this.constructor.name} has no tenancy. Call problems().`);
+    if (!this.tenancy) throw new Error(`${this.constructor.name} needs a tenancy to list its tenants.`);
     return this.tenancy.withProblems(this.db, this.#now());
   }
 
@@ -521,8 +521,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   #requireTenant(): void {
     if (!this.tenancy || !this.#lacksTenant()) return;
     throw new Error(
-      `${this.constructor.name} was called outside a tenant, where it sees no payments. Enter the tenant first. ` +
-        'For an alert, call tenantsWithProblems().',
+      `${this.constructor.name} sees no payments outside a tenant. Enter one, or call tenantsWithProblems().`,
     );
   }
 
@@ -537,6 +536,7 @@ export abstract class PaymentFlow<Row extends PendingPayment> {
   }
 
   #locked<T>(subjectId: string, work: (lease: Lease) => Promise<T>): Promise<T> {
+    this.#requireTenant();
     return this.locks.withLock(this.lockOf(subjectId), work);
   }
 

@@ -50,7 +50,7 @@ export class PaymentTenants {
     await this.#tenantsWhere(db, namesAllColumns).catch((error: unknown) => {
       throw new Error(
         `Cannot read all tenants from the view ${this.#view}: ${String(error)}. Create it as the owner of ${table}, ` +
-          `and grant SELECT on it. With FORCE ROW LEVEL SECURITY, the view's owner needs BYPASSRLS. ${MANUAL}`,
+          `without security_invoker, and grant SELECT on it. With FORCE ROW LEVEL SECURITY, its owner needs BYPASSRLS. ${MANUAL}`,
       );
     });
     const uses: unknown[] = await db.query(
