@@ -5,6 +5,7 @@ import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.j
 import { describeOnEachDialect } from '../../support/databases.js';
 import { elsewhere, type Owner, Owners } from '../../support/owners.js';
 import { SentStatements } from '../../support/sent-statements.js';
+import { sized } from '../../support/suites.js';
 import { exportsOf } from '../payments/recipe-files.js';
 import { accountKey, loanKey, modelOf } from './model.js';
 import { ignoringCase, withCollations } from './spellings.js';
@@ -122,8 +123,8 @@ describeOnEachDialect('With ids that ignore case', (start, _, kind) => {
     expect(await manager.count(Receipt)).toBe(1);
   });
 
+  const length = kind === 'sqlite' ? sized({ short: 10, full: 1_100 }) : 10; // only SQLite limits a chain of ORs
   it('a second spelling is found among many unchanged copies', async () => {
-    const length = kind === 'sqlite' ? 1_100 : 10; // only SQLite limits a chain of ORs
     const copies = () =>
       Array.from({ length }, (_, n) => ({ branch: 1, isJoint: true, id: `A${length - n}`, paid: 0 }));
     await manager.createQueryBuilder().insert().into(Account).values(copies()).updateEntity(false).execute();
