@@ -162,7 +162,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
       const isPostgres = dialect === 'postgres';
       const waiting: { pid: number }[] = await outsider.dataSource.query(
         isPostgres
-          ? "SELECT pid FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'"
+          ? 'SELECT pid FROM pg_locks WHERE NOT granted'
           : `SELECT ID AS pid FROM information_schema.PROCESSLIST
               WHERE DB = DATABASE() AND ID <> CONNECTION_ID() AND INFO LIKE '%${id}%'`,
       );
@@ -207,6 +207,23 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
 
       expect(await written).toMatchObject({ name: 'QueryFailedError', outcome: 'unknown' });
     });
+
+    // PostgreSQL sends its error first, and closes the socket a moment later. The others only close it.
+    if (dialect === 'postgres')
+      it.each([
+        ['lost', SHORT],
+        ['held', LONG],
+      ])('leaves no dead connection in the pool, while its lock is %s', async (_state, options) => {
+        const [remote, proxy] = await behind(startProxy);
+        proxy.delayCloses(500);
+        const { call } = await begin(update, options, remote);
+        await reachMaxHold();
+        await endWaitingSession();
+        expect(await call).toMatchObject({ outcome: 'unknown' });
+
+        const reads = Array.from({ length: 10 }, () => remote.repository(Bill).countBy({ id }));
+        expect(await Promise.all(reads)).toEqual(reads.map(() => 1));
+      });
   });
 
   it('is cancelled after a forced release', async () => {

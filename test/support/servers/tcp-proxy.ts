@@ -32,6 +32,8 @@ export interface TcpProxy {
   readonly dropsReplies: boolean;
   /** Responses arrive this much later, in order, from now on. 0 ends the delay. */
   delayReplies(delayMs: number): void;
+  /** When the server closes a connection, the client learns that this long after its last response. */
+  delayCloses(delayMs: number): void;
   /** Ends every fault: muted connections are broken, so that clients connect anew. Resolves when it listens again. */
   heal(): Promise<void>;
   /** Ends it and all its connections. Twice is harmless. */
@@ -58,6 +60,7 @@ class Proxy implements TcpProxy {
   #repliesToDrop = 0;
   #repliesToPass = 0;
   #replyDelayMs = 0;
+  #closeDelayMs = 0;
   #latestSender: Link | undefined;
   /** If set, only this connection loses a response. */
   #dropsOnlyOn: Link | undefined;
@@ -127,9 +130,14 @@ class Proxy implements TcpProxy {
     this.#replyDelayMs = delayMs;
   }
 
+  delayCloses(delayMs: number): void {
+    this.#closeDelayMs = delayMs;
+  }
+
   async heal(): Promise<void> {
     this.#repliesToDrop = 0;
     this.#replyDelayMs = 0;
+    this.#closeDelayMs = 0;
     for (const link of this.#links) if (link.muted) link.destroy();
     this.thaw();
     if (this.#listener.listening) return;
@@ -158,6 +166,7 @@ class Proxy implements TcpProxy {
       {
         drops: () => this.#drops(link),
         delayMs: () => this.#replyDelayMs,
+        closeDelayMs: () => this.#closeDelayMs,
         requested: (chunk) => {
           this.#latestSender = link;
           this.onRequest(chunk);
@@ -174,6 +183,7 @@ interface Faults {
   /** Called once per chunk of a response. */
   drops(): boolean;
   delayMs(): number;
+  closeDelayMs(): number;
   /** Called before a chunk of the client is passed on. */
   requested(chunk: Buffer): void;
   ended(): void;
@@ -197,7 +207,9 @@ class Link {
     client
       .on('data', (chunk) => this.#forwardRequest(chunk))
       .on('end', () => this.#isAbandoned || server.end());
-    server.on('data', (chunk) => this.#reply(chunk)).on('end', () => this.#post(() => client.end()));
+    server
+      .on('data', (chunk) => this.#reply(chunk))
+      .on('end', () => this.#post(() => client.end(), faults.closeDelayMs()));
     for (const socket of [client, server]) {
       socket.setNoDelay(true);
       socket.on('error', () => this.destroy()).on('close', () => this.#closed());
@@ -249,8 +261,8 @@ class Link {
     if (!this.muted) this.#post(() => this.client.write(chunk));
   }
 
-  #post(deliver: () => void): void {
-    this.#outbox.push({ dueMs: performance.now() + this.faults.delayMs(), deliver });
+  #post(deliver: () => void, extraMs = 0): void {
+    this.#outbox.push({ dueMs: performance.now() + this.faults.delayMs() + extraMs, deliver });
     this.#deliverDue();
   }
 

@@ -14,6 +14,7 @@ const TRANSIENT_CODE =
 const SERIALIZATION_FAILURE = /^(?:40001|ER_LOCK_DEADLOCK|ER_CHECKREAD)$/;
 const READ_ONLY =
   /^(?:25006|ER_OPTION_PREVENTS_STATEMENT|ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION|ER_READ_ONLY_MODE)$/;
+const TERMINATED = /^(?:57P01|ER_CONNECTION_KILLED)$/;
 
 const RETRIES: BackoffPolicy = { firstMs: 2, maxMs: 50 };
 
@@ -28,6 +29,11 @@ export function isSerializationFailure(error: unknown): boolean {
 /** The server rejected a write because it is a standby or a demoted primary. */
 export function isReadOnly(error: unknown): boolean {
   return READ_ONLY.test(driverCode(error));
+}
+
+/** The server reports that an administrator or the lock's next owner has terminated the session. */
+export function isTerminated(error: unknown): boolean {
+  return TERMINATED.test(driverCode(error));
 }
 
 export { countdown, driverCode };

@@ -4,9 +4,9 @@ import { type LockClaim, type KeyWatch, onResponseTimeout, TurnQueue } from '../
 import {
   countdown,
   cut,
-  driverCode,
   isClosed,
   isReadOnly,
+  isTerminated,
   isTransient,
   NoTimeLeftError,
   retryTransient,
@@ -78,11 +78,6 @@ export interface SessionLocks {
 }
 
 const OPEN_TIMEOUT_MS = 3_000;
-/**
- * Error codes of a connection that an administrator or the lock's next owner has terminated. The failed operation is
- * retried once, on a new connection.
- */
-const CONNECTION_TERMINATED = /^(?:57P01|ER_CONNECTION_KILLED)$/;
 
 /** An operation has sent nothing, because its connection ended while it waited for its turn. */
 class SessionEndedError extends Error {}
@@ -123,7 +118,8 @@ export class SessionPin {
     const isRetryable = (error: unknown): boolean => isTransient(error) || error instanceof SessionEndedError;
     const attempts = (): Promise<T> => retryTransient(remainingMs(), attempt, isRetryable);
     return attempts().catch((error: unknown) => {
-      if (CONNECTION_TERMINATED.test(driverCode(error)) || isReadOnly(error)) return attempts();
+      // Retry once, on a new connection.
+      if (isTerminated(error) || isReadOnly(error)) return attempts();
       throw error;
     });
   }
