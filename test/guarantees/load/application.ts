@@ -1,3 +1,5 @@
+import { monitorEventLoopDelay } from 'node:perf_hooks';
+
 import type { Type } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { DistributedLockModule, type DistributedLockOptions } from 'nestjs-distributed-lock';
@@ -22,6 +24,23 @@ export async function boot<T>(opened: Opened, Service: Type<T>, options: Distrib
   );
   opened.atEnd(() => app.close());
   return { app, service: app.get(Service), outages };
+}
+
+/**
+ * A pause of some seconds times commands out, and a longer one ends leases. The suites print the output of a file that
+ * fails, so this tells a stalled machine from a fault of the library.
+ */
+export function logLongestPause(): void {
+  const delays = monitorEventLoopDelay();
+  beforeEach(() => {
+    delays.reset();
+    delays.enable();
+  });
+  afterEach(() => {
+    delays.disable();
+    const pauseMs = Math.round(delays.max / 1e6);
+    console.log(`The longest pause of the process was ${pauseMs} ms: ${expect.getState().currentTestName}`);
+  });
 }
 
 /** Resolves with `ok`, or with the code of the call's error. */

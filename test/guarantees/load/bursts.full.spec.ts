@@ -3,7 +3,7 @@ import { Idempotent, Locked } from 'nestjs-distributed-lock';
 
 import { Opened } from '../../support/opened.js';
 import { describeWithServers } from '../../support/servers/index.js';
-import { boot, countOutcomes, outcomeOf } from './application.js';
+import { boot, countOutcomes, logLongestPause, outcomeOf } from './application.js';
 import { postgres, redis } from './slow-stores.js';
 
 /** Longer than the timeout of a claim. */
@@ -31,6 +31,7 @@ class Loans {
 for (const { title, kind, start } of [redis, postgres])
   describeWithServers([kind], `a burst of calls, on ${title}`, () => {
     const opened = new Opened();
+    logLongestPause();
     const bootLoans = async () => boot(opened, Loans, (await start(opened)).options);
 
     it('is no outage, although starting it takes longer than the timeout of a claim', async () => {

@@ -20,7 +20,7 @@ import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import { inRotation } from '../../support/rotation.js';
 import { describeWithServers } from '../../support/servers/index.js';
-import { boot, countOutcomes, outcomeOf } from './application.js';
+import { boot, countOutcomes, logLongestPause, outcomeOf } from './application.js';
 import { lightStores, otherStores, postgres } from './slow-stores.js';
 
 const DUPLICATES = 300;
@@ -102,6 +102,7 @@ for (const { title, kind, start, hasSteps = false, openCalls = 2_000 } of [
 ])
   describeWithServers([kind], `a replica under load, on slow ${title}`, () => {
     const opened = new Opened();
+    logLongestPause();
     const lockedCalls = Number(process.env['OPEN_CALLS'] ?? openCalls);
     /** Three calls that are renewed in different batches. */
     const fewCalls = (offset: number) => range(3).map((i) => Math.floor((lockedCalls * i) / 3) + offset);
