@@ -242,11 +242,13 @@ function addModules(folder: string): void {
   const isObserved = `process.env.AGENTS!.includes('observe')`;
   const module = 'src/app.module.ts';
   const toMock = `endpoint: process.env.MOCK_URL + '/observe', flushInterval: 1_000,`;
+  // The other agents may begin an export in the context of a request. Observe logs an error if that outlasts the request.
+  const withoutExports = `outgoing: { http: { ignore: (url: string) => !url.includes('/provider/') } },`;
   change(
     folder,
     module,
     /(ObserveModule\.forRoot\(\{)(.*?\}\)),/s,
-    `...(${isObserved} ? [$1 ${toMock} $2] : []), ${MODULES}`,
+    `...(${isObserved} ? [$1 ${toMock} ${withoutExports} $2] : []), ${MODULES}`,
   );
   change(folder, module, /^/, MODULE_IMPORTS);
   change(folder, module, 'controllers: [', '$&InvoicesController, LoansController, ');
