@@ -170,13 +170,16 @@ describeOn(
     it('shows the fields of earlier results without their values, and asks again for a result that lacks one', async () => {
       await pay(
         'payment:1',
-        timeout().mockResolvedValue({ chargeId: 'ch_secret', fee: 3, 'ada@example.com': 1 }),
+        timeout().mockResolvedValue({ chargeId: 'ch_secret', fee: 3, 'lovelace@example.com': 1 }),
       );
-      await pay('payment:2', timeout().mockResolvedValue({ chargeId: 'ch_secret', 'ada@example.com': 1 }));
+      await pay(
+        'payment:2',
+        timeout().mockResolvedValue({ chargeId: 'ch_secret', 'lovelace@example.com': 1 }),
+      );
       await pay('payment:42');
       const { said } = await cli('show', 'payment:42');
       expect(said).toMatch(/Expected result +an object with chargeId\n[^]*--result '\{"chargeId":…\}'/);
-      expect(JSON.stringify(await json('show', 'payment:42'))).not.toMatch(/secret|ada/);
+      expect(JSON.stringify(await json('show', 'payment:42'))).not.toMatch(/secret|lovelace/);
       expect(await follow(said, 'If the step has happened')).toMatchObject({ code: 2 });
 
       const resolve = (result: string, ...more: string[]) =>
