@@ -47,6 +47,8 @@ export class SessionLimit {
   readonly #slots: TurnQueue;
   readonly #dropped = new Set<{ readonly id: string }>();
   #countedAtMs = -Infinity;
+  /** A session was dropped after the last count began. It may have ended at once, so it must not stop a call yet. */
+  #hasUncounted = false;
   #recounting: Promise<void> | undefined;
 
   constructor(
@@ -74,15 +76,16 @@ export class SessionLimit {
    * Waits for a slot.
    *
    * @param recount calls {@link recount} on a connection, which needs no slot
-   * @throws {SessionLimitError} at once if dropped sessions have all slots, and otherwise after `timeoutMs`
+   * @throws {SessionLimitError} at once if the server shows dropped sessions in all slots, and otherwise after `timeoutMs`
    */
   async enter(timeoutMs: number, isRenewal: boolean, recount: () => Promise<void>): Promise<void> {
     const remainingMs = countdown(timeoutMs);
     const wait = { timeoutMs: RECOUNT_AT_LIMIT_EVERY_MS, signals: [] };
     do {
-      if (this.#recounting || this.#isCountOlderThan(RECOUNT_AT_LIMIT_EVERY_MS))
+      const needsProof = this.#isFull && this.#hasUncounted;
+      if (this.#recounting || needsProof || this.#isCountOlderThan(RECOUNT_AT_LIMIT_EVERY_MS))
         await (this.#recounting ??= recount().finally(() => (this.#recounting = undefined)));
-      if (this.#dropped.size >= this.#size) break;
+      if (this.#isFull && !this.#hasUncounted) break;
       if ((await this.#slots.take(systemClock, wait, isRenewal)) === 'woken') return;
     } while (remainingMs() > 0);
     throw new SessionLimitError(
@@ -98,11 +101,13 @@ export class SessionLimit {
     if (!id) return this.#slots.pass();
     if (!this.hasDropped) this.#countedAtMs = systemClock.monotonicMs();
     this.#dropped.add({ id: String(id) });
+    this.#hasUncounted = true;
   }
 
   /** Frees the slots of the dropped sessions that the server no longer runs. */
   async recount(session: Session): Promise<void> {
     this.#countedAtMs = systemClock.monotonicMs();
+    this.#hasUncounted = false;
     const dropped = [...this.#dropped];
     const running = await this.#runningSessions(session);
     for (const one of dropped) if (!running.has(one.id) && this.#dropped.delete(one)) this.#slots.pass();
@@ -116,6 +121,10 @@ export class SessionLimit {
       if (isClosed(session.connection) || isTransient(error)) throw error;
       return new Set(); // The server denies this view, and a guess must not stop calls.
     }
+  }
+
+  get #isFull(): boolean {
+    return this.#dropped.size >= this.#size;
   }
 
   #isCountOlderThan(ageMs: number): boolean {

@@ -1,0 +1,53 @@
+// A session that has ended must not count against its pool's limit, however quickly one follows the other.
+import { systemClock } from 'nestjs-distributed-lock';
+import { sqlStore } from 'nestjs-distributed-lock/sql';
+import { createLockTables, mysqlNamedLockStore } from 'nestjs-distributed-lock/typeorm';
+
+import { describeOnDatabases, describeOnMySqlDatabases } from '../../support/databases.js';
+import { Opened } from '../../support/opened.js';
+
+const TIMEOUT_MS = 60_000;
+/** More than twice the slots of a pool with one connection. */
+const ROUNDS = 8;
+const opened = new Opened();
+
+// No time passes between the rounds, so no periodic recount frees a slot.
+beforeEach(() => void jest.spyOn(systemClock, 'monotonicMs').mockReturnValue(performance.now()));
+afterEach(() => jest.restoreAllMocks());
+
+const claimOf = (key: string) => ({ key, ownerId: 'a1', ttlMs: 600_000 });
+
+describeOnMySqlDatabases('A store of named locks', (start) => {
+  it('goes on after it has closed its connection several times', async () => {
+    const dataSource = await opened.server(await start()).connect();
+    await createLockTables(dataSource);
+    const one = opened.store(mysqlNamedLockStore({ dataSource }));
+    const other = opened.store(mysqlNamedLockStore({ dataSource }));
+
+    for (let round = 0; round < ROUNDS; round += 1) {
+      const claim = claimOf(`invoice:${round}`);
+      await one.tryAcquire(claim, TIMEOUT_MS);
+      expect(await other.renew([claim], TIMEOUT_MS)).toEqual(['renewed']);
+      await one.release(claim, TIMEOUT_MS);
+      // It finds that it never had the named lock, and closes its connection.
+      expect(await other.renew([claim], TIMEOUT_MS)).toEqual(['lost']);
+    }
+  });
+});
+
+describeOnDatabases(['postgres'], 'A pool', (start) => {
+  it('goes on after the server has ended several of its sessions during their statements', async () => {
+    const database = opened.server(await start());
+    const admin = await database.connect();
+    await createLockTables(admin);
+    await admin.query(`CREATE FUNCTION quit() RETURNS trigger LANGUAGE plpgsql AS
+        'BEGIN PERFORM pg_terminate_backend(pg_backend_pid()); PERFORM pg_sleep(60); RETURN NEW; END';
+      CREATE TRIGGER quit BEFORE INSERT ON lock_lease FOR EACH ROW WHEN (NEW.key LIKE 'fatal%') EXECUTE FUNCTION quit()`);
+    const store = opened.store(sqlStore({ database: database.place, poolSize: 1 }));
+
+    for (let round = 0; round < ROUNDS; round += 1)
+      await expect(store.tryAcquire(claimOf(`fatal:${round}`), TIMEOUT_MS)).rejects.toThrow(/terminat/i);
+
+    expect(await store.tryAcquire(claimOf('invoice:1'), TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
+  });
+});
