@@ -7,8 +7,11 @@ import { describeOnDatabases, describeOnMySqlDatabases } from '../../support/dat
 import { Opened } from '../../support/opened.js';
 
 const TIMEOUT_MS = 60_000;
-/** More than twice the slots of a pool with one connection. */
-const ROUNDS = 8;
+/** Those of a pool with one connection. */
+const SLOTS = 3;
+const ROUNDS = 2 * SLOTS + 2;
+/** The server's own error. A call that has got a dead connection fails with the driver's. */
+const TERMINATED = { code: '57P01' };
 const opened = new Opened();
 
 // No time passes between the rounds, so no periodic recount frees a slot.
@@ -36,18 +39,40 @@ describeOnMySqlDatabases('A store of named locks', (start) => {
 });
 
 describeOnDatabases(['postgres'], 'A pool', (start) => {
-  it('goes on after the server has ended several of its sessions during their statements', async () => {
+  /** The server ends the session that acquires a key which begins with `fatal`. */
+  async function startWithFatalKeys() {
     const database = opened.server(await start());
     const admin = await database.connect();
     await createLockTables(admin);
     await admin.query(`CREATE FUNCTION quit() RETURNS trigger LANGUAGE plpgsql AS
         'BEGIN PERFORM pg_terminate_backend(pg_backend_pid()); PERFORM pg_sleep(60); RETURN NEW; END';
       CREATE TRIGGER quit BEFORE INSERT ON lock_lease FOR EACH ROW WHEN (NEW.key LIKE 'fatal%') EXECUTE FUNCTION quit()`);
-    const store = opened.store(sqlStore({ database: database.place, poolSize: 1 }));
+    return { admin, store: opened.store(sqlStore({ database: database.place, poolSize: 1 })) };
+  }
+
+  it('goes on after the server has ended several of its sessions during their statements', async () => {
+    const { store } = await startWithFatalKeys();
 
     for (let round = 0; round < ROUNDS; round += 1)
-      await expect(store.tryAcquire(claimOf(`fatal:${round}`), TIMEOUT_MS)).rejects.toThrow(/terminat/i);
+      await expect(store.tryAcquire(claimOf(`fatal:${round}`), TIMEOUT_MS)).rejects.toMatchObject(TERMINATED);
 
     expect(await store.tryAcquire(claimOf('invoice:1'), TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
+  });
+});
+
+describeOnDatabases(['mariadb'], 'A pool', (start) => {
+  it('gives no killed connection to its next caller', async () => {
+    const database = opened.server(await start());
+    const admin = await database.connect();
+    await createLockTables(admin);
+    await admin.query(`CREATE TRIGGER quit BEFORE INSERT ON lock_lease FOR EACH ROW
+      IF NEW.\`key\` = 'fatal' THEN SET @own = CONNECTION_ID(); KILL @own; END IF`);
+    const store = opened.store(sqlStore({ database: database.place, poolSize: 1 }));
+
+    for (let round = 0; round < ROUNDS; round += 1) {
+      await expect(store.tryAcquire(claimOf('fatal'), TIMEOUT_MS)).rejects.toThrow('Connection was killed');
+      const next = await store.tryAcquire(claimOf(`invoice:${round}`), TIMEOUT_MS);
+      expect(next).toMatchObject({ kind: 'granted' });
+    }
   });
 });

@@ -15,6 +15,8 @@ const SERIALIZATION_FAILURE = /^(?:40001|ER_LOCK_DEADLOCK|ER_CHECKREAD)$/;
 const READ_ONLY =
   /^(?:25006|ER_OPTION_PREVENTS_STATEMENT|ER_CANT_EXECUTE_IN_READ_ONLY_TRANSACTION|ER_READ_ONLY_MODE)$/;
 const TERMINATED = /^(?:57P01|ER_CONNECTION_KILLED)$/;
+/** The number of `ER_CONNECTION_KILLED`, for which `mysql2` has no name. */
+const KILLED_ON_MARIADB = 1927;
 
 const RETRIES: BackoffPolicy = { firstMs: 2, maxMs: 50 };
 
@@ -33,7 +35,9 @@ export function isReadOnly(error: unknown): boolean {
 
 /** The server reports that an administrator or the lock's next owner has terminated the session. */
 export function isTerminated(error: unknown): boolean {
-  return TERMINATED.test(driverCode(error));
+  return (
+    TERMINATED.test(driverCode(error)) || (error as { errno?: unknown } | null)?.errno === KILLED_ON_MARIADB
+  );
 }
 
 export { countdown, driverCode };

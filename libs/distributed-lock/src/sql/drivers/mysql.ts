@@ -1,7 +1,8 @@
 // Opens a `SqlPool` on `mysql2` or `mysql`, for `sqlDatabase()` and the TypeORM integration.
 
 import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connections/connection.js';
-import { noteClosed, type ServerConnection, supervise } from '../connections/server-connection.js';
+import { cut, noteClosed, type ServerConnection, supervise } from '../connections/server-connection.js';
+import { isTerminated } from '../connections/transient.js';
 import { tryOpenWithTls } from './mysql-tls.js';
 
 /** The options of `createPool()`. */
@@ -114,6 +115,7 @@ class MysqlSession implements OwnSession {
       this.connection.query(sql, parameters, (error, result) => {
         if (!error) return resolve(result);
         if ('fatal' in error && error.fatal) noteClosed(this.connection);
+        else if (isTerminated(error)) cut(this.connection);
         reject(error);
       });
     });

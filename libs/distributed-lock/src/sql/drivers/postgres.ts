@@ -6,7 +6,7 @@ import { isQueryTimeout } from '../../transaction/index.js';
 import { CONNECT_TIMEOUT_MS, connected, type OwnSession, type SqlPool } from '../connections/connection.js';
 import { cut, type ServerConnection, supervise } from '../connections/server-connection.js';
 import { setUpSession, sharesBackends } from '../connections/session-setup.js';
-import { driverCode } from '../connections/transient.js';
+import { driverCode, isTerminated } from '../connections/transient.js';
 
 /** The options of `pg.Pool`. */
 export interface PgSettings {
@@ -156,6 +156,8 @@ class PostgresSession implements OwnSession {
     } catch (error) {
       // The server may still run the statement, so the connection must count as dropped.
       if (isQueryTimeout(error) || CONNECTION_EXCEPTION.test(driverCode(error))) cut(this.connection);
+      // The socket closes only a moment later, when the next caller may already have the connection.
+      else if (isTerminated(error)) cut(this.connection);
       throw error;
     }
   }
