@@ -58,6 +58,23 @@ describeOnDatabases(['postgres'], 'A pool', (start) => {
 
     expect(await store.tryAcquire(claimOf('invoice:1'), TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
   });
+
+  it('counts its sessions again after a count has failed', async () => {
+    const { admin, store } = await startWithFatalKeys();
+    // This view hides the server's own, and its first read fails with an error that the store retries.
+    await admin.query(`CREATE SEQUENCE counts;
+      CREATE FUNCTION fail() RETURNS boolean LANGUAGE plpgsql AS 'BEGIN RAISE lock_not_available; END';
+      CREATE VIEW public.pg_stat_activity AS SELECT * FROM pg_catalog.pg_stat_activity
+        WHERE (SELECT CASE WHEN nextval('counts') = 1 THEN fail() ELSE true END);
+      DO $$ BEGIN
+        EXECUTE format('ALTER DATABASE %I SET search_path = public, pg_catalog', current_database());
+      END $$`);
+    for (let slot = 0; slot < SLOTS; slot += 1)
+      await expect(store.tryAcquire(claimOf(`fatal:${slot}`), TIMEOUT_MS)).rejects.toMatchObject(TERMINATED);
+
+    expect(await store.tryAcquire(claimOf('invoice:1'), TIMEOUT_MS)).toMatchObject({ kind: 'granted' });
+    expect(await admin.query('SELECT last_value::int AS reads FROM counts')).toEqual([{ reads: 2 }]);
+  });
 });
 
 describeOnDatabases(['mariadb'], 'A pool', (start) => {

@@ -47,7 +47,7 @@ export class SessionLimit {
   readonly #slots: TurnQueue;
   readonly #dropped = new Set<{ readonly id: string }>();
   #countedAtMs = -Infinity;
-  /** A session was dropped after the last count began. It may have ended at once, so it must not stop a call yet. */
+  /** A session was dropped after the last count began, or that count failed. It may have ended, so it must not stop a call yet. */
   #hasUncounted = false;
   #recounting: Promise<void> | undefined;
 
@@ -109,7 +109,10 @@ export class SessionLimit {
     this.#countedAtMs = systemClock.monotonicMs();
     this.#hasUncounted = false;
     const dropped = [...this.#dropped];
-    const running = await this.#runningSessions(session);
+    const running = await this.#runningSessions(session).catch((error: unknown) => {
+      this.#hasUncounted = true;
+      throw error;
+    });
     for (const one of dropped) if (!running.has(one.id) && this.#dropped.delete(one)) this.#slots.pass();
   }
 
