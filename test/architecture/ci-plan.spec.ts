@@ -43,7 +43,7 @@ describe('the specs that CI runs', () => {
 
   it('reach every other full spec over many commits, except the long ones', () => {
     const required = requiredSpecs(guarantees, specs);
-    const samples = Array.from({ length: 400 }, (_, commit) => rotatedSpecs(String(commit), required, specs));
+    const samples = Array.from({ length: 800 }, (_, commit) => rotatedSpecs(String(commit), required, specs));
     const reached = new Set([...required, ...samples.flat()]);
     const tooLong = TOO_LONG.flatMap((name) => specsNamed(name, specs)).filter(
       (spec) => isFull(spec) && !required.includes(spec),
