@@ -31,6 +31,7 @@ export const TOO_LONG = [
   'test/guarantees/schedules/catch-up.full.spec.ts',
   'test/guarantees/schedules/rolling-restarts.full.spec.ts',
   'test/packaging/guide.full.spec.ts',
+  'test/packaging/new-projects.full.spec.ts',
   'test/packaging/orm-recipes.full.spec.ts',
   'test/packaging/tracing-agents.full.spec.ts',
   'test/soak',
@@ -130,9 +131,8 @@ export function sampleFor(commit, names, count) {
  * @param {readonly string[]} specs
  */
 export function specsNamed(name, specs) {
-  return specs.filter(
-    (spec) => `/${spec}`.endsWith(`/${name}`) || spec.startsWith(`${name.replace(/\/$/, '')}/`),
-  );
+  const [ending, folder] = [`/${name}`, `${name.replace(/\/$/, '')}/`];
+  return specs.filter((spec) => spec === name || spec.endsWith(ending) || spec.startsWith(folder));
 }
 
 /** @param {string} spec */

@@ -1,6 +1,5 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { describeNewProjects } from './new-projects.js';
 import { describePeerRanges } from './peer-ranges.js';
 import { installTools } from './new-project.js';
 import { minifiedApplication } from './minified-application.js';
@@ -114,5 +113,4 @@ describe('the published package', () => {
   });
 
   describePeerRanges(() => library);
-  describeNewProjects(() => ({ tarball: library.tarball, tools }));
 });

@@ -1,10 +1,13 @@
+import { join } from 'node:path';
 import { stepsOf } from '../architecture/document-code.js';
 import { BOOK, FOR_ROOT, IMPORTS, PAY, VARIABLES } from '../support/readme.js';
-import { inRotation } from '../support/rotation.js';
 import { describeWithServers, startRedis, type RedisServer } from '../support/servers/index.js';
 import { IDEMPOTENT, SCHEDULED } from './members.js';
-import { NewProject, NODES } from './new-project.js';
-import { GIT_URL } from './packed-library.js';
+import { installTools, NewProject, NODES } from './new-project.js';
+import { GIT_URL, packLibrary, type PackedLibrary } from './packed-library.js';
+
+/** For an installation, or the build: seconds, and minutes on a busy machine. */
+jest.setTimeout(600_000);
 
 /**
  * Each row describes a new project that is set up by following the README. With `from: 'git'`, npm installs the last
@@ -131,160 +134,164 @@ function addToModule(project: NewProject, imports: string, list: string, entries
   project.change('src/app.module.ts', `${list}: [`, `${list}: [\n${entries}\n`);
 }
 
-/**
- * Defines the tests of new projects. `made()` returns the tarball of the library as it is published, and the folder
- * that `installTools()` has filled.
- */
-export function describeNewProjects(made: () => { readonly tarball: string; readonly tools: string }): void {
+describe('a new project', () => {
   const readme = stepsOf('README.md').flat();
   const guide = stepsOf('docs/payments/guide.md').at(-1) ?? [];
   const staleWriteSpec = stepsOf('docs/start/testing.md')
     .flat()
     .filter(({ name }) => name === 'src/stale-write.spec.ts');
 
-  describe.each(inRotation(PROJECTS))(
-    'from $from, with Nest $nest, TypeORM $typeorm, ioredis $ioredis',
-    (versions) => {
-      const { nest, typeorm, ioredis, from } = versions;
-      let project: NewProject;
+  let library: PackedLibrary;
+  let tools: string;
 
+  beforeAll(() => {
+    library = packLibrary();
+    tools = join(library.folder, 'tools');
+    installTools(tools);
+  });
+
+  afterAll(() => library.remove());
+
+  describe.each(PROJECTS)('from $from, with Nest $nest, TypeORM $typeorm, ioredis $ioredis', (versions) => {
+    const { nest, typeorm, ioredis, from } = versions;
+    let project: NewProject;
+
+    beforeAll(() => {
+      project = new NewProject(tools, versions, VARIABLES);
+      project.install([
+        from === 'git' ? GIT_URL : library.tarball,
+        `@nestjs/schedule@${nest === 12 ? 12 : 6}`,
+      ]);
+      addToModule(project, IMPORTS, 'imports', FOR_ROOT);
+      addMember(
+        project,
+        'src/app.service.ts',
+        `import { Idempotent, Locked } from 'nestjs-distributed-lock';`,
+        BOOK,
+      );
+      addMember(
+        project,
+        'src/app.controller.ts',
+        `import { Body, Headers, Param, ParseIntPipe, Post } from '@nestjs/common';`,
+        PAY,
+      );
+      project.write([LOCK, INSTALMENTS]);
+      project.compile();
+    });
+
+    it("runs the README's locked method without a server or a warning", () => {
+      expect(project.run('dist/lock.js')).toEqual({
+        results: ['LOCK_TIMEOUT', 50],
+        warnings: [],
+      });
+    });
+
+    it('books two equal instalments, and no retry', () => {
+      expect(project.run('dist/instalments.js')).toEqual(booked(['booked 50', 'booked 50']));
+    });
+
+    it.each([
+      ['LOCK_STORE', /No store is set/],
+      ['LOCK_NAMESPACE', /option namespace is undefined/],
+    ])('fails the boot without %s', (variable, message) => {
+      expect(() => project.run('dist/lock.js', { [variable]: undefined })).toThrow(message);
+    });
+
+    describe('and with the rest of the README', () => {
       beforeAll(() => {
-        project = new NewProject(made().tools, versions, VARIABLES);
         project.install([
-          from === 'git' ? GIT_URL : made().tarball,
-          `@nestjs/schedule@${nest === 12 ? 12 : 6}`,
+          `@nestjs/typeorm@${nest}`,
+          `typeorm@${typeorm}`,
+          'better-sqlite3',
+          `ioredis@${ioredis}`,
         ]);
-        addToModule(project, IMPORTS, 'imports', FOR_ROOT);
-        addMember(
-          project,
-          'src/app.service.ts',
-          `import { Idempotent, Locked } from 'nestjs-distributed-lock';`,
-          BOOK,
-        );
+        addMember(project, 'src/app.service.ts', `import { Cron } from '@nestjs/schedule';`, SCHEDULED);
         addMember(
           project,
           'src/app.controller.ts',
-          `import { Body, Headers, Param, ParseIntPipe, Post } from '@nestjs/common';`,
-          PAY,
+          `import { randomUUID } from 'node:crypto'; import { Idempotent } from 'nestjs-distributed-lock';`,
+          IDEMPOTENT,
         );
-        project.write([LOCK, INSTALMENTS]);
+        addToModule(
+          project,
+          `import { TypeOrmModule } from '@nestjs/typeorm';
+           import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
+           import { ScheduleModule } from '@nestjs/schedule';
+           import { Instalment, Loan } from './loans.js';`,
+          'imports',
+          `TypeOrmModule.forRoot({ type: 'better-sqlite3', database: 'app.db', entities: [Loan, Instalment], synchronize: true }),
+           ScheduleModule.forRoot(),
+           DistributedLockTypeOrmModule.forRoot(),`,
+        );
+        addToModule(project, `import { LoansService } from './loans.js';`, 'providers', 'LoansService,');
+        // A reader removes the first method. The tests on Redis still call it, so it gets a key of its own.
+        project.change('src/app.service.ts', "'instalment:", "'first-instalment:");
+        project.write([...readme, JOB, ORDERS, FENCE]);
         project.compile();
       });
+      afterEach(() => project.remove('app.db'));
 
-      it("runs the README's locked method without a server or a warning", () => {
-        expect(project.run('dist/lock.js')).toEqual({
-          results: ['LOCK_TIMEOUT', 50],
+      it('runs the job under its lock', () => {
+        expect(project.run('dist/job.js')).toEqual({
+          log: [['sending reminders', 'daily reminders']],
           warnings: [],
         });
       });
 
-      it('books two equal instalments, and no retry', () => {
-        expect(project.run('dist/instalments.js')).toEqual(booked(['booked 50', 'booked 50']));
+      it('replays an order, and rejects its key with other data', () => {
+        const printed = project.run('dist/orders.js');
+        expect(printed).toEqual(orderedAs(idOf(printed)));
       });
 
-      it.each([
-        ['LOCK_STORE', /No store is set/],
-        ['LOCK_NAMESPACE', /option namespace is undefined/],
-      ])('fails the boot without %s', (variable, message) => {
-        expect(() => project.run('dist/lock.js', { [variable]: undefined })).toThrow(message);
+      it('books each payment once, and accepts only the newest expectedLockToken', () => {
+        expect(project.run('dist/fence.js')).toMatchObject({
+          stale: ['FENCED_OUT', 100],
+          current: 90,
+        });
+        expect(project.audit('dist/app.module.js', {})).toContainEqual(
+          expect.objectContaining({ method: 'LoansService.book', warnings: [] }),
+        );
       });
 
-      describe('and with the rest of the README', () => {
-        beforeAll(() => {
-          project.install([
-            `@nestjs/typeorm@${nest}`,
-            `typeorm@${typeorm}`,
-            'better-sqlite3',
-            `ioredis@${ioredis}`,
-          ]);
-          addMember(project, 'src/app.service.ts', `import { Cron } from '@nestjs/schedule';`, SCHEDULED);
-          addMember(
-            project,
-            'src/app.controller.ts',
-            `import { randomUUID } from 'node:crypto'; import { Idempotent } from 'nestjs-distributed-lock';`,
-            IDEMPOTENT,
+      // This test does not start the guide's application, because guide.full.spec.ts does.
+      it("compiles the payment guide's files, and passes its unit tests", () => {
+        project.write(guide);
+        expect(() => project.compile()).not.toThrow();
+        expect(() => project.test('billing.service')).not.toThrow();
+      });
+
+      it('passes the test of a stale write, which fails without the guard', () => {
+        project.write(staleWriteSpec);
+        project.test('stale-write');
+        project.remove('app.db');
+        const module = project.read('src/app.module.ts');
+        try {
+          project.change(module.name, /^.*LockTypeOrmModule\.forRoot\(\),.*\n/m, '');
+          project.change(module.name, /strict: '[\d.]+',/, ''); // it would reject the lock
+          expect(() => project.test('stale-write')).toThrow(
+            /expected 1 to be \+?0|Expected: 0\s+Received: 1/,
           );
-          addToModule(
-            project,
-            `import { TypeOrmModule } from '@nestjs/typeorm';
-           import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
-           import { ScheduleModule } from '@nestjs/schedule';
-           import { Instalment, Loan } from './loans.js';`,
-            'imports',
-            `TypeOrmModule.forRoot({ type: 'better-sqlite3', database: 'app.db', entities: [Loan, Instalment], synchronize: true }),
-           ScheduleModule.forRoot(),
-           DistributedLockTypeOrmModule.forRoot(),`,
-          );
-          addToModule(project, `import { LoansService } from './loans.js';`, 'providers', 'LoansService,');
-          // A reader removes the first method. The tests on Redis still call it, so it gets a key of its own.
-          project.change('src/app.service.ts', "'instalment:", "'first-instalment:");
-          project.write([...readme, JOB, ORDERS, FENCE]);
-          project.compile();
-        });
-        afterEach(() => project.remove('app.db'));
+        } finally {
+          project.write([module]);
+        }
+      });
 
-        it('runs the job under its lock', () => {
-          expect(project.run('dist/job.js')).toEqual({
-            log: [['sending reminders', 'daily reminders']],
-            warnings: [],
-          });
+      describeWithServers(['redis'], 'and with its locks in Redis', () => {
+        let redis: RedisServer;
+
+        beforeAll(async () => void (redis = await startRedis()));
+        afterAll(() => redis.stop());
+
+        it('replays the instalments of another process', () => {
+          const run = () => project.run('dist/instalments.js', { LOCK_STORE: redis.url });
+          expect([run(), run()]).toEqual([booked(['booked 50', 'booked 50']), booked([])]);
         });
 
-        it('replays an order, and rejects its key with other data', () => {
-          const printed = project.run('dist/orders.js');
-          expect(printed).toEqual(orderedAs(idOf(printed)));
-        });
-
-        it('books each payment once, and accepts only the newest expectedLockToken', () => {
-          expect(project.run('dist/fence.js')).toMatchObject({
-            stale: ['FENCED_OUT', 100],
-            current: 90,
-          });
-          expect(project.audit('dist/app.module.js', {})).toContainEqual(
-            expect.objectContaining({ method: 'LoansService.book', warnings: [] }),
-          );
-        });
-
-        // This test does not start the guide's application, because guide.full.spec.ts does.
-        it("compiles the payment guide's files, and passes its unit tests", () => {
-          project.write(guide);
-          expect(() => project.compile()).not.toThrow();
-          expect(() => project.test('billing.service')).not.toThrow();
-        });
-
-        it('passes the test of a stale write, which fails without the guard', () => {
-          project.write(staleWriteSpec);
-          project.test('stale-write');
-          project.remove('app.db');
-          const module = project.read('src/app.module.ts');
-          try {
-            project.change(module.name, /^.*LockTypeOrmModule\.forRoot\(\),.*\n/m, '');
-            project.change(module.name, /strict: '[\d.]+',/, ''); // it would reject the lock
-            expect(() => project.test('stale-write')).toThrow(
-              /expected 1 to be \+?0|Expected: 0\s+Received: 1/,
-            );
-          } finally {
-            project.write([module]);
-          }
-        });
-
-        describeWithServers(['redis'], 'and with its locks in Redis', () => {
-          let redis: RedisServer;
-
-          beforeAll(async () => void (redis = await startRedis()));
-          afterAll(() => redis.stop());
-
-          it('replays the instalments of another process', () => {
-            const run = () => project.run('dist/instalments.js', { LOCK_STORE: redis.url });
-            expect([run(), run()]).toEqual([booked(['booked 50', 'booked 50']), booked([])]);
-          });
-
-          it(`replays an order across restarts, on Node ${NODES.join(', ')}`, () => {
-            const runs = NODES.map((node) => project.run('dist/orders.js', { LOCK_STORE: redis.url }, node));
-            expect(runs).toEqual(NODES.map(() => orderedAs(idOf(runs[0]))));
-          });
+        it(`replays an order across restarts, on Node ${NODES.join(', ')}`, () => {
+          const runs = NODES.map((node) => project.run('dist/orders.js', { LOCK_STORE: redis.url }, node));
+          expect(runs).toEqual(NODES.map(() => orderedAs(idOf(runs[0]))));
         });
       });
-    },
-  );
-}
+    });
+  });
+});
