@@ -1,6 +1,7 @@
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { describeOnDatabases } from '../support/databases.js';
+import { inRotation } from '../support/rotation.js';
 import { startPgBouncer } from '../support/servers/pgbouncer-server.js';
 import { describeWithServers, startPostgres } from '../support/servers/index.js';
 import { acquireShort, Bank, deposit } from './bank.js';
@@ -8,7 +9,7 @@ import { adapterContract } from './contract.js';
 import { driver, librariesOn, prisma } from './libraries.js';
 
 adapterContract('the driver', driver, ['postgres', 'mariadb', 'mysql']);
-for (const each of librariesOn('postgres', 'mariadb', 'mysql')) adapterContract(...each);
+for (const each of inRotation(librariesOn('postgres', 'mariadb', 'mysql'), 4)) adapterContract(...each);
 
 describeOnDatabases(['mysql'], 'Prisma with prepared statements', () => {
   const bank = new Bank('mysql', (url, _kind, size) => prisma(url, 'mariadb', size));

@@ -177,7 +177,7 @@ export const ORMS: Readonly<Record<string, Wire>> = {
 };
 
 /** The names of all {@link ORMS}. In CI, the libraries with an adapter take turns. */
-export const ORMS_IN_ROTATION = ['TypeORM', 'the driver', ...inRotation(Object.keys(LIBRARIES), 3)];
+export const ORMS_IN_ROTATION = ['TypeORM', 'the driver', ...inRotation(Object.keys(LIBRARIES), 2)];
 
 /** postgres.js has no such timeout. That of mysql2 is set for each statement, which only TypeORM does by itself. */
 export function hasQueryTimeout(orm: string, kind: DatabaseKind): boolean {

@@ -24,7 +24,7 @@ describe('after generated faults', () => {
     (_, i) => i * STORIES_PER_TEST,
   );
 
-  it.each(inRotation(offsets, 4))(
+  it.each(inRotation(offsets, 2))(
     'each tick is done or listed, and no completed call runs again (from story %i)',
     async (offset) => {
       const count = Math.min(STORIES_PER_TEST, stories - offset);
