@@ -22,6 +22,7 @@ export const COMMITS = {
   '1.2': '0460f6b3',
   '1.3': '81cc5582',
   '1.4': '802a6507',
+  '1.5': '595458cb',
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];

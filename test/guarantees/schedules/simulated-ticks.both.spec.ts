@@ -41,10 +41,10 @@ describe('the stories of jobs', () => {
   const previous: Record<string, LoadedRelease> = {};
 
   it.each([
-    ['1.4', 0],
-    ['1.4', 25],
-    ['1.3', 50],
-    ['1.3', 75],
+    ['1.5', 0],
+    ['1.5', 25],
+    ['1.4', 50],
+    ['1.4', 75],
   ] as const)('keep all invariants beside replicas of %s (from story %i)', async (version, offset) => {
     const old = (previous[version] ??= await loadRelease(time, { root: sourcesOf(version) }));
     const { broken, completedCalls } = await exploreTicks(
