@@ -4,26 +4,20 @@ import { join } from 'node:path';
 
 import { REPOSITORY } from '../compatibility/releases.js';
 import { run } from '../packaging/packed-library.js';
-import { installPinned } from '../support/pinned-packages.js';
+import { installVersions, versionsOf } from '../support/other-versions.js';
 import { inRotation } from '../support/rotation.js';
 import { describeWithServers } from '../support/servers/index.js';
 
-const FRAMEWORK = ['common', 'core', 'microservices', 'platform-express', 'testing', 'websockets'];
-const RELEASES = [
-  { nest: '10.4.22', others: { schedule: '4.1.2', bull: '10.2.3', bullmq: '10.2.3', graphql: '12.2.2' } },
-  { nest: '11.2.12', others: { schedule: '6.1.3', bull: '11.0.5', bullmq: '11.0.5', graphql: '13.4.5' } },
-];
 const SPECS = ['test/hooks/hooks.matrix', 'test/hooks/two-copies', 'application-filters.messages'];
 /** Leaves out the rows that do not use Nest. */
 const TESTS = '^(?!.* in (?:a connection|a client|the pool) of)';
 
 describeWithServers(['redis', 'postgres'], 'The hooks', () => {
-  it.each(inRotation(RELEASES))(
-    'keep their rules on Nest $nest',
-    ({ nest, others }) => {
-      const packages = [...FRAMEWORK.map((name) => [name, nest] as const), ...Object.entries(others)];
-      const versions = Object.fromEntries(packages.map(([name, version]) => [`@nestjs/${name}`, version]));
-      const folder = installPinned(`nest-${nest}`, versions);
+  it.each(inRotation(['nest-10', 'nest-11']))(
+    'keep their rules on %s',
+    (set) => {
+      const versions = versionsOf(set);
+      const folder = installVersions(set);
       const usual = jest.requireActual<{ moduleNameMapper: object }>('../../jest.config.cjs');
       const moduleNameMapper = {
         ...usual.moduleNameMapper,

@@ -1,4 +1,4 @@
-// What the tests of peers, namespaces and warnings need of the library's internals.
+// What the tests of peers, namespaces, warnings and the shutdown need of the library's internals.
 
 export { OLDEST_PEERS } from '../src/addresses/index.js';
 export { logWarningsWith } from '../src/core/index.js';
@@ -6,3 +6,4 @@ export { SignatureRows } from '../src/sql/fence/signature-rows.js';
 export { isServerAway } from '../src/core/index.js';
 export { WARNINGS } from '../src/core/warnings/catalogue.js';
 export { bindLocks } from '../src/nest/methods/app-services.js';
+export { LockLifecycle } from '../src/nest/lifecycle.js';
