@@ -16,7 +16,7 @@ export interface ControlledTransaction extends ConnectionOwner {
 export async function guardingKysely(
   trx: ControlledTransaction,
   findPool: () => Promise<object | undefined>,
-  { guard, closeWith }: AdapterOptions,
+  { guard, closeWith, markPooled }: AdapterOptions,
   work: (query: AdapterQuery) => Promise<void>,
 ): Promise<void> {
   const hooks = await connectionHooksOf(trx);
@@ -27,6 +27,7 @@ export async function guardingKysely(
   trx.rollback = () => guard(rollback, 'ROLLBACK');
   const query = rawQuery(hooks);
   closeWith?.(() => closeThrough(query));
+  markPooled?.();
   let ending = 'rollback';
   try {
     await work(query);

@@ -34,13 +34,14 @@ export function isPostgresJs(pool: unknown): pool is PostgresJs {
 /** Commits if `work` resolves, and rolls back if it rejects. `unsafe` throws once the transaction or its session has ended. */
 export async function postgresJsTransaction(
   pool: PostgresJs,
-  { isolation, watch }: AdapterOptions,
+  { isolation, watch, markPooled }: AdapterOptions,
   work: (unsafe: Unsafe) => Promise<unknown>,
 ): Promise<void> {
   const session = new Session();
   try {
     await pool.begin(isolation ? `ISOLATION LEVEL ${isolation}` : '', ({ unsafe }) => {
       watch?.(session);
+      markPooled?.();
       return session.run(unsafe, work);
     });
   } catch (error) {
