@@ -6,4 +6,5 @@ describeWithTypeOrm03(
   '../guarantees/write-paths/write-paths.both',
   '../guarantees/spellings/one-key.both',
   '../guarantees/spellings/programs.both',
+  '../guarantees/read-only/replica-reads.both',
 );

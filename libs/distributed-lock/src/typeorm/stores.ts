@@ -6,10 +6,11 @@ import type { DataSource } from 'typeorm';
 import { withUrl } from '../addresses/index.js';
 import { LockConfigInvalidError, type LockStore, readOptions } from '../core/index.js';
 import type { IdempotencyStore } from '../idempotency/index.js';
+import type { SqlDatabase } from '../sql/index.js';
 import { RECORD_TABLE_RULES, recordTableStore } from '../stores/sql/idempotency-table/index.js';
 import { LEASE_TABLE_RULES, leaseTableStore } from '../stores/sql/lease-table/index.js';
 import { advisoryLockStore, namedLockStore } from '../stores/sql/session-locks/index.js';
-import { databaseOf, dialectOf } from './database/index.js';
+import { databaseOf, dialectOf, noteStoreOn } from './database/index.js';
 import { GuardedTransactions, guardOf } from './guard/index.js';
 
 /** Options of {@link typeormStore}. */
@@ -49,7 +50,7 @@ export function typeormStore(given: TypeOrmStoreOptions): LockStore {
     dataSource: 'any',
     ...LEASE_TABLE_RULES,
   });
-  const store = leaseTableStore(databaseOf(options.dataSource), options);
+  const store = leaseTableStore(storeDatabaseOf(options.dataSource), options);
   return withUrl(store, urlOfTable(options.dataSource, given.table));
 }
 
@@ -96,12 +97,19 @@ export function typeormIdempotencyStore(given: TypeOrmIdempotencyStoreOptions): 
     ...RECORD_TABLE_RULES,
   });
   const { dataSource, table, poolSize } = options;
-  const store = recordTableStore(databaseOf(dataSource), {
+  const store = recordTableStore(storeDatabaseOf(dataSource), {
     table,
     poolSize,
     transactions: (statements) => new GuardedTransactions(dataSource, statements, () => guardOf(dataSource)),
   });
   return withUrl(store, urlOfTable(dataSource, given.table));
+}
+
+/** @throws {LockConfigInvalidError} the DataSource is declared read-only */
+function storeDatabaseOf(dataSource: DataSource): SqlDatabase {
+  const database = databaseOf(dataSource);
+  noteStoreOn(dataSource);
+  return database;
 }
 
 /** Undefined for a table of another name or in another schema, which a URL cannot express. */
@@ -160,7 +168,7 @@ export function postgresAdvisoryStore(given: PostgresAdvisoryStoreOptions): Lock
       `postgresAdvisoryStore() needs a DataSource of type "postgres", not "${dataSource.options.type}". Use typeormStore().`,
     );
   }
-  return advisoryLockStore(databaseOf(dataSource), table);
+  return advisoryLockStore(storeDatabaseOf(dataSource), table);
 }
 
 /** Options of {@link mysqlNamedLockStore}. */
@@ -205,5 +213,5 @@ export function mysqlNamedLockStore(given: MysqlNamedLockStoreOptions): LockStor
       `mysqlNamedLockStore() needs a DataSource of type "mariadb" or "mysql", not "${dataSource.options.type}". Use typeormStore().`,
     );
   }
-  return namedLockStore(databaseOf(dataSource), table);
+  return namedLockStore(storeDatabaseOf(dataSource), table);
 }

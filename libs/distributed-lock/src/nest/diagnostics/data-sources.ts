@@ -9,6 +9,8 @@ import { ownValueOf } from '../framework/unless-it-throws.js';
 
 /** TypeORM marks its objects, so that they are recognised across copies of the package. */
 const DATA_SOURCE = Symbol.for('DataSource');
+/** The mark that typeorm/database/read-only.ts sets. */
+const READ_ONLY = Symbol.for('nestjs-distributed-lock/read-only');
 
 export function dataSourcesOf(modules: ModulesContainer): NamedSource[] {
   return dataSourcesAmong(providersOf(modules));
@@ -49,6 +51,11 @@ function dataSourcesAmong(providers: readonly NestProvider[]): NamedSource[] {
       ? { dataSource: instance, name: typeof token === 'string' ? token : undefined }
       : [],
   );
+}
+
+/** True if the application has declared the DataSource with `readOnly: true`. */
+export function isDeclaredReadOnly(dataSource: object): boolean {
+  return READ_ONLY in dataSource;
 }
 
 export function isDataSource(instance: unknown): instance is EntitySource {

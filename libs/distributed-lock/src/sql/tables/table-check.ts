@@ -30,7 +30,12 @@ const USE_PRIMARY = 'Connect to the primary';
 
 /** True if the database reports that a table or column is missing, or denies access to it. */
 export function isMissingOrDenied(error: unknown): boolean {
-  return MISSING.test(driverCode(error)) || DENIED.test(driverCode(error));
+  return MISSING.test(driverCode(error)) || isDenied(error);
+}
+
+/** True if the user lacks a privilege. */
+export function isDenied(error: unknown): boolean {
+  return DENIED.test(driverCode(error));
 }
 
 /** For errors about a missing table. */

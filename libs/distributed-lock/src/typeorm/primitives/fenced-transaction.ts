@@ -10,7 +10,7 @@ import {
   LockConfigInvalidError,
   requireLease,
 } from '../../core/index.js';
-import { dataSourceOf } from '../database/index.js';
+import { dataSourceOf, isDeclaredReadOnly } from '../database/index.js';
 import {
   type DataSourceGuard,
   guardOf,
@@ -89,6 +89,8 @@ export async function fencedTransaction<T>(
   } = convertOptions(options, RULES, 'fencedTransaction()');
   const held = (given ?? [requireLease()]).flatMap(({ each }) => each).map(({ hold }) => hold.lease);
   const named = dataSource ?? (manager?.queryRunner && dataSourceOf(manager.queryRunner));
+  if (isDeclaredReadOnly(dataSource) || (manager && isDeclaredReadOnly(dataSourceOf(manager))))
+    reject('it was given one with readOnly: true, or a manager of that. Use the guarded one');
   const guard = named ? guardGiven(named) : guardMeant(held);
   const leases = held.filter((lease) => guard.fence.concerns(lease));
   if (leases.length === 0) reject(`${lockOf(held)} protects none of its entities. ${PASS_LEASES}`);

@@ -3,7 +3,7 @@
 import type { DataSource, ObjectLiteral, Repository } from 'typeorm';
 
 import { LockConfigInvalidError } from '../../core/index.js';
-import { guardOf } from '../guard/index.js';
+import { guardOf, readOnlyGuardOf } from '../guard/index.js';
 
 /** What {@link fenced} returns: four methods of a repository. */
 export type FencedRepository<Entity extends ObjectLiteral> = Pick<
@@ -39,7 +39,9 @@ async function guarded<T>(
   const { manager, metadata } = repository;
   // TypeORM 0.3 calls it `connection`.
   const { dataSource, connection } = manager as { dataSource?: DataSource; connection?: DataSource };
-  const guard = guardOf((dataSource ?? connection) as DataSource);
+  const source = (dataSource ?? connection) as DataSource;
+  readOnlyGuardOf(source)?.requireUnfenced(metadata, path);
+  const guard = guardOf(source);
   if (!guard)
     reject(path, 'its DataSource has no guards. See DistributedLockTypeOrmModule and guardDataSource()');
   if (!guard.entityOf(metadata)) {

@@ -12,7 +12,7 @@ import {
   LockNotHeldError,
 } from '../../core/index.js';
 import { dataSourceOf } from '../database/index.js';
-import { type DataSourceGuard, guardOf, guardsOfLease } from '../guard/index.js';
+import { type DataSourceGuard, guardOf, guardsOfLease, readOnlyGuardOf } from '../guard/index.js';
 import { warnOfIgnoredColumns } from './ignored-columns.js';
 
 /** Options of {@link readAndFence}. */
@@ -47,7 +47,7 @@ const RULES: OptionRules<ReadAndFenceOptions> = { dataSource: 'any', manager: 'a
  *
  * @throws {FencedOutError} a newer owner has the lock, or another lock protects the row
  * @throws {LeaseLostError | LeaseUncertainError | LockNotHeldError} the lock is over or in doubt, or none is held here; nothing was read
- * @throws {UnfencedWriteError} the lock that is held here does not protect rows of the entity; nothing was read
+ * @throws {UnfencedWriteError} the lock that is held here does not protect rows of the entity, or the DataSource is read-only; nothing was read
  * @throws {LockConfigInvalidError} the entity is not fenced, several guarded DataSources have it or none, or the id is not complete;
  *   nothing was read
  */
@@ -58,6 +58,8 @@ export async function readAndFence<Entity extends ObjectLiteral>(
 ): Promise<Entity | null> {
   const { dataSource, manager } = convertOptions(options, RULES, 'readAndFence()');
   const named = dataSource ?? (manager?.queryRunner && dataSourceOf(manager.queryRunner));
+  if (named?.hasMetadata(target))
+    readOnlyGuardOf(named)?.requireUnfenced(named.getMetadata(target), 'readAndFence()');
   const guard = named ? guardGiven(named) : guardMeant(target);
   const entity = guard.dataSource.hasMetadata(target)
     ? guard.entityOf(guard.dataSource.getMetadata(target))

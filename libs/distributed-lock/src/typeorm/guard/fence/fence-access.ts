@@ -13,7 +13,15 @@ const FIXES = new Map<unknown, string>([
 export function rethrowWithFix(error: unknown, entityName: string): never {
   const fix = FIXES.get(driverCode(error));
   if (!fix) throw error;
-  const failure = error as Error;
-  const message = `${failure.message}. A write to ${entityName} changed no row, so its lock is checked in lock_fence, also at COMMIT. ${fix}`;
-  throw Object.assign(failure, { stack: failure.stack?.replace(failure.message, () => message), message });
+  throw withAdvice(
+    error as Error,
+    `A write to ${entityName} changed no row, so its lock is checked in lock_fence, also at COMMIT. ${fix}`,
+  );
+}
+
+/** Appends `advice` to the message of the error, once: several callers may await the same failure. */
+export function withAdvice(failure: Error, advice: string): Error {
+  if (failure.message.includes(advice)) return failure;
+  const message = `${failure.message.replace(/\.$/, '')}. ${advice}`;
+  return Object.assign(failure, { stack: failure.stack?.replace(failure.message, () => message), message });
 }

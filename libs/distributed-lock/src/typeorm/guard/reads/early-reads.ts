@@ -129,13 +129,13 @@ export class EarlyReads {
    */
   checkObject(write: AttemptedWrite, leases: readonly Lease[], row: object, read: RowSnapshot): void {
     const { violations } = this;
-    const { site } = read.reading;
+    const { reading } = read;
     const call = currentWriteCall();
     const canCompare = call && read.entity && !writesRelatedRows(write, row);
-    if (!this.#parameters.comparesFirst || !canCompare) return violations.readBeforeLock(write, site);
+    if (!this.#parameters.comparesFirst || !canCompare) return violations.readBeforeLock(write, reading);
     call.addCheck(async (runner) => {
       await this.requireUnchanged(runner, write, leases, read);
-      violations.reportReadBeforeLock(write, site);
+      violations.reportReadBeforeLock(write, reading);
     });
   }
 
@@ -148,7 +148,7 @@ export class EarlyReads {
   ): Promise<void> {
     const { entity = write.entity, reading } = read;
     const changed = (await changedColumns(runner, entity, [read], leases)).get(read)?.all ?? [];
-    if (changed.length > 0) this.violations.readBeforeLock({ ...write, entity }, reading.site, changed);
+    if (changed.length > 0) this.violations.readBeforeLock({ ...write, entity }, reading, changed);
   }
 
   /**
@@ -166,9 +166,9 @@ export class EarlyReads {
       const { read, exposure } = check;
       const mayReject = this.#mayReject(attempt, check);
       if (mayReject && exposure.isUnprotected && !(call && this.#canCompare(attempt, check)))
-        this.violations.readBeforeLock(write, read.reading.site);
+        this.violations.readBeforeLock(write, read.reading);
       else if (mayReject && call && this.#needsComparison(attempt, check)) compared.push(check);
-      else if (exposure.isSuspect) this.violations.reportReadBeforeLock(write, read.reading.site);
+      else if (exposure.isSuspect) this.violations.reportReadBeforeLock(write, read.reading);
     }
     if (compared.length > 0) call?.addCheck((runner) => this.#compare(runner, attempt, compared));
     if (this.#parameters.anyColumn !== 'none')
@@ -290,13 +290,12 @@ export class EarlyReads {
       const changed = changes.get(read)?.[exposure.isCopy ? 'all' : 'byOthers'] ?? [];
       const conflicts = changed.filter((index) => columns.includes(index));
       if (conflicts.length === 0 || (await matchesRow?.(runner)) === false) continue;
-      if (!this.#onlyWarnsOf(exposure))
-        return this.violations.readBeforeLock(write, read.reading.site, conflicts);
-      this.violations.reportReadBeforeLock(write, read.reading.site);
+      if (!this.#onlyWarnsOf(exposure)) return this.violations.readBeforeLock(write, read.reading, conflicts);
+      this.violations.reportReadBeforeLock(write, read.reading);
     }
     if (written.isCompareAndSet) for (const read of early) comparedUnder.set(read, leases);
     for (const { read, exposure } of checks)
-      if (exposure.isSuspect) this.violations.reportReadBeforeLock(write, read.reading.site);
+      if (exposure.isSuspect) this.violations.reportReadBeforeLock(write, read.reading);
   }
 }
 

@@ -1,15 +1,14 @@
 // Lets a write to a fenced table pass only with a guard or after a stamp. `RunnerGuard` calls it just before each
 // statement is sent.
 
-import type { EntityMetadata } from 'typeorm';
-
-import { escapePattern, RESET_ADVICE } from '../../../core/index.js';
-import type { ClassifiedSql, SqlWrite, WriteVerb } from '../../../sql/index.js';
+import { RESET_ADVICE } from '../../../core/index.js';
+import type { ClassifiedSql, WriteVerb } from '../../../sql/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall, type Stamp } from '../calls/call-context.js';
 import { currentStatement, currentWriteCall } from '../calls/write-call.js';
 import type { Statement } from '../connection/statement.js';
 import type { BuilderGuards } from './builder-guards.js';
+import { FencedTables, type FencedWrite, pathOf } from './fenced-tables.js';
 import type { GuardDependencies } from './guard-dependencies.js';
 import type { WriteProbes } from './write-probes.js';
 
@@ -25,19 +24,6 @@ const CTE_ADVICE =
 /** Runs just before a statement: a check, a stamp or a probe. */
 type Step = Pick<Stamp, 'run'>;
 
-/** A table whose rows a lock protects: that of a fenced entity, or a junction table. */
-interface FencedTable {
-  /** The entity whose lock it is. */
-  readonly entity: FencedEntity;
-  /** The table's name, as TypeORM spells it. */
-  readonly tablePath: string;
-  /** The table's name, as `writesOf()` spells it. */
-  readonly names: readonly string[];
-}
-
-/** A write to a fenced table. */
-type FencedWrite = SqlWrite & Pick<FencedTable, 'entity' | 'tablePath'>;
-
 /** What follows from the text of a statement alone. */
 interface TextFacts {
   readonly mentionsFencedTable: boolean;
@@ -50,8 +36,7 @@ interface TextFacts {
  * and views of the database write, or connections outside the DataSource.
  */
 export class StatementCheck {
-  readonly #tables: readonly FencedTable[];
-  readonly #mention: RegExp;
+  readonly #tables: FencedTables;
   /** `classify()` returns the same object for a text that is sent often. */
   readonly #facts = new WeakMap<ClassifiedSql, TextFacts>();
 
@@ -60,12 +45,7 @@ export class StatementCheck {
     private readonly builders: BuilderGuards,
     private readonly probes: WriteProbes,
   ) {
-    this.#tables = [
-      ...shared.entities.map((entity) => this.#table(entity, entity.metadata)),
-      ...shared.junctions.map(({ entity, metadata }) => this.#table(entity, metadata)),
-    ];
-    const names = this.#tables.map((table) => table.names.at(-1) as string);
-    this.#mention = new RegExp(names.map(escapePattern).join('|') || '(?!)', 'i');
+    this.#tables = new FencedTables(shared.dialect, shared.entities, shared.junctions);
   }
 
   /**
@@ -118,18 +98,11 @@ export class StatementCheck {
   #factsOf({ classified, sql }: Statement): TextFacts {
     let facts = this.#facts.get(classified);
     if (facts) return facts;
-    const mentionsFencedTable = this.#mention.test(sql);
+    const mentionsFencedTable = this.#tables.areMentionedIn(sql);
     const hasGuard = this.shared.expressions.markIn(sql) !== null;
-    const writes = mentionsFencedTable || hasGuard ? this.#fencedAmong(classified.writes) : [];
+    const writes = mentionsFencedTable || hasGuard ? this.#tables.writtenBy(classified.writes) : [];
     this.#facts.set(classified, (facts = { mentionsFencedTable, hasGuard, writes }));
     return facts;
-  }
-
-  #fencedAmong(writes: readonly SqlWrite[]): readonly FencedWrite[] {
-    return writes.flatMap((write) => {
-      const fenced = this.#tables.find(({ names }) => endsAlike(write.table, names));
-      return fenced ? [{ ...write, entity: fenced.entity, tablePath: fenced.tablePath }] : [];
-    });
   }
 
   /**
@@ -169,25 +142,6 @@ export class StatementCheck {
       ? [{ run: () => this.probes.staleOwner(entity, writeTokens.carriedTo(entity)) }]
       : [];
   }
-
-  #table(entity: FencedEntity, { tablePath }: EntityMetadata): FencedTable {
-    const names = tablePath.split('.');
-    return {
-      entity,
-      tablePath,
-      names: this.shared.dialect === 'postgres' ? names : names.map((name) => name.toLowerCase()),
-    };
-  }
-}
-
-/** `invoice` and `billing.invoice` may be the same table: the session decides where a name without schema leads. */
-function endsAlike(written: readonly string[], fenced: readonly string[]): boolean {
-  const depth = Math.min(written.length, fenced.length);
-  return depth > 0 && written.slice(-depth).join('\0') === fenced.slice(-depth).join('\0');
-}
-
-function pathOf(verb: WriteVerb, onConflict: boolean): string {
-  return onConflict ? `${verb} with a conflict clause (upsert, orUpdate, orIgnore)` : `${verb} in SQL`;
 }
 
 /** Undefined for raw SQL, and for a builder whose own write the guard knows. */

@@ -1,0 +1,5 @@
+import { describeWithTypeOrm03 } from './typeorm-0.3.js';
+
+jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
+
+describeWithTypeOrm03('../guarantees/read-only/read-only.matrix');
