@@ -4,6 +4,12 @@ import type { ExecutionContext } from '@nestjs/common';
 import type { ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
 import { wrapMethod } from '../../core/index.js';
+import {
+  addStandIns,
+  type InterceptorsCreator,
+  isOnlyStandIn,
+  runWhenReturned,
+} from './stand-in-interceptor.js';
 
 /** The description of the symbol that Nest puts on a request once it has created request-scoped providers for it. */
 const REQUEST_CONTEXT_ID = 'REQUEST_CONTEXT_ID';
@@ -63,7 +69,12 @@ function isNodeMessage(value: unknown): boolean {
   );
 }
 
-type Invocation = [enhancers: unknown, args: unknown[], instance: object, handler: object];
+type Invocation = [
+  enhancers: readonly object[] | undefined,
+  args: unknown[],
+  instance: object,
+  handler: object,
+];
 
 interface InterceptorsConsumer {
   intercept?: (
@@ -110,9 +121,18 @@ export function wrapConsumers(creator: ExternalContextCreator, wrap: ConsumerWra
     const context = consumer.createContext(args, instance, handler);
     context.setType(rest[0]);
     const inner = (): unknown => wrap.handler(context, instance, next, consumer);
-    const result = intercept(enhancers, args, instance, handler, inner, ...rest);
-    return wrap.reply(wrap.result(result), context, instance);
+    const runThrough = (chain: typeof enhancers): Promise<unknown> =>
+      wrap.reply(wrap.result(intercept(chain, args, instance, handler, inner, ...rest)), context, instance);
+    // A later wrapper may await our result, so it gets the Observable that Nest expects.
+    const isOutermost = consumer.intercept === ours;
+    return isOutermost && isOnlyStandIn(enhancers)
+      ? runWhenReturned(() => runThrough([]))
+      : runThrough(enhancers);
   });
+  const ours = interceptors.intercept;
+  addStandIns(prototypeOf('interceptorsContextCreator') as InterceptorsCreator, (handler) =>
+    wrap.appliesTo(handler),
+  );
   wrapMethod(guards, 'tryActivate', (_, tryActivate, ...invocation) => {
     const result = tryActivate(...invocation);
     return wrap.appliesTo(invocation[3]) ? wrap.result(result) : result;
