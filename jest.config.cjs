@@ -1,5 +1,6 @@
-// Nest 12 and p-queue are ESM only and Jest can require() ESM only from Node 24.9 on: on Node 20 both our TypeScript and
+// These packages are ESM only and Jest can require() ESM only from Node 24.9 on: on Node 20 both our TypeScript and
 // these packages are turned into CommonJS by swc.
+const ES_MODULES = ['@nestjs/', 'p-queue/', 'p-timeout/', 'postgres/', '.*path-to-regexp/'];
 const typescript = {
   swcrc: false,
   sourceMaps: 'inline',
@@ -67,7 +68,7 @@ module.exports = {
   ],
   transform: { '^.+\\.ts$': ['@swc/jest', typescript], '^.+\\.m?js$': ['@swc/jest', esModules] },
   // The MongoDB driver has an `import()` in runtime_adapters.js, which Jest cannot run without a flag.
-  transformIgnorePatterns: ['/node_modules/(?!.*mongodb/lib/runtime_adapters|@nestjs/|p-queue/|p-timeout/)'],
+  transformIgnorePatterns: [`/node_modules/(?!.*mongodb/lib/runtime_adapters|${ES_MODULES.join('|')})`],
   resolver: '<rootDir>/test/support/resolver.cjs',
   moduleNameMapper: {
     ...entryPoints,

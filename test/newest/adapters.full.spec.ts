@@ -3,7 +3,7 @@ import type * as Libraries from '../orm/libraries.js';
 import type * as Rules from '../orm/transaction-rules.js';
 import { describeWithNewest, include } from './releases.js';
 
-describeWithNewest(['kysely', 'kysely-postgres-js', 'postgres'], () => {
+describeWithNewest(['kysely', 'kysely-postgres-js'], () => {
   const { adapterContract } = jest.requireActual<typeof Contract>('../orm/contract');
   const { LIBRARIES } = jest.requireActual<typeof Libraries>('../orm/libraries');
   const { innerCalls, endedSessions } = jest.requireActual<typeof Rules>('../orm/transaction-rules');
@@ -12,7 +12,6 @@ describeWithNewest(['kysely', 'kysely-postgres-js', 'postgres'], () => {
     ['Kysely', 'postgres'],
     ['Kysely', 'mariadb'],
     ['Kysely over postgres.js', 'postgres'],
-    ['Drizzle over postgres.js', 'postgres'],
   ] as const) {
     const library = LIBRARIES[name]!;
     adapterContract(name, library, [kind]);

@@ -4,10 +4,8 @@ import { join } from 'node:path';
 import { buildSync } from 'esbuild';
 import type pg from 'pg';
 
-import { installPinned } from '../support/pinned-packages.js';
+import { installVersions } from '../support/other-versions.js';
 
-const VERSION = '8.0.1';
-const PACKAGES = ['postgres', 'family-sql', 'framework', 'target-postgres'];
 const EXPORTS = `
   export { default as postgres } from '@prisma/orm-postgres/runtime';
   export * from '@prisma/orm-postgres/contract-builder';
@@ -19,8 +17,7 @@ export type Prisma8 = any;
 
 /** The folder whose `node_modules` has Prisma 8. */
 export function prisma8Folder(): string {
-  const versions = Object.fromEntries(PACKAGES.map((name) => [`@prisma/orm-${name}`, VERSION]));
-  return installPinned('prisma-8', versions, (folder) =>
+  return installVersions('prisma', (folder) =>
     buildSync({
       stdin: { contents: EXPORTS, resolveDir: folder },
       outfile: join(folder, 'bundle.cjs'),

@@ -1,25 +1,26 @@
-// Installs the tested versions that no lock file has. The list is in test/packages/other-versions.json.
+// Installs the tested versions that no lock file has, and runs specs with them. test/packages/other-versions.json lists them in sets.
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
+
+import { buildSync } from 'esbuild';
 
 import { installPinned } from './pinned-packages.js';
 
 type Versions = Readonly<Record<string, string>>;
 
-const { older, newer } = JSON.parse(
+/** The `newer` releases are not locked, because they need Node 22. */
+export const OTHER_VERSIONS = JSON.parse(
   readFileSync(join(import.meta.dirname, '../packages/other-versions.json'), 'utf8'),
 ) as Record<'older' | 'newer', Record<string, Versions>>;
 
+/** Jest cannot load these, so each gets a CommonJS bundle. */
+const ES_MODULES: readonly string[] = ['kysely', 'kysely-postgres-js'];
+
 /** @param set a name in the list, such as `nest-10` */
 export function versionsOf(set: string): Versions {
-  const versions = older[set] ?? newer[set];
+  const versions = OTHER_VERSIONS.older[set] ?? OTHER_VERSIONS.newer[set];
   if (!versions) throw new Error(`test/packages/other-versions.json has no set "${set}".`);
   return versions;
-}
-
-/** The newer releases are those that need a newer Node than the lock files do. */
-export function needsNewerNode(set: string): boolean {
-  return set in newer && parseInt(process.versions.node) < 22;
 }
 
 /**
@@ -29,4 +30,61 @@ export function needsNewerNode(set: string): boolean {
  */
 export function installVersions(set: string, prepare?: (folder: string) => void): string {
   return installPinned(set, versionsOf(set), prepare);
+}
+
+/**
+ * Defines tests in which the releases of these sets replace the locked ones, for the library and for every other package.
+ * Call it once in a file, and load all other modules inside `define`. Child processes keep the locked releases.
+ */
+export function describeWithVersions(sets: readonly string[], define: () => void): void {
+  const releases = sets.flatMap((set) => Object.entries(versionsOf(set)));
+  const title = `With ${releases.map((release) => release.join(' ')).join(', ')}`;
+  if (parseInt(process.versions.node) < 22 && sets.some((set) => set in OTHER_VERSIONS.newer)) {
+    it.todo(`${title}: needs Node 22`);
+    return;
+  }
+  const files = sets.flatMap(installModules);
+  for (const { name, file } of files) jest.doMock(lockedName(name), () => jest.requireActual<object>(file));
+  describe(title, () => {
+    define();
+    it('has replaced the locked releases', () => {
+      // eslint-disable-next-line @typescript-eslint/no-require-imports
+      const kept = files.filter(({ name, file }) => require(name) !== jest.requireActual(file));
+      expect(kept).toEqual([]);
+    });
+  });
+}
+
+/** @param specs paths below `test`, without `.spec.ts` */
+export function include(...specs: readonly string[]): void {
+  for (const spec of specs) describe(spec, () => void jest.requireActual<object>(`../${spec}.spec`));
+}
+
+/** The other tests use libsql in the place of better-sqlite3. */
+function lockedName(name: string): string {
+  return name === 'better-sqlite3' ? 'libsql' : name;
+}
+
+function installModules(set: string): { name: string; file: string }[] {
+  const names = Object.keys(versionsOf(set));
+  const folder = installVersions(set, (draft) => {
+    for (const name of names) if (ES_MODULES.includes(name)) bundle(draft, name);
+  });
+  return names.map((name) => ({ name, file: fileOf(folder, name) }));
+}
+
+function fileOf(folder: string, name: string): string {
+  return ES_MODULES.includes(name) ? join(folder, `${name}.cjs`) : join(folder, 'node_modules', name);
+}
+
+function bundle(folder: string, name: string): void {
+  buildSync({
+    absWorkingDir: folder,
+    entryPoints: [name],
+    outfile: fileOf(folder, name),
+    bundle: true,
+    platform: 'node',
+    supported: { 'dynamic-import': false },
+    logLevel: 'error',
+  });
 }

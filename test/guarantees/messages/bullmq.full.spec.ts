@@ -1,6 +1,6 @@
 import type { INestApplicationContext } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
-import { Queue, QueueEvents, Worker, type JobsOptions } from 'bullmq';
+import { Queue, QueueEvents, UnrecoverableError, Worker, type JobsOptions } from 'bullmq';
 import { hasCode, IdempotencyService, isLockError } from 'nestjs-distributed-lock';
 
 import { describeWithServers, startRedis, type RedisServer } from '../../support/servers/index.js';
@@ -184,7 +184,7 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
     work((one) =>
       consume(payouts, one).catch(async (error: unknown) => {
         codes.set(one.data.invoice, isLockError(error) && error.code);
-        if (hasCode(error, 'IDEMPOTENCY_OUTCOME_UNKNOWN')) one.discard();
+        if (hasCode(error, 'IDEMPOTENCY_OUTCOME_UNKNOWN')) throw new UnrecoverableError(error.message);
         throw error;
       }),
     );

@@ -1,4 +1,3 @@
-import { describeWithVersions } from './other-versions.js';
+import { describeWithDriver } from './other-versions.js';
 
-// Compare them with `npm view` before a release.
-describeWithVersions({ mongodb: '8.0.0', mongoose: '9.14.2' });
+describeWithDriver('mongodb');

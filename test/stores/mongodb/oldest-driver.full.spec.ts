@@ -1,3 +1,3 @@
-import { describeWithVersions } from './other-versions.js';
+import { describeWithDriver } from './other-versions.js';
 
-describeWithVersions({ mongodb: '6.11.0', mongoose: '8.9.0' });
+describeWithDriver('mongoose-8.9');

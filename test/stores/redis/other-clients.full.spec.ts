@@ -4,21 +4,20 @@ import { redisStore } from 'nestjs-distributed-lock/redis';
 import * as redis from 'redis';
 
 import { Opened } from '../../support/opened.js';
+import { installVersions } from '../../support/other-versions.js';
 import { installPinned } from '../../support/pinned-packages.js';
 import { describeWithServers } from '../../support/servers/index.js';
 import { describeBesideUrl, describeConformance } from './own-client-cases.js';
 import { nodeRedisKind, useDeployment } from './own-clients.js';
 
-const PACKAGES = {
-  'redis-3': 'npm:redis@3.1.2',
-  'redis-4': 'npm:@redis/client@1.6.1',
-  'redis-5': 'npm:@redis/client@5.12.5',
-  'redis-6.0': 'npm:@redis/client@6.0.0',
-  glide: 'npm:@valkey/valkey-glide@2.5.3',
-};
+const UNSUPPORTED = { 'redis-3': 'npm:redis@3.1.2', glide: 'npm:@valkey/valkey-glide@2.5.3' };
 
-function load<Package = typeof redis>(name: keyof typeof PACKAGES): Package {
-  return jest.requireActual<Package>(join(installPinned('redis-clients', PACKAGES), 'node_modules', name));
+function load(set: string): typeof redis {
+  return jest.requireActual(join(installVersions(set), 'node_modules/redis'));
+}
+
+function loadUnsupported<Package>(name: keyof typeof UNSUPPORTED): Package {
+  return jest.requireActual<Package>(join(installPinned('redis-clients', UNSUPPORTED), 'node_modules', name));
 }
 
 describeWithServers(['redis'], 'a pool of node-redis', () => {
@@ -65,7 +64,7 @@ describeWithServers(['redis'], 'the boot rejects', () => {
     ));
 
   it('node-redis 3', async () => {
-    const client = load<{ createClient(url: string): { quit(done: () => void): void } }>(
+    const client = loadUnsupported<{ createClient(url: string): { quit(done: () => void): void } }>(
       'redis-3',
     ).createClient(deployment().url);
     opened.atEnd(() => new Promise<void>((resolve) => client.quit(resolve)));
@@ -73,7 +72,7 @@ describeWithServers(['redis'], 'the boot rejects', () => {
   });
 
   it('GLIDE', async () => {
-    const { GlideClient } = load<{
+    const { GlideClient } = loadUnsupported<{
       GlideClient: { createClient(options: object): Promise<{ close(): void }> };
     }>('glide');
     const client = await GlideClient.createClient({

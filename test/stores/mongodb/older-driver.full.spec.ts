@@ -1,0 +1,3 @@
+import { describeWithDriver } from './other-versions.js';
+
+describeWithDriver('mongoose-8');
