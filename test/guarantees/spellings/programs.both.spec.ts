@@ -79,7 +79,7 @@ describeOnEachDialect('With ids that ignore case', (start, _, kind) => {
 
   it("the manual's couponCode() lets one of many spellings insert a child row", async () => {
     const { couponCode } = await exportsOf('docs/locks/locking.md');
-    const redeem = async (input: string) => {
+    const redeem = async (input: unknown) => {
       const loanId = couponCode(input);
       return locked(
         loanId,
@@ -87,7 +87,8 @@ describeOnEachDialect('With ids that ignore case', (start, _, kind) => {
       );
     };
     await Promise.all([id, typed, ` ${typed} `, id.replace('N', 'n')].map(redeem));
-    await expect(redeem(id.replace('N', 'Ñ'))).rejects.toMatchObject({ status: 400 });
+    for (const invalid of [id.replace('N', 'Ñ'), undefined, null, 10, [id]])
+      await expect(redeem(invalid)).rejects.toMatchObject({ status: 400 });
     expect(await manager.findBy(Fee, { loanId: id })).toMatchObject([{ loanId: id }]);
   });
 
