@@ -222,6 +222,7 @@ export default defineConfig({
           page('Guarantees', '/reference/guarantees'),
           page('Limits', '/reference/limits'),
           page('Limits of jobs', '/reference/job-limits'),
+          page('Limits of payments', '/reference/payment-limits'),
           page('Limits of hosting', '/reference/hosting-limits'),
           page('Redis clients and topologies', '/reference/redis'),
           page('Shutdown of transports and queues', '/reference/shutdown'),

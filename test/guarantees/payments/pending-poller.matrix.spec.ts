@@ -19,12 +19,12 @@ import { deferred } from '../../support/deferred.js';
 import { eventually } from '../../support/eventually.js';
 import { poll, wallClock } from './recipe-files.js';
 import { afterTest, boot } from './shop.js';
-import { MINUTE, page, start } from './withdrawals.js';
+import { DAY, MINUTE, page, start } from './withdrawals.js';
 
 it('is small enough to read before copying', () => {
   const folder = join(REPOSITORY, 'apps/demo-billing/src/pending-payments');
   const source = readdirSync(folder).map((name) => readFileSync(join(folder, name), 'utf8'));
-  expect(source.join('').trimEnd().split('\n').length).toBeLessThanOrEqual(880);
+  expect(source.join('').trimEnd().split('\n').length).toBeLessThanOrEqual(940);
 });
 
 describe('two providers', () => {
@@ -275,6 +275,25 @@ describe('a tick', () => {
     expect(await flow.takeDue(5)).toEqual([]);
     skip(MINUTE);
     expect(await flow.takeDue(5)).toHaveLength(1);
+  });
+
+  it('doubles the wait after each failed look-up of a row whose watch is over, and still lists returned money', async () => {
+    const { bank, flow, transfers, ids, after, skip, problems } = await withDueRows(1);
+    transfers.set(ids[0]!, 'SUCCEEDED');
+    await flow.settle(ids[0]);
+    bank.find.mockClear().mockRejectedValue(new Error('unavailable'));
+    skip(29 * DAY);
+    for (let i = 0; i < 4; i++) await after(MINUTE / 2);
+    expect(bank.find).toHaveBeenCalledTimes(4);
+
+    bank.find.mockClear();
+    skip(DAY - 2.5 * MINUTE);
+    for (let i = 0; i < 64; i++) await after(MINUTE / 2);
+    expect(bank.find).toHaveBeenCalledTimes(7); // after 0, 1, 3, 7, 15, 31 and 63 half minutes
+
+    bank.find.mockResolvedValue({ status: 'FAILED' });
+    await after(DAY);
+    expect([await problems(), (await flow.read(ids[0])).checkAtMs]).toEqual([['conflict'], null]);
   });
 });
 

@@ -9,7 +9,7 @@ import { type Manual, TENANTS } from './policy-replica.js';
 /** The caller calls `app.init()`. */
 export async function createReplica(manual: Manual, bank: object) {
   const url = process.env['DATABASE_URL'];
-  const { Bank, PendingPaymentsModule, TenantSubscriber, Wallet, Withdrawal, Withdrawals } = manual;
+  const { Bank, PendingPaymentsModule, Task, TenantSubscriber, Wallet, Withdrawal, Withdrawals } = manual;
   const lines: string[] = [];
   const keep = (line: unknown): void => void lines.push(String(line));
   const app = await Test.createTestingModule({
@@ -17,7 +17,7 @@ export async function createReplica(manual: Manual, bank: object) {
       TypeOrmModule.forRoot({
         type: 'postgres',
         url,
-        entities: [Wallet, Withdrawal],
+        entities: [Task, Wallet, Withdrawal],
         subscribers: [TenantSubscriber],
       }),
       DistributedLockModule.forRoot({

@@ -8,14 +8,15 @@ import { createLockTables } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
 import { COMMITS } from '../../compatibility/releases.js';
-import { describeOnDatabases } from '../../support/databases.js';
+import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { deferred } from '../../support/deferred.js';
 import { eventually } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import { RUNNER, textOf } from '../../support/processes/command-line.js';
-import { exportsOf } from '../payments/recipe-files.js';
+import { rowsReadBy } from '../../support/rows-read.js';
+import { exportsOf, wallClock } from '../payments/recipe-files.js';
 import { createReplica } from './pending-replica.js';
-import { POLICY, VIEW, writePendingManual } from './policy-files.js';
+import { POLICY, sqlOfLimits, VIEW, writePendingManual } from './policy-files.js';
 import { type Manual, TENANTS } from './policy-replica.js';
 
 /** Each tenant has a wallet `w`. A trigger records each booking, with the tenant in which it ran. */
@@ -33,7 +34,7 @@ const TABLES = `
 describeOnDatabases(['postgres'], 'Pending payments under row-level security', (start) => {
   const opened = new Opened();
   const environment = { ...process.env };
-  let folder: string, manual: Manual, admin: DataSource, role: string;
+  let folder: string, manual: Manual, database: TestDatabase, admin: DataSource, role: string;
   /** The status of each transfer, by tenant and id. Each tenant has its own account at the bank. */
   const transfers = new Map<string, string>();
   const keyOf = (id: string): string => `${manual.tenants.getStore()} ${id}`;
@@ -49,8 +50,8 @@ describeOnDatabases(['postgres'], 'Pending payments under row-level security', (
   const bookings = () => column('SELECT line FROM booking ORDER BY 1');
   const cents = () => column(`SELECT cents FROM wallet WHERE tenant IN ('north', 'south') ORDER BY tenant`);
 
-  async function replica(settings: object = {}) {
-    const created = await createReplica(manual, bank);
+  async function replica(settings: object = {}, changes: object = {}) {
+    const created = await createReplica({ ...manual, ...changes }, bank);
     const { app, flow } = created;
     const db = app.get(DataSource);
     Object.assign(flow, { pollMs: 3_600_000 }, settings); // only the test makes a row due
@@ -74,7 +75,7 @@ describeOnDatabases(['postgres'], 'Pending payments under row-level security', (
     rmSync(folder, { recursive: true });
   });
   beforeEach(async () => {
-    const database = opened.server(await start());
+    database = opened.server(await start());
     const url = new URL(database.place);
     role = url.username = url.password = url.pathname.slice(1);
     admin = await database.connect({ entities: [manual.Withdrawal], synchronize: true });
@@ -205,6 +206,84 @@ describeOnDatabases(['postgres'], 'Pending payments under row-level security', (
     expect([asked.length, new Set(asked).size]).toEqual([8, 8]);
   });
 
+  it.each([
+    ['5%', 5_000],
+    ['all', 100_000],
+  ])('reads few of 100,000 rows in an idle poll, if the statistics call %s of them due', async (_, due) => {
+    // The due times are not in the order of the table, or the planner would like their index better.
+    await admin.query(`ALTER TABLE withdrawal SET (autovacuum_enabled = off);
+      INSERT INTO withdrawal (tenant, id, "subjectId", "requestId", fingerprint, status, cents, "createdAtMs",
+        "finishedAtMs", "checkAtMs")
+      SELECT 't' || n % 2000, n, 'w', n, '', 'SUCCEEDED', 1, 0, 0, rank + (rank >= ${due})::int * 9e12
+      FROM generate_series(1, 100000) n, LATERAL (SELECT n * 7919 % 100000 AS rank) ranks;
+      ANALYZE withdrawal;
+      UPDATE withdrawal SET "checkAtMs" = "checkAtMs" + 9e12 WHERE "checkAtMs" < 9e12`);
+    await admin.destroy();
+    const read = await rowsReadBy(database, async () => {
+      const { app, flow } = await createReplica(manual, bank);
+      await app.init();
+      try {
+        expect(await flow.mayHaveDueRows()).toBe(false);
+        await flow.pollTenants(flow.tenancy);
+      } finally {
+        await app.close();
+      }
+    }).finally(() => admin.initialize());
+    expect(read['withdrawal']).toBeLessThan(10);
+  });
+
+  it.each(['find()', 'entering them'])(
+    'leaves a live tenant most look-ups beside nine closed ones, for which %s fails',
+    async (failing) => {
+      const { skip, restore } = wallClock();
+      opened.atEnd(async () => restore());
+      const closed = (): Promise<never> => Promise.reject(new Error('closed'));
+      const run = (tenant: string, work: () => unknown) =>
+        failing === 'find()' || tenant === 'north' ? inTenant(tenant, work) : closed();
+      const find = jest.fn(async (row: Manual) =>
+        row.tenant === 'north' ? { status: 'SUCCEEDED' } : closed(),
+      );
+      const tenancy = new manual.PaymentTenants({ run }, 'withdrawal_times');
+      const { poll, lines } = await replica({ tenancy, find });
+      await admin.query(`INSERT INTO withdrawal (tenant, id, "subjectId", "requestId", fingerprint, status,
+          "providerStatus", cents, "createdAtMs", "finishedAtMs", "checkAtMs")
+        SELECT CASE n WHEN 0 THEN 'north' ELSE 'closed' || n END, gen_random_uuid(), r, r, '', 'SUCCEEDED',
+          'SUCCEEDED', 1, 0, ${Date.now()} - r, 0
+        FROM generate_series(0, 9) n, generate_series(1, 60) r`);
+      const failures = (): number => lines.filter((line) => line.endsWith('Error: closed')).length;
+      for (let second = 0; second < 6; second++) await poll();
+      expect([find.mock.calls.filter(([row]) => row.tenant === 'north').length, failures()]).toEqual([21, 9]);
+
+      skip(30_000);
+      for (let second = 0; second < 3; second++) await poll();
+      expect(failures()).toBe(18);
+    },
+  );
+
+  it("books for the others while one tenant's hooks hang, with the advised timeouts", async () => {
+    await admin.query(sqlOfLimits('Hooks that hang').replaceAll(' app ', ` ${role} `).replace('10s', '2s'));
+    const hang = deferred();
+    let hanging = 0;
+    const confirm = (_: unknown, { tenant }: Manual) => tenant === 'south' && (hanging++, hang.promise);
+    const { poller, drain, withdraw } = await replica({ confirm, lookUpsPerSecond: 20 });
+    opened.atEnd(() => (hang.resolve(), drain()));
+    await admin.query(`INSERT INTO withdrawal (tenant, id, "subjectId", "requestId", fingerprint, status,
+        "providerStatus", cents, "createdAtMs", "checkAtMs", "overdueAtMs")
+      SELECT 'south', gen_random_uuid(), n, n, '', 'PENDING', 'PENDING', 1, 0, n, 9e12 FROM generate_series(1, 10) n`);
+    for (const id of await column('SELECT id FROM withdrawal')) transfers.set(`south ${id}`, 'SUCCEEDED');
+    await poller.poll();
+    await eventually(() => expect(hanging).toBe(10)); // the size of the pool
+
+    finish(`north ${(await withdraw('north', 'a')).id}`);
+    await admin.query(`UPDATE withdrawal SET "checkAtMs" = 0 WHERE tenant = 'north'`);
+    await poller.poll();
+    await drain();
+    expect(await bookings()).toEqual(['north a SUCCEEDED']);
+    expect(await column(`SELECT DISTINCT problem FROM withdrawal WHERE tenant = 'south'`)).toEqual([
+      'booking-failed',
+    ]);
+  });
+
   it('gives a single busy tenant the whole rate', async () => {
     const { flow, withdraw, poll, poller } = await replica();
     for (const request of 'abcde') await withdraw('north', request);
@@ -246,7 +325,7 @@ describeOnDatabases(['postgres'], 'Pending payments under row-level security', (
   it('warns of a flow without tenancy, whose payments a replica with tenancy settles', async () => {
     const [without, other] = [await replica({ tenancy: undefined }), await replica()];
     const warnings = [without, other].map(
-      ({ lines }) => lines.filter((line) => line.includes('Set the tenancy')).length,
+      ({ lines }) => lines.filter((line) => line.includes('set the tenancy')).length,
     );
     expect(warnings).toEqual([1, 0]);
     await expect(without.flow.tenantsWithProblems()).rejects.toThrow('needs a tenancy');
@@ -255,6 +334,23 @@ describeOnDatabases(['postgres'], 'Pending payments under row-level security', (
     await makeDue().then(other.poll);
     expect(await without.withdraw('south', 'a')).toMatchObject({ id, status: 'FAILED' });
     expect(await bookings()).toEqual(['south a FAILED']);
+  });
+
+  it('warns of a materialized view, and of a missing forRoot({ tenant })', async () => {
+    const warnings = async (settings?: object, changes?: object): Promise<string[]> =>
+      (await replica(settings, changes)).lines.filter((line) => line.includes('docs/payments/pending.md'));
+    const missingOption = expect.stringContaining('forRoot({ tenant })');
+    expect(await warnings({}, { options: {} })).toEqual([missingOption]);
+    expect(await warnings({ tenancy: undefined }, { options: {} })).toEqual([
+      missingOption,
+      expect.stringContaining('set the tenancy'),
+    ]);
+
+    const grant = `GRANT SELECT ON withdrawal_times TO ${role}; ALTER TABLE withdrawal_times OWNER TO ${role}_owner`;
+    await admin.query(`DROP VIEW withdrawal_times; ${VIEW.replace('VIEW', 'MATERIALIZED VIEW')} ${grant}`);
+    expect(await warnings()).toEqual([expect.stringContaining('is a materialized view')]);
+    await admin.query(`DROP MATERIALIZED VIEW withdrawal_times; ${VIEW} ${grant}`);
+    expect(await warnings()).toEqual([]);
   });
 
   it('settles what a replica of 1.4 has started, which keeps running', async () => {
@@ -284,6 +380,7 @@ describeOnDatabases(['postgres'], 'Pending payments under row-level security', (
     for (const [mistake, message, fix] of [
       [security('DISABLE'), 'No row-level security applies', security('ENABLE')],
       [`ALTER ROLE ${role} BYPASSRLS`, 'nor bypasses', `ALTER ROLE ${role} NOBYPASSRLS`],
+      [security('FORCE'), 'set NO FORCE ROW LEVEL SECURITY', security('NO FORCE')],
       [security('FORCE'), 'would be affected by row-level security', `ALTER ROLE ${role}_owner BYPASSRLS`],
       [`REVOKE ALL ON withdrawal_times FROM ${role}`, 'permission denied', grant],
       [

@@ -14,7 +14,9 @@ const GUIDE = 'docs/payments/guide.md';
 const TEXT = readFileSync(join(REPOSITORY, TENANTS), 'utf8');
 const PENDING = 'docs/payments/pending.md';
 const PENDING_TENANTS = readFileSync(join(REPOSITORY, PENDING), 'utf8').split('\n## Tenants')[1]!;
+const LIMITS = 'docs/reference/payment-limits.md';
 
+export const LIMITS_TEXT = readFileSync(join(REPOSITORY, LIMITS), 'utf8');
 export const VIEW = /^```sql\n(.*?)^```/ms.exec(PENDING_TENANTS)![1]!;
 export const POLICY = /^```sql\n(.*?)^```/ms.exec(TEXT)![1]!;
 
@@ -39,19 +41,54 @@ export function writeManual(orm: Orm): string {
   });
 }
 
-/** As {@link writeManual}, for a reader who follows "Tenants" on the page for pending payments. */
-export function writePendingManual(): string {
-  const [imports, member] = /^```js\n(.*?)^```/ms.exec(PENDING_TENANTS)![1]!.split('// in Withdrawals');
-  return writeFolder(CRASH.replace('policy-replica', 'pending-replica'), {
+/** The first block of SQL below a heading of the limits of payments. */
+export function sqlOfLimits(heading: string): string {
+  return /^```sql\n(.*?)^```/ms.exec(LIMITS_TEXT.split(`# ${heading}\n`)[1]!)![1]!;
+}
+
+/**
+ * As {@link writeManual}, for a reader who follows "Tenants" on the page for pending payments.
+ *
+ * @param edit changes each file afterwards
+ */
+export function writePendingManual(edit: (code: string) => string = String): string {
+  const lines = /^```js\n(.*?)^```/ms.exec(PENDING_TENANTS)![1]!;
+  const addTo = (name: string): string =>
+    lines.split(`// in ${name}`)[1]!.replace(/^.*/, '').split('\n\n')[0]!;
+  const [importTenancy, importTenants] = [...PENDING_TENANTS.matchAll(/`(\w+)` from `(.*?)`/g)].map(
+    ([, name, path]) => `import { ${name} } from '${path}';\n`,
+  );
+  const [, call, callInTenant] = /replace `(.*?)` with `(.*?)`/.exec(PENDING_TENANTS)!;
+  const files = {
+    ...untenantedFiles(),
+    ...fileOf(PENDING, 'src/withdrawals.ts', {
+      'import { PendingPayment }': `${importTenancy}${importTenants}import { TenantPayment }`,
+      'extends PendingPayment': 'extends TenantPayment',
+      'class Wallet {': `class Wallet {${addTo('Wallet')}`,
+      'entity = Withdrawal;': `entity = Withdrawal;${addTo('Withdrawals')}`,
+    }),
+    ...fileOf(PENDING, 'src/outbox.ts', {
+      'import ': `${importTenants}import `,
+      'class Task {': `class Task {${addTo('Task')}`,
+      [call!]: callInTenant!,
+    }),
+  };
+  const edited = Object.entries(files).map(([name, code]) => [name, edit(code)]);
+  return writeFolder(CRASH.replace('policy-replica', 'pending-replica'), Object.fromEntries(edited));
+}
+
+/** For a reader who has tenants, but has not followed "Tenants". `replaced` has other code for some files. */
+export function writeUntenantedManual(replaced: Record<string, string> = {}): string {
+  return writeFolder('', { ...untenantedFiles(), ...replaced });
+}
+
+function untenantedFiles(): Record<string, string> {
+  return {
     ...Object.fromEntries(stepsOf(PENDING).flatMap((step) => step.map(({ name, code }) => [name, code]))),
     ...fileOf(TENANTS, 'src/tenancy.ts'),
     ...fileOf(TENANTS, 'src/tenant-subscriber.ts'),
-    ...fileOf(PENDING, 'src/withdrawals.ts', {
-      'import { PendingPayment }': `${imports}import { TenantPayment }`,
-      'extends PendingPayment': 'extends TenantPayment',
-      'entity = Withdrawal;': `entity = Withdrawal;${member}`,
-    }),
-  });
+    ...fileOf(LIMITS, 'src/poll-schemas.ts'),
+  };
 }
 
 function writeFolder(crash: string, files: Record<string, string>): string {
@@ -94,7 +131,11 @@ function prismaFiles(): Record<string, string> {
   };
 }
 
-function fileOf(page: string, name: string, edits: Record<string, string> = {}): Record<string, string> {
+export function fileOf(
+  page: string,
+  name: string,
+  edits: Record<string, string> = {},
+): Record<string, string> {
   let { code } = stepsOf(page)
     .flat()
     .find((block) => block.name === name)!;
