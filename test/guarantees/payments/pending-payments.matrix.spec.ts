@@ -2,6 +2,7 @@
 import { AsyncResource } from 'node:async_hooks';
 
 import { LockTesting } from 'nestjs-distributed-lock/testing';
+import { unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDialect } from '../../support/databases.js';
 import { eventually } from '../../support/eventually.js';
@@ -431,6 +432,22 @@ describe('a reused request id', () => {
     }
     expect(payments).toEqual(Array(40).fill(1));
   }, 120_000);
+});
+
+it('pays again for a row that a restore has lost, unless an operator has inserted it', async () => {
+  const { withdraw, db, bank } = await start();
+  const [{ id }] = [await withdraw('a'), await withdraw('b')];
+  await unfenced('a restore', async () => {
+    await db.query('DELETE FROM withdrawal');
+    await db.query(`INSERT INTO withdrawal (id, subjectId, requestId, status, fingerprint, createdAtMs, cents)
+    VALUES ('${id}', 'w', 'a', 'SUCCEEDED', 'restored', 0, 300)`);
+  });
+  await expect(withdraw('a')).rejects.toMatchObject({
+    response: { statusCode: 422, id, status: 'SUCCEEDED' },
+  });
+  expect(bank.send).toHaveBeenCalledTimes(2);
+  await withdraw('b');
+  expect(bank.send).toHaveBeenCalledTimes(3);
 });
 
 describeOnEachDialect('the outbox', (_, kind) => {
