@@ -43,6 +43,33 @@ jobs:
           init-shell: none
       - run: .ci/run ${{ matrix.part }}
 
+  # Today's releases of Nest, the drivers, the ORMs and the queues. They can fail an unchanged commit, so only the schedule runs this.
+  newest:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: buildpack-deps:bookworm
+      options: --init --shm-size=10g
+    steps:
+      - uses: actions/checkout@v6.0.3
+        with:
+          fetch-depth: 0
+      - name: Let git read a checkout that belongs to the runner's user
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          git config --global --add safe.directory "$GITHUB_WORKSPACE/.git"
+      - uses: mamba-org/setup-micromamba@v3.2.1
+        with:
+          micromamba-version: 2.0.5-0
+          init-shell: none
+      - id: versions
+        run: grep '^NODE_24=' .ci/versions >> "$GITHUB_OUTPUT"
+      - uses: actions/setup-node@v6.0.0
+        with:
+          node-version: ${{ steps.versions.outputs.NODE_24 }}
+      - run: npm run test:newest
+
   # The commands of the README, from a path with spaces and with Git's default line ends.
   commands:
     strategy:

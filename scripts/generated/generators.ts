@@ -9,6 +9,7 @@ import { errorRows } from './errors.js';
 import { eventsPage } from './events.js';
 import { dashboard, metricsPage } from './metrics.js';
 import { optionsPage } from './options.mjs';
+import { versionRows, versionsSource } from './versions.js';
 import { warningsPage } from './warnings.js';
 
 export const REPOSITORY = dirname(dirname(import.meta.dirname));
@@ -27,6 +28,10 @@ export const GENERATORS: Readonly<Record<string, () => Files>> = {
     'docs/public/grafana-dashboard.json': dashboard(),
   }),
   diagrams,
+  versions: () => ({
+    ...withTable('docs/reference/versioning.md', 'versions', versionRows()),
+    'libs/distributed-lock/src/core/warnings/tested-versions.ts': versionsSource(),
+  }),
 };
 
 /** A hand-written page, with a table between its comments `<!-- name -->` and `<!-- end of name -->`. */

@@ -9,6 +9,7 @@ import Bull from 'bull';
 import { Worker } from 'bullmq';
 import { DistributedLockModule } from 'nestjs-distributed-lock';
 
+import { TESTED_VERSIONS } from '../../libs/distributed-lock/test/setup-internals.js';
 import { Opened } from '../support/opened.js';
 import { describeWithServers, startRedis, type RedisServer } from '../support/servers/index.js';
 
@@ -96,6 +97,7 @@ describeWithServers(['redis'], 'The hooks in queue libraries', () => {
     it(`warns without ${member}`, async () => {
       await boot(application(member), '0.6');
       expect(logged).toEqual([expect.stringContaining(text)]);
+      expect(logged[0]).toContain(`Install ${library} ${TESTED_VERSIONS[library as never]}.`);
     });
 
     it(`fails the boot without ${member} under strict: '0.7'`, async () => {

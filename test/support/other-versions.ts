@@ -1,17 +1,14 @@
 // Installs the tested versions that no lock file has, and runs specs with them. test/packages/other-versions.json lists them in sets.
-import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
 import { buildSync } from 'esbuild';
 
+import { otherVersions } from '../../scripts/tested-versions.mjs';
 import { installPinned } from './pinned-packages.js';
 
 type Versions = Readonly<Record<string, string>>;
 
-/** The `newer` releases are not locked, because they need Node 22. */
-export const OTHER_VERSIONS = JSON.parse(
-  readFileSync(join(import.meta.dirname, '../packages/other-versions.json'), 'utf8'),
-) as Record<'older' | 'newer', Record<string, Versions>>;
+export const OTHER_VERSIONS = otherVersions();
 
 /** Jest cannot load these, so each gets a CommonJS bundle. */
 const ES_MODULES: readonly string[] = ['kysely', 'kysely-postgres-js'];

@@ -1,7 +1,7 @@
 // What the tests of peers, namespaces, warnings and the shutdown need of the library's internals.
 
 export { OLDEST_PEERS } from '../src/addresses/index.js';
-export { logWarningsWith } from '../src/core/index.js';
+export { logWarningsWith, TESTED_VERSIONS } from '../src/core/index.js';
 export { SignatureRows } from '../src/sql/fence/signature-rows.js';
 export { isServerAway } from '../src/core/index.js';
 export { WARNINGS } from '../src/core/warnings/catalogue.js';

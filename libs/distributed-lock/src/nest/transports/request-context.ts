@@ -15,6 +15,7 @@ import {
   isLockError,
   LockConfigInvalidError,
   runInRequest,
+  TESTED_VERSIONS,
   warn,
 } from '../../core/index.js';
 import { redacted } from '../errors/redacted-error.js';
@@ -175,7 +176,9 @@ export function wrapHandlers(creator: ExternalContextCreator): void {
       ),
   });
   if (!isKnown)
-    throw new LockConfigInvalidError('This version of @nestjs/core is not supported. Use version 10 to 12.');
+    throw new LockConfigInvalidError(
+      `This version of @nestjs/core is not supported. Install ${TESTED_VERSIONS['@nestjs/core']}.`,
+    );
 }
 
 function throwRedacted(error: unknown): never {
