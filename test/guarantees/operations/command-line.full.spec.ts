@@ -186,6 +186,7 @@ describeWithServers(['redis', 'postgres'], 'The command line, with locks on Redi
           expect.stringMatching(/has no table lock_fence .* createLockTables/),
         ],
         notes: [
+          expect.stringContaining('has fsync = off'),
           expect.stringMatching(/has a connection limit of \d+/),
           expect.stringContaining('no table with the write trigger'),
         ],
