@@ -9,7 +9,7 @@ export {
 export type { GuardOptions } from './guard-options.js';
 export { GuardedTransactions } from './guarded-transactions.js';
 export { pinnedTransaction } from './pinned-transaction.js';
-export { readOnlyGuardOf } from './read-only/read-only-guard.js';
+export { readOnlyGuardOf } from './read-only-guard.js';
 export { usualIdleLimitMs } from './transactions/idle-transactions.js';
 export type { Isolation } from './transactions/transactions.js';
 export { RolledBackAtCommitError } from '../../transaction/index.js';

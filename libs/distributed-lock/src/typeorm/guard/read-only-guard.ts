@@ -3,17 +3,17 @@
 
 import type { DataSource, EntityManager, EntityMetadata, QueryRunner } from 'typeorm';
 
-import { type LockService, MethodLayer, UnfencedWriteError, wrapMethod } from '../../../core/index.js';
-import { classify, type Dialect, type DriverQuery, textOf } from '../../../sql/index.js';
-import { dialectOf, originalOf, realDataSource } from '../../database/index.js';
-import { fencedEntitiesOf, type FencedEntity, fencedJunctionsOf } from '../../fence/index.js';
-import { EntityCriteria } from '../hooks/entity-criteria.js';
-import { interceptBuilders } from '../hooks/typeorm-hooks.js';
-import { emitUnfenced } from '../policy/violations.js';
-import { ReplicaReads } from '../reads/replica-reads.js';
-import { argumentsOf, PERSIST_METHODS } from '../writes/entity-managers.js';
-import { FencedTables, pathOf } from '../writes/fenced-tables.js';
-import { metadataOf } from '../writes/unchanged-rows.js';
+import { type LockService, MethodLayer, UnfencedWriteError, wrapMethod } from '../../core/index.js';
+import { classify, type Dialect, type DriverQuery, textOf } from '../../sql/index.js';
+import { dialectOf, originalOf, realDataSource } from '../database/index.js';
+import { fencedEntitiesOf, type FencedEntity, fencedJunctionsOf } from '../fence/index.js';
+import { EntityCriteria } from './hooks/entity-criteria.js';
+import { interceptBuilders } from './hooks/typeorm-hooks.js';
+import { emitUnfenced } from './policy/violations.js';
+import { ReplicaReads } from './reads/replica-reads.js';
+import { argumentsOf, PERSIST_METHODS } from './writes/entity-managers.js';
+import { FencedTables, pathOf } from './writes/fenced-tables.js';
+import { metadataOf } from './writes/unchanged-rows.js';
 
 type Method = (...args: unknown[]) => Promise<unknown>;
 
