@@ -3,7 +3,12 @@
 import { type DataSource, type EntityManager, type MigrationInterface, type QueryRunner } from 'typeorm';
 
 import { LockService, memoryStore, type StrictVersion } from 'nestjs-distributed-lock';
-import { createLockTables, guardDataSource, type GuardOptions } from 'nestjs-distributed-lock/typeorm';
+import {
+  createLockTables,
+  DistributedLockTypeOrmModule,
+  guardDataSource,
+  type GuardOptions,
+} from 'nestjs-distributed-lock/typeorm';
 
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { describeOnEachDialect, type TestDatabase } from '../../support/databases.js';
@@ -49,6 +54,11 @@ const codeOf = (work: Promise<unknown>) =>
     () => 'passed',
     (error: Error & { code?: string }) => error.code ?? error.message,
   );
+
+it('rejects readOnly beside the factory of forRootAsync()', () => {
+  const options = { dataSource: 'reports', readOnly: true, useFactory: () => ({}) };
+  expect(() => DistributedLockTypeOrmModule.forRootAsync(options)).toThrow(/takes readOnly from its factory/);
+});
 
 describeOnEachDialect('A DataSource with readOnly that lags', (start) => {
   let databases: { primary: TestDatabase; replica: TestDatabase };
