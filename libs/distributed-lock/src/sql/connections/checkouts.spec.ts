@@ -13,7 +13,7 @@ describe('after a refused login', () => {
 
   /** Issues a statement every 200 ms. Returns the outcome that each had 1.5 s later. */
   async function outcomesOf(statements: number, logIn: () => Promise<OwnSession>): Promise<string[]> {
-    const checkouts = new Checkouts(logIn);
+    const checkouts = new Checkouts(logIn, { maxConnections: 10 });
     checkouts.noteIfRefusal(REFUSAL);
     const outcomes: Promise<string>[] = [];
     while (outcomes.length < statements) {

@@ -40,7 +40,7 @@ const CREATED_BY_OTHERS = /^(?:23505|42P07|42710|XX000|ER_TABLE_EXISTS_ERROR)$/;
  */
 export class OwnConnections {
   readonly #opening = new Opening(() => openOwnConnection(this.database, { poolSize: this.poolSize }));
-  readonly #checkouts = new Checkouts(() => this.open().then((pool) => pool.acquire()));
+  readonly #checkouts: Checkouts;
   readonly #turns: ConnectionTurns;
   readonly #sessions: TimedSessions;
   #closed = false;
@@ -50,6 +50,7 @@ export class OwnConnections {
     readonly poolSize: number,
     limit = new SessionLimit(database.dialect, poolSize),
   ) {
+    this.#checkouts = new Checkouts(() => this.open().then((pool) => pool.acquire()), limit);
     this.#sessions = new TimedSessions(database.dialect, limit, this.#checkouts);
     // The driver of SQLite is synchronous, and all sessions share its connection.
     this.#turns = new ConnectionTurns(database.dialect === 'sqlite' ? Infinity : poolSize);

@@ -64,9 +64,8 @@ export class TimedSessions {
       used = undefined; // The server has responded, so nothing stays there.
       if (!isReused) throw error;
     } finally {
-      const dropped = used && isClosed(used) ? used : undefined;
+      limit.leave(used && isClosed(used) ? used : undefined); // first, because the loan's end can begin a login
       loan?.end();
-      limit.leave(dropped);
     }
     return this.run(request, work);
   }
