@@ -99,6 +99,12 @@ class Imports {
   }
 
   @GrpcStreamMethod()
+  @Locked('import')
+  async awaited(rows: Observable<Row>): Promise<Receipt> {
+    return lastValueFrom(receiptOf(rows));
+  }
+
+  @GrpcStreamMethod()
   promised(rows: Observable<Row>): Observable<Receipt> {
     return from(this.collect(rows));
   }
@@ -179,6 +185,18 @@ const commands = {
     await cancellation;
     endDelay();
     return seen;
+  },
+
+  /** Cancels an upload whose handler runs. Resolves when its lock is free again. */
+  async cancelUpload() {
+    const rows = new ReplaySubject<Row>();
+    const called = new Promise<EventEmitter>((resolve) => (onCall = resolve));
+    const client = imports['awaited']!(rows).subscribe({ error: () => undefined });
+    const arrival = once(await called, 'data');
+    rows.next({ id: 1 });
+    await arrival;
+    client.unsubscribe();
+    return locks.withLock('import', { waitMs: 10_000 }, () => 'free');
   },
 
   /** Sends the rows 1 to 5, of which `early` arrive before the lock. If all do, so does the end of the stream. */

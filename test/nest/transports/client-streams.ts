@@ -20,6 +20,10 @@ export function describeClientStreams(start: () => Replica<Commands>): void {
       expect(await server.do('cancelWhileWaiting')).toEqual({ cancelled: true });
     });
 
+    it('frees the lock of an async handler whose client cancels', async () => {
+      expect(await server.do('cancelUpload')).toBe('free');
+    });
+
     describe.each(['a late store', 'a busy lock'] as const)('that waits for %s', (delay) => {
       it.each([
         ["with @Locked below Nest's decorator", 'below', ALL],
@@ -29,6 +33,7 @@ export function describeClientStreams(start: () => Replica<Commands>): void {
         ['through a pipe', 'piped', [10, 20, 30, 40, 50]],
         ['from the subscription on', 'afterHeader', [2, 3, 4, 5]],
         ['to a handler that awaits before it returns its stream', 'afterAwait', ALL],
+        ['to an async handler', 'awaited', ALL],
         ['to an async method', 'promised', ALL],
         ['to an async generator', 'iterated', ALL],
       ])('delivers each message once, %s', async (_, handler, ids) => {
