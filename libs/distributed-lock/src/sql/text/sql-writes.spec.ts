@@ -80,13 +80,16 @@ const onMysql: Readonly<Record<string, readonly string[]>> = {
   'UPDATE line, invoice i SET i.a = 1': ['UPDATE line', 'UPDATE invoice'],
   'UPDATE line l JOIN invoice i ON l.i = i.id SET i.a = 1': ['UPDATE line', 'UPDATE invoice'],
   'UPDATE (line, invoice) SET a = 1': ['UPDATE line', 'UPDATE invoice'],
-  'UPDATE line STRAIGHT_JOIN (SELECT 1 FROM invoice) x SET a = 1': ['UPDATE line', 'UPDATE invoice'],
-  'DELETE i FROM invoice AS i JOIN line USING (id) WHERE 1': [
+  'UPDATE line STRAIGHT_JOIN (SELECT 1 FROM invoice) x SET a = 1': ['UPDATE line'],
+  'UPDATE (SELECT CAST(a AS CHAR CHARACTER SET utf8) b FROM line) x, invoice SET a = 1': ['UPDATE invoice'],
+  'DELETE i FROM (SELECT id FROM line WHERE a) l JOIN invoice i ON i.id = l.id': [
     'DELETE i',
     'DELETE invoice',
-    'DELETE line',
-    'DELETE id',
   ],
+  'DELETE i FROM line l JOIN line m ON m.limit JOIN invoice PARTITION (p0) i': ['DELETE i', 'DELETE invoice'],
+  'DELETE HISTORY FROM invoice': ['DELETE history', 'DELETE invoice'],
+  'SELECT p.update, p.delete FROM permission p JOIN invoice i ON i.id = p.id': [],
+  'DELETE i FROM invoice AS i JOIN line USING (id) WHERE 1': ['DELETE i', 'DELETE invoice'],
   'DELETE FROM a, app.invoice USING a JOIN app.invoice WHERE b': [
     'DELETE a',
     'DELETE app.invoice',
