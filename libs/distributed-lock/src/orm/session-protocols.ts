@@ -176,7 +176,8 @@ export const MYSQL: SessionProtocol = {
     await session.query('RELEASE SAVEPOINT lock_fenced').catch((error: unknown) => {
       if (driverCode(error) !== 'ER_SP_DOES_NOT_EXIST') throw error;
       throw endedEarly(
-        'a deadlock whose error was swallowed, or by COMMIT or DDL. Later statements were rolled back',
+        'a deadlock whose error was swallowed, or by a COMMIT or DDL that the library cannot see, as in a procedure. ' +
+          'Later statements were rolled back',
       );
     });
   },
@@ -219,5 +220,7 @@ function withBuffers(row: unknown): unknown {
 }
 
 function endedEarly(by: string): RolledBackAtCommitError {
-  return new RolledBackAtCommitError(`This fenced transaction was ended early by ${by}.`);
+  return new RolledBackAtCommitError(
+    `This fenced transaction was ended early by ${by}. Earlier ones may have been committed, so read the data before you repeat the work.`,
+  );
 }

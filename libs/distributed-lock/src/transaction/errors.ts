@@ -175,7 +175,8 @@ export function requireLevel(caller: string, requested: string | undefined, open
 
 /**
  * The transaction was rolled back instead of committed. Usually one of its statements had failed, and the error was
- * swallowed. Nothing was written.
+ * swallowed. Then nothing was written. If the message says that it ended early, as by a procedure that commits, a part
+ * may have been committed.
  *
  * @example
  * await fencedTransaction(async (manager) => {

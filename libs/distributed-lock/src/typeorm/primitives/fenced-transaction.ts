@@ -66,15 +66,17 @@ const RULES: OptionRules<FencedTransactionOptions> = {
  * There, the transaction is the only writer of the whole file from its first statement on, and a stopped
  * process keeps all others out until it resumes or is killed.
  *
+ * On MySQL and MariaDB, DDL commits what came before it, and ends the protection.
+ *
  * @example
  * await locks.withLock('invoice:42', () => fencedTransaction((manager) => manager.save(invoice)));
  *
  * @throws {FencedOutError} there is a newer owner; nothing was written
- * @throws {LeaseLostError | LeaseUncertainError} a lock was lost or is in doubt; nothing was written
+ * @throws {LeaseLostError | LeaseUncertainError} a lock was lost or is in doubt; the transaction was rolled back
  * @throws {LockNotHeldError} no lock is held here; `work` did not run
  * @throws {LockInsideTransactionError} the transaction of `manager` began before the lock was taken; `work` did not run
  * @throws {LockConfigInvalidError} it is not clear which DataSource is meant, or it has no guards; `work` did not run
- * @throws {SessionEndedError} the session ended, for example at the idle limit; nothing was written
+ * @throws {SessionEndedError} the session ended, for example at the idle limit; the transaction was rolled back
  * @throws {RolledBackAtCommitError} PostgreSQL rolled back, because a statement had failed and `work` had caught its error
  */
 export async function fencedTransaction<T>(
