@@ -1,4 +1,4 @@
-/* Kysely shows a plugin the tree of a statement, not its text. The transaction rules must still find what it does. */
+/* The transaction rules must find what a statement of Kysely does, however it was built. */
 import { sql, type Transaction } from 'kysely';
 
 import { describeOnDatabases } from '../support/databases.js';

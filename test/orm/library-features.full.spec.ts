@@ -93,6 +93,16 @@ function knexBuilders(bank: Bank): void {
 function sequelizeFeatures(bank: Bank): void {
   afterCommitRules(bank, (tx, hook) => (tx as Transaction).afterCommit(hook));
 
+  it('commits nothing if afterCommit() gets no function', async () => {
+    const { db, locks, key, add, balance } = await setUp(bank);
+    const order = async (tx: unknown) => {
+      await add(tx);
+      (tx as Transaction).afterCommit(Promise.resolve() as never);
+    };
+    await expect(locks.withLock(key, () => db.transaction(order))).rejects.toThrow('must be a function');
+    expect(await balance()).toBe(0);
+  });
+
   it('keeps the record of a committed call if an afterCommit hook fails', async () => {
     const { db, idempotency, client, id, key, add, balance } = await setUp(bank);
     const order = async (tx: unknown) => {

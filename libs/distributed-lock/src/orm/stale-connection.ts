@@ -3,6 +3,7 @@
 // No guard can know every way from `tx` to the driver. If the connection went back to its pool, a statement that takes
 // such a way would autocommit, or join the transaction of another caller. See ADR 62.
 
+import { promiseOf } from '../core/index.js';
 import { cut, type ServerConnection, type SqlSession } from '../sql/index.js';
 import { isSessionError } from '../transaction/index.js';
 import { hasMethod } from './adapter.js';
@@ -16,6 +17,8 @@ export interface AdapterConnection {
   close?: () => unknown;
   /** True if its pool replaces it once it is closed. A custom adapter may have only one connection. */
   isPooled: boolean;
+  /** Ends the session in its open transaction, for a library that the usual statement would harm. */
+  endSession?: (() => Promise<void>) | undefined;
 }
 
 /** A session may always end itself on MySQL. On PostgreSQL, its current role may lack that right. */
@@ -28,16 +31,26 @@ const END_OWN_SESSION = {
 export async function rollBackAndClose(
   scope: SqlTransactionScope,
   session: SqlSession,
-  { watched, close }: AdapterConnection,
+  { watched, close, endSession }: AdapterConnection,
 ): Promise<void> {
-  const hasEnded = (sql: string): Promise<boolean> => session.query(sql).then(() => false, isSessionError);
   // A close alone would free the row locks later. After a plain ROLLBACK, the next statement would autocommit.
-  const wasClosed = await hasEnded('ROLLBACK AND CHAIN');
-  if (!wasClosed) scope.activity = undefined; // otherwise our close could be reported as the idle limit
+  const chained = await outcomeOf(session.query('ROLLBACK AND CHAIN'));
+  if (chained !== 'closed') scope.activity = undefined; // otherwise our close could be reported as the idle limit
   if (watched && hasMethod(watched, 'query')) return cutQuietly(watched);
-  if (wasClosed || (await hasEnded(END_OWN_SESSION[scope.dialect === 'postgres' ? 'postgres' : 'mysql'])))
+  if (chained === 'closed') return;
+  if (endSession) {
+    if (chained === 'done') await outcomeOf(endSession());
     return;
-  await Promise.allSettled([close?.()]);
+  }
+  const statement = scope.dialect === 'postgres' ? END_OWN_SESSION.postgres : END_OWN_SESSION.mysql;
+  if ((await outcomeOf(session.query(statement))) !== 'closed') await outcomeOf(promiseOf(() => close?.()));
+}
+
+function outcomeOf(statement: Promise<unknown>): Promise<'done' | 'failed' | 'closed'> {
+  return statement.then(
+    () => 'done',
+    (error: unknown) => (isSessionError(error) ? 'closed' : 'failed'),
+  );
 }
 
 function cutQuietly(given: object): void {

@@ -6,6 +6,7 @@ import type { EventEmitter } from 'node:events';
 import type { LockEventHub } from '../core/index.js';
 import { driverCode } from './driver-code.js';
 import { SessionEndedError } from './errors.js';
+import { closeCursorsWithSession } from './pg-cursors.js';
 import type { Transaction } from './transaction.js';
 
 /** A client of `pg`, or a connection of `mysql2`. */
@@ -33,6 +34,7 @@ export class SessionWatch {
     const pid = connection.processID ?? connection.threadId ?? 0;
     // The client of `pg` passes a server error only to the running statement, if there is one.
     const protocol = connection.processID === undefined ? undefined : connection.connection;
+    if (protocol) closeCursorsWithSession(connection);
     let isReported = false;
     const onError = (cause: unknown): void => {
       if (isReported) return;

@@ -41,7 +41,7 @@ export async function postgresJsTransaction(
   try {
     await pool.begin(isolation ? `ISOLATION LEVEL ${isolation}` : '', ({ unsafe }) => {
       watch?.(session);
-      markPooled?.();
+      markPooled?.(() => session.end(unsafe));
       return session.run(unsafe, work);
     });
   } catch (error) {
@@ -66,6 +66,7 @@ class Session extends EventEmitter {
   readonly #pending = new Set<PostgresJsQuery>();
   #lostBy: Error | undefined;
   #hasEnded = false;
+  #onLost: (() => void) | undefined;
 
   async run(send: Unsafe, work: (unsafe: Unsafe) => Promise<unknown>): Promise<void> {
     try {
@@ -80,8 +81,20 @@ class Session extends EventEmitter {
     }
   }
 
+  /**
+   * Lets the server end the session while it is idle. If it ended during a statement, version 3.4.12 would give that error
+   * to the first statement of the next session.
+   */
+  async end(send: Unsafe): Promise<void> {
+    if (this.#lostBy) return;
+    const lost = new Promise<void>((resolve) => (this.#onLost = resolve));
+    await this.#track(send('SET LOCAL idle_in_transaction_session_timeout = 1'));
+    await lost;
+  }
+
   lose(error: Error): void {
     this.#lostBy ??= error;
+    this.#onLost?.();
     // Version 3 never settles the statements that it has queued.
     for (const query of this.#pending) query.reject(error);
     if (!this.#hasEnded && this.listenerCount('error') > 0) this.emit('error', error);
