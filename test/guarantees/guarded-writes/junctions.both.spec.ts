@@ -221,9 +221,9 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
           await current.run(() => successor.repository(Invoice).insert({ id: 'late' }));
           await current.release();
         });
-        // The successor has ended the session of the open transaction.
+        // The successor has ended the session of the open transaction. The driver or the library notices that first.
         await expect(own.run(() => labelsOf(owner, Invoice, 'late').add('a'))).rejects.toThrow(
-          'connection error',
+          /connection error|session of this transaction has ended/,
         );
         const created = await plain
           .repository(Invoice)

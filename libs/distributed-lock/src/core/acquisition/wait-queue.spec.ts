@@ -12,6 +12,7 @@ class Cluster {
   readonly #server = memoryStore({ clock: this.clock });
   waiters = '';
   queueCommands = 0;
+  readonly #dead = new Set<string>();
   readonly #listeners = new Set<(state: WaitQueueState) => void>();
 
   /** @param messageMs how long a notification about the queue takes. Undefined: there are none */
@@ -37,7 +38,14 @@ class Cluster {
     return new LockService({ stores, clock, defaults: { ttlMs: 60_000 } });
   }
 
+  addDeadWaiters(...ids: string[]): void {
+    for (const id of ids) this.#dead.add(id);
+    this.waiters += ids.join('');
+  }
+
   async #update(add: string, remove: readonly string[]): Promise<WaitQueueState> {
+    // A replica that has drawn the id of a dead waiter would take its place, so that waiter gets another id.
+    if (this.#dead.delete(add)) this.waiters = this.waiters.replace(add, 'Zzz');
     this.queueCommands += 1;
     for (const id of remove) this.waiters = this.waiters.replace(id, '');
     if (!this.waiters.includes(add)) this.waiters += add;
@@ -131,7 +139,7 @@ describe.each([
   it.each([100, 5_000])(
     'skips all dead waiters within a second, and within a waitMs of %i',
     async (waitMs) => {
-      cluster.waiters = 'AaaBaaCaaDaaEaa';
+      cluster.addDeadWaiters('Aaa', 'Baa', 'Caa', 'Daa', 'Eaa');
       void cluster.replica().withLock(KEY, { waitMs }, () => (order += 'a'));
       await cluster.clock.advance(Math.min(waitMs, 1_000) + 1);
       expect([order, cluster.waiters]).toEqual(['a', '']);
