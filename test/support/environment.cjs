@@ -5,12 +5,14 @@ const { TestEnvironment } = require('jest-environment-node');
 const { bindBuiltIns, compileModulesOnce } = require('./fast-sandbox.cjs');
 const { lastingResources, resourcesLeftOpen } = require('./open-resources.cjs');
 const { seedChildren } = require('./processes/child-seeds.cjs');
+const { seedCrypto } = require('./seeded-crypto.cjs');
 const { selectTests } = require('./suite-selection.cjs');
 
 /** What a spec has closed may need time to end. For example, Chromium exits after `browser.close()` has resolved. */
 const CLOSE_LIMIT_MS = 30_000;
 
 compileModulesOnce();
+seedChildren();
 /** See servers/shared-server.ts. */
 const sharedServerUrls = new Map();
 
@@ -35,9 +37,16 @@ function disableStorages() {
   used.clear();
 }
 
+/** The title of a test or block, after those of the blocks around it. */
+function fullTitle({ name, parent }) {
+  return parent?.parent ? `${fullTitle(parent)} ${name}` : name;
+}
+
 module.exports = class extends TestEnvironment {
   #file;
   #closeLimitMs;
+  /** Each block and test has its own random values, so `-t` reproduces them. */
+  #selectRandomValues;
   /** What the spec has declared through suites.ts. */
   #shares = new Map();
   /** Set only for full specs. @type {string[] | undefined} */
@@ -47,7 +56,8 @@ module.exports = class extends TestEnvironment {
     super(config, context);
     this.#file = context.testPath.slice(config.projectConfig.rootDir.length);
     this.#closeLimitMs = config.projectConfig.testEnvironmentOptions.closeLimitMs ?? CLOSE_LIMIT_MS;
-    seedChildren(this.#file);
+    const portableFile = this.#file.slice(1).replaceAll('\\', '/');
+    this.#selectRandomValues = seedCrypto(`${process.env.SEED ?? 1} ${portableFile}`);
   }
 
   /** @override */
@@ -59,12 +69,14 @@ module.exports = class extends TestEnvironment {
     if (this.#file.endsWith('.full.spec.ts')) this.#openBefore = await lastingResources();
   }
 
-  handleTestEvent({ name, describeBlock }, state) {
+  handleTestEvent({ name, describeBlock, test }, state) {
     const { rootDescribeBlock, unhandledErrors } = state;
     if (name === 'setup')
       this.global.runBlockIn = (share) => this.#declare(state.currentDescribeBlock, share);
     if (name === 'run_start')
       selectTests(process.env.TEST_SUITE, this.#file, rootDescribeBlock, this.#shares);
+    if (name === 'run_describe_start' || name === 'test_start')
+      this.#selectRandomValues(fullTitle(test ?? describeBlock));
     if (name === 'run_describe_finish' && describeBlock.parent === rootDescribeBlock) disableStorages();
     return name === 'run_finish' ? this.#failIfLeftOpen(unhandledErrors) : undefined;
   }

@@ -17,7 +17,9 @@ import { dirname, join, relative, resolve } from 'node:path';
 import { pathToFileURL } from 'node:url';
 
 import jestConfig from '../../../jest.config.cjs';
-import { seedChildren } from './child-seeds.cjs';
+import { seedCrypto } from '../seeded-crypto.cjs';
+import { seededSource } from '../seeded-source.cjs';
+import { ownSeed, seedChildren } from './child-seeds.cjs';
 
 const ROOT = String(jestConfig.rootDir);
 /** @type {import('@swc/core').Options} */
@@ -36,7 +38,7 @@ const FOLDER = join(
   ROOT,
   'node_modules',
   '.cache',
-  `typescript-${digestOf([ROOT, OPTIONS, IMPORTED.source, String(withPlaces)])}`,
+  `typescript-${digestOf([ROOT, OPTIONS, IMPORTED.source, String(withPlaces), String(seededSource)])}`,
 );
 
 /**
@@ -99,7 +101,8 @@ function sourcesIn(code) {
  */
 function sourceOf(specifier, importer) {
   const path = entryPoint(specifier) ?? resolve(dirname(importer), specifier);
-  return [path.replace(/\.js$/, '.ts'), path].find((each) => existsSync(each));
+  const source = [path.replace(/\.js$/, '.ts'), path].find((each) => existsSync(each));
+  return source && seededSource(source, dirname(importer));
 }
 
 /**
@@ -129,10 +132,11 @@ function digestOf(settings) {
 const load = async (source) => import(pathToFileURL(await compileAll(source)).href);
 
 module.enableCompileCache?.(join(FOLDER, 'bytecode')); // Node 20 has none
-const { PROCESS_SEED } = process.env;
-if (PROCESS_SEED) {
-  Math.random = (await load(join(ROOT, 'test/support/seed.ts'))).seededRandom(PROCESS_SEED);
-  seedChildren(PROCESS_SEED);
+const seed = ownSeed();
+if (seed) {
+  Math.random = (await load(join(ROOT, 'test/support/seed.ts'))).seededRandom(seed);
+  seedCrypto(seed);
+  seedChildren();
 }
 const [script = ''] = process.argv.splice(2, 1);
 await load(resolve(script));

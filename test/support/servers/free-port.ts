@@ -1,4 +1,4 @@
-import { randomInt } from 'node:crypto';
+import { getRandomValues } from 'node:crypto';
 import { once } from 'node:events';
 import { createServer } from 'node:net';
 
@@ -14,7 +14,8 @@ const given = new Set<number>();
  */
 export async function freePort(): Promise<number> {
   const share = Number(process.env['JEST_WORKER_ID'] ?? 0) % SHARES;
-  const port = FIRST + SHARES * randomInt((BEYOND - FIRST) / SHARES) + share;
+  const [unseeded = 0] = getRandomValues(new Uint32Array(1)); // Two runs with one seed must not race for a port.
+  const port = FIRST + SHARES * (unseeded % ((BEYOND - FIRST) / SHARES)) + share;
   if (given.has(port)) return freePort();
   given.add(port); // before the check, during which another caller may request a port
   return (await canListen(port)) ? port : freePort();

@@ -8,6 +8,9 @@ import { holderNumber } from '../store/permit-slots.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { ManualClock } from '../../../test/lock-bench.js';
 
+// Other specs get a platform with seeded ids. The extension `.ts` selects the real one.
+jest.mock('./platform.js', () => jest.requireActual('./platform.ts'));
+
 const DAY_MS = 86_400_000;
 
 let entropy: jest.SpyInstance;
@@ -23,6 +26,7 @@ async function clone(): Promise<typeof Core> {
   jest.resetModules();
   const core = await import('../index.js');
   core.newOwnerId(); // as its boot does
+  expect(entropy).toHaveBeenCalled();
   return core;
 }
 
