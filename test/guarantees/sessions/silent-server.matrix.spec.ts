@@ -13,7 +13,7 @@ import { startSecuredSql } from '../../support/servers/secured-sql.js';
 const TITLE = 'A pool with two connections';
 const LONG_MS = 60_000;
 
-function testSilence(urlOf: (opened: Opened) => Promise<string>) {
+function testSilence(urlOf: (opened: Opened) => Promise<string>, needsTls = false) {
   const opened = new Opened();
 
   async function setUp() {
@@ -28,6 +28,7 @@ function testSilence(urlOf: (opened: Opened) => Promise<string>) {
     const socket = await pool.run(LONG_MS, async ({ connection }) => {
       return (connection.stream ?? connection.connection?.stream) as Socket;
     });
+    if (needsTls && !('encrypted' in socket)) throw new Error('The connection has no TLS.');
 
     /** Resolves when the next login has reached a listener that never responds. Later ones reach the server. */
     const loseNextLogin = async () => {
@@ -73,16 +74,15 @@ function testSilence(urlOf: (opened: Opened) => Promise<string>) {
   });
 }
 
-describeOnDatabases(['postgres', 'mariadb', 'mysql'], TITLE, (start) =>
-  testSilence(async (opened) => opened.server(await start()).place),
+describeOnDatabases(['postgres', 'mariadb', 'mysql'], TITLE, (start, _, kind) =>
+  testSilence(async (opened) => opened.server(await start()).place, kind === 'mysql'),
 );
 
 describeBehindPgBouncer(TITLE, (start) => testSilence(async (opened) => opened.server(await start()).place));
 
-// MySQL uses TLS above.
 describeWithServers(['postgres'], `${TITLE}, on PostgreSQL with TLS`, () => {
   let secured: Awaited<ReturnType<typeof startSecuredSql>>;
   beforeAll(async () => void (secured = await startSecuredSql('postgres')));
   afterAll(() => secured.server.stop());
-  testSilence(async () => secured.url.replace('/billing?', '/postgres?'));
+  testSilence(async () => secured.url.replace('/billing?', '/postgres?'), true);
 });
