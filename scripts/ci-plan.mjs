@@ -8,6 +8,7 @@ export const ALWAYS = [
   'test/benchmark',
   'test/compatibility',
   'test/guarantees/messages/bullmq.full.spec.ts',
+  'test/older',
   'test/orm/contract.full.spec.ts',
   'test/orm/differential.full.spec.ts',
   'test/orm/forgotten-tx.full.spec.ts',
