@@ -240,7 +240,7 @@ describeWithServers(['postgres', 'redis'], 'After the database has lost commits'
       await payNewInvoice(live);
       expect(await payNewInvoice(await restore(backup))).toMatchObject({ chargeId: 'ch1' });
       const restored = await restore(backup);
-      await query(restored, `SELECT setval('invoice_id_seq', 1000)`);
+      await query(restored, /SELECT setval[^`]+/.exec(STEPS!)![0]);
       expect(await payNewInvoice(restored)).toMatchObject({ chargeId: 'ch2' });
     });
   });
