@@ -21,7 +21,7 @@ const BESIDE = 'writes in a branch beside one that has thrown';
 const INSIDE = 'takes its lock inside the transaction';
 const DECLINING = 'writes in a branch after a business error';
 
-/** docs/reference/limits.md lists these cells too. */
+/** docs/reference/limits.md lists these cells too. The adapter without a guard stands for any code that has the real connection. */
 const OPEN: Readonly<Record<string, readonly string[]>> = {
   'TypeORM: connect(), query()': [BESIDE, INSIDE, DECLINING],
   'an adapter without a guard: query()': [INSIDE, DECLINING],

@@ -3,6 +3,7 @@
 import { once } from 'node:events';
 import { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
+import { promisify } from 'node:util';
 
 import { from as copyFrom, to as copyTo } from 'pg-copy-streams';
 import Cursor from 'pg-cursor';
@@ -70,8 +71,18 @@ async function* linesOfCopy(client: Handle) {
 const withCallback = sending((connection, sql) => called((done) => connection.query(sql, done)));
 const withPromise = sending((connection, sql) => connection.query(sql));
 
+/** As a hook of the pool would, it adds a method that is bound to the real connection. A getter finds that behind a view. */
+const withHelper: Writer = (connection, id) => {
+  const get = function (this: Handle) {
+    return promisify(this.query).bind(this);
+  };
+  Object.defineProperty(connection, 'ask', { get, configurable: true });
+  return async (balance) => connection.ask(update(id, balance));
+};
+
 export const PG: Ways = {
   writers: {
+    'an added helper': withHelper,
     'query()': withPromise,
     'query() with a callback': withCallback,
     'a Query object': sending((client, sql) => once(client.query(new client.constructor.Query(sql)), 'end')),
@@ -106,6 +117,7 @@ export const MYSQL2_PROMISE: Ways = {
 
 export const MYSQL2: Ways = {
   writers: {
+    'an added helper': withHelper,
     'query()': withCallback,
     'execute()': sending((connection, sql) => called((done) => connection.execute(sql, done))),
     'query() with events': sending((connection, sql) => once(connection.query(sql), 'end')),
@@ -128,6 +140,7 @@ async function* rowsOfMariadb(connection: Handle) {
 
 export const MARIADB: Ways = {
   writers: {
+    'an added helper': withHelper,
     'query()': withCallback,
     'execute()': sending((connection, sql) => called((done) => connection.execute(sql, done))),
     'batch()': (connection, id) => (balance) =>

@@ -3,7 +3,7 @@
 
 import { EventEmitter } from 'node:events';
 
-import { isError } from '../../core/index.js';
+import { basePrototypeOf, isError } from '../../core/index.js';
 import { type AdapterOptions, hasMethod, sqlOf } from '../adapter.js';
 
 type Guard = AdapterOptions['guard'];
@@ -17,7 +17,7 @@ interface ViewOptions {
   readonly isExempt?: (sql: string | undefined) => boolean;
   /**
    * Runs all methods on the real connection, because private members do not exist on a view. Otherwise they run on the
-   * view, where the guard also sees the statements of a method that the application has added.
+   * view, where the guard also sees each statement of a method that the application has added.
    */
   readonly bindsMethods?: boolean;
   /** For the view of a prepared statement: its text, and the connection that has prepared it. */
@@ -64,14 +64,26 @@ export function guarded<Connection extends object>(
       if (SENDS.has(name))
         return (...args: unknown[]) => sendGuarded(target, String(name), args, guard, options);
       // `promise()` of `mysql2` wraps its `this`.
-      if (!options.bindsMethods || name === 'promise' || name === 'constructor') return member;
+      if (name === 'promise' || name === 'constructor') return member;
+      const isAdded = isAddedMethod(target, name);
+      if (!options.bindsMethods && !isAdded) return member;
       return (...args: unknown[]): unknown => {
-        const result: unknown = member.apply(target, args);
+        // It may be bound to the real connection, where its statements pass unseen. Nothing proves that it writes.
+        if (isAdded) guard(() => undefined, undefined, 'read');
+        const result: unknown = member.apply(options.bindsMethods ? target : view, args);
         return result === target ? view : result;
       };
     },
   });
   return view;
+}
+
+/** True for a method that the application has added to a connection, such as a promisified `query()`. */
+function isAddedMethod(connection: object, name: string | symbol): boolean {
+  // The drivers' own additions are private members, classes such as `Promise`, the pool's `release()`, and events.
+  if (typeof name !== 'string' || !/^[a-z]/.test(name) || name === 'release') return false;
+  const declared = basePrototypeOf(connection, 'query');
+  return declared !== connection && !(name in declared || name in EventEmitter.prototype);
 }
 
 /** Sends one statement. If the guard rejects it, the caller gets the error in the form that its driver would use. */
