@@ -1,6 +1,13 @@
 // These packages are ESM only and Jest can require() ESM only from Node 24.9 on: on Node 20 both our TypeScript and
 // these packages are turned into CommonJS by swc.
-const ES_MODULES = ['@nestjs/', 'p-queue/', 'p-timeout/', 'postgres/', '.*path-to-regexp/'];
+const ES_MODULES = [
+  '@nestjs/',
+  '.cache/swagger-',
+  'p-queue/',
+  'p-timeout/',
+  'postgres/',
+  '.*path-to-regexp/',
+];
 const typescript = {
   swcrc: false,
   sourceMaps: 'inline',

@@ -134,20 +134,29 @@ describe('the OpenAPI document', () => {
   });
 
   describe('with global declarations', () => {
-    // Swagger keeps them for the whole process.
+    // Before 12.1, Swagger keeps them for the whole process. Later versions hide them from us, so ours take precedence.
+    const storages = ['SwaggerGlobalResponsesStorage', 'SwaggerGlobalParametersStorage'].flatMap(
+      (name) => Reflect.get(globalThis, name) ?? [],
+    );
+    const isReadable = storages.length > 0;
+    const description = isReadable
+      ? 'mine'
+      : expect.stringMatching(/^A new value|^The Idempotency-Key header/);
     afterEach(() => {
-      for (const name of ['SwaggerGlobalResponsesStorage', 'SwaggerGlobalParametersStorage'])
-        Reflect.get(globalThis, name).clear();
+      for (const storage of storages) storage.clear();
     });
 
-    it.each(['Idempotency-Key', 'idempotency-key'])('keeps the response, and the header %s', (name) => {
-      const builder = new DocumentBuilder()
-        .addGlobalResponse({ status: 400, description: 'mine' })
-        .addGlobalParameters({ name, in: 'header', description: 'mine' });
-      const { headers, responses } = operation('/pay', builder);
-      expect([headers, responses[400]]).toMatchObject([[{ description: 'mine' }], { description: 'mine' }]);
-      expect(Object.keys(responses).join(' ')).toBe('201 400 409 422 423 503');
-    });
+    it.each(['Idempotency-Key', 'idempotency-key'])(
+      `has ${isReadable ? 'their' : 'our'} response, and one header %s`,
+      (name) => {
+        const builder = new DocumentBuilder()
+          .addGlobalResponse({ status: 400, description: 'mine' })
+          .addGlobalParameters({ name, in: 'header', description: 'mine' });
+        const { headers, responses } = operation('/pay', builder);
+        expect([headers, responses[400]]).toMatchObject([[{ description }], { description }]);
+        expect(Object.keys(responses).join(' ')).toBe('201 400 409 422 423 503');
+      },
+    );
   });
 
   it('keeps a response that is added to the metadata after the boot', () => {

@@ -12,7 +12,7 @@ export interface Parameter {
   readonly in: string;
 }
 
-/** Where `DocumentBuilder` keeps its global declarations. */
+/** Where `DocumentBuilder` keeps its global declarations before version 12.1. Later versions have them only in its result. */
 interface SwaggerGlobals {
   readonly SwaggerGlobalParametersStorage?: { getAll(): readonly Parameter[] };
   readonly SwaggerGlobalResponsesStorage?: { getAll(): object };
