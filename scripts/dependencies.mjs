@@ -57,13 +57,14 @@ function install(folder, purpose) {
 
 /**
  * Prisma's adapter depends on `pg`, and recognizes a pool with `instanceof`. So it must load the same copy as the tests.
+ * An optional dependency goes in any version: `@avallone-io/rls` brings Nest 9, which its neighbours would load too.
  *
  * @param {string} folder
  */
 function removeCopiesOfRootPackages(folder) {
   const [root, own] = [lockOf(REPOSITORY), lockOf(folder)];
   for (const path of declaredIn(root))
-    if (own[path]?.version === root[path]?.version)
+    if (own[path]?.optional || own[path]?.version === root[path]?.version)
       rmSync(join(folder, path), { recursive: true, force: true });
 }
 

@@ -26,7 +26,7 @@ import {
 
 /** Jest's patterns for each npm script. CONTRIBUTING.md describes this selection. */
 const SPECS = {
-  test: ['^(?!(?:.*/)?(?:src/core|simulation|test/architecture|test/benchmark)/)'],
+  test: ['^(?!(?:.*/)?(?:src/core|simulation|test/(?:architecture|benchmark|mistakes))/)'],
   'test:matrix': [
     'test/(?:nest|hooks)/',
     'test/guarantees/(?:deploys|messages)/',
