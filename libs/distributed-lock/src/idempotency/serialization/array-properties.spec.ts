@@ -17,6 +17,23 @@ describe('an instance of a subclass of Array', () => {
     expect([toTypedJson(rows), get.mock.calls.length]).toEqual(['["a"]', 0]);
   });
 
+  it('is replayed with the private fields that have a getter and a setter', () => {
+    class Result extends Rows {
+      #count = 0;
+      get count() {
+        return this.#count;
+      }
+      set count(count) {
+        this.#count = count;
+      }
+      get isEmpty() {
+        return this.#count === 0;
+      }
+    }
+    const replay = fromTypedJson(toTypedJson(Object.assign(new Result(), { count: 3 }))) as Result;
+    expect([replay.count, replay.isEmpty, Object.keys(replay)]).toEqual([3, undefined, []]);
+  });
+
   it('counts its properties towards the limit', () => {
     const rows = Object.assign(new Rows(), { note: 'x'.repeat(100) });
     expect(() => toTypedJson(rows, { maxLength: 100 })).toThrow(RangeError);

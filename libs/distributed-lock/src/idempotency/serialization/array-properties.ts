@@ -5,21 +5,36 @@ export type ArrayProperty = readonly [key: string, value: unknown, enumerable: b
 const STORED_TYPES = new Set(['string', 'number', 'bigint', 'boolean']);
 
 /**
- * Returns the own properties that have primitive values, or undefined if there are none. Objects are left out, because a
+ * Returns the properties that have primitive values, or undefined if there are none. Objects are left out, because a
  * driver keeps its internals in them, such as the secret key of the connection.
  */
 export function arrayPropertiesOf(value: object): ArrayProperty[] | undefined {
   // `Array.prototype` is itself an array, in every realm. The prototype of a subclass is not.
   if (!Array.isArray(value) || Array.isArray(Object.getPrototypeOf(value))) return undefined;
   const keys = Object.getOwnPropertyNames(value); // the indexes, then `length`, then all others
-  const properties = keys.slice(keys.indexOf('length') + 1).flatMap((key): ArrayProperty[] => {
-    const descriptor = Object.getOwnPropertyDescriptor(value, key);
-    const part: unknown = descriptor?.value;
-    return part === null || STORED_TYPES.has(typeof part)
-      ? [[key, part, descriptor?.enumerable === true]]
-      : [];
+  const names = new Set([...keys.slice(keys.indexOf('length') + 1), ...fieldAccessorsOf(value)]);
+  const properties = [...names].flatMap((key): ArrayProperty[] => {
+    const own = Object.getOwnPropertyDescriptor(value, key);
+    const part: unknown = own ? own.value : readField(value, key);
+    return part === null || STORED_TYPES.has(typeof part) ? [[key, part, own?.enumerable === true]] : [];
   });
   return properties.length > 0 ? properties : undefined;
+}
+
+/** A getter with a setter stands for a private field, as in postgres.js 4. A getter alone computes its value. */
+function* fieldAccessorsOf(array: object): Iterable<string> {
+  let prototype = Reflect.getPrototypeOf(array);
+  for (; prototype && !Array.isArray(prototype); prototype = Reflect.getPrototypeOf(prototype))
+    for (const [key, accessor] of Object.entries(Object.getOwnPropertyDescriptors(prototype)))
+      if (accessor.get && accessor.set && key !== '__proto__') yield key;
+}
+
+function readField(array: object, key: string): unknown {
+  try {
+    return Reflect.get(array, key);
+  } catch {
+    return undefined; // A field that cannot be read now has no value that a replay could miss.
+  }
 }
 
 /** Makes a revived array count as an instance of a subclass, so that it keeps its properties if it is stored again. */
