@@ -215,6 +215,25 @@ describeOnDatabases(['postgres'], 'FencedDatabase', () => {
     expect(await balance()).toBe(0);
   });
 
+  it('commits nothing past the guard after its lock was lost', async () => {
+    const { locks, db, id, key, pay, balance } = await setUp();
+    const [started, succeeded] = [gate(), gate()];
+    let stale!: Lease;
+    const work = async (tx: unknown) => {
+      started.open();
+      await succeeded.opened;
+      await Reflect.apply(pg.Client.prototype.query, tx, [`UPDATE account SET balance = 7 WHERE id = ${id}`]);
+    };
+    const call = locks.withLock(key, (lease) => ((stale = lease), db.transaction(work)));
+    await started.opened;
+    await bank.expire(stale);
+    await expect(stale.extend(60_000)).rejects.toMatchObject({ code: 'LEASE_LOST' });
+    await locks.withLock(key, () => pay());
+    succeeded.open();
+    await expect(call).rejects.toMatchObject({ code: 'LEASE_LOST' });
+    expect(await balance()).toBe(1);
+  });
+
   it('reports a COMMIT that it could not see', async () => {
     const { locks, db, key } = await setUp();
     const pastTheGuard = (tx: unknown) => Reflect.apply(pg.Client.prototype.query, tx, ['COMMIT']);
