@@ -45,6 +45,7 @@ export const NEST_PATCHES = [
   patch(GuardsConsumer.prototype, 'tryActivate'),
   patch(RouterExecutionContext.prototype, 'create'),
   patch(MetadataScanner.prototype, 'scanFromPrototype'),
+  patch(MetadataScanner.prototype, 'getAllMethodNames'),
   patch(ScheduleExplorer.prototype, 'lookupSchedulers'),
   patch(ScheduleExplorer.prototype, 'wrapFunctionInTryCatchBlocks'),
 ];
