@@ -6,6 +6,7 @@ const ES_MODULES = [
   'p-queue/',
   'p-timeout/',
   'postgres/',
+  'promise-breaker/',
   '.*path-to-regexp/',
 ];
 const typescript = {
