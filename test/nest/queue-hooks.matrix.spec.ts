@@ -97,7 +97,9 @@ describeWithServers(['redis'], 'The hooks in queue libraries', () => {
     it(`warns without ${member}`, async () => {
       await boot(application(member), '0.6');
       expect(logged).toEqual([expect.stringContaining(text)]);
-      expect(logged[0]).toContain(`Install ${library} ${TESTED_VERSIONS[library as keyof typeof TESTED_VERSIONS]}.`);
+      expect(logged[0]).toContain(
+        `Install ${library} ${TESTED_VERSIONS[library as keyof typeof TESTED_VERSIONS]}.`,
+      );
     });
 
     it(`fails the boot without ${member} under strict: '0.7'`, async () => {

@@ -3,7 +3,7 @@ import { createCipheriv, createHash, randomBytes, randomInt, randomUUID } from '
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 
-import { newOwnerId } from '../../libs/distributed-lock/src/core/index.js';
+import { newOwnerId } from '../../libs/distributed-lock/test/id-internals.js';
 import { SEED } from './seed.js';
 
 const PRINT_IDS = ['run-typescript.mjs', 'print-ids.ts'].map((file) => join(__dirname, 'processes', file));

@@ -2,3 +2,4 @@
 
 export { SlowStatements } from '../src/sql/fence/slow-statements.js';
 export { StatementCancellation } from '../src/sql/fence/statement-cancellation.js';
+export { classify } from '../src/sql/index.js';

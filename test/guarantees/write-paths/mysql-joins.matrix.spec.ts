@@ -2,7 +2,7 @@
 import fc from 'fast-check';
 import type { DataSource } from 'typeorm';
 
-import { classify } from '../../../libs/distributed-lock/src/sql/index.js';
+import { classify } from '../../../libs/distributed-lock/test/fence-internals.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { SEED } from '../../support/seed.js';
 

@@ -133,7 +133,7 @@ function sendWithCallback(
   const sendAndWait = (): Promise<unknown[]> => {
     let done!: Method;
     const response = new Promise<unknown[]>((resolve, reject) => {
-      done = (error, ...results) => (error ? reject(error as Error) : resolve(results));
+      done = (error, ...results) => (error ? reject(error) : resolve(results));
     });
     isAdmitted = true;
     command = send(done);
