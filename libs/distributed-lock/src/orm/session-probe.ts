@@ -23,7 +23,7 @@ export function probeSession(scope: SqlTransactionScope, session: SqlSession, se
     if (scope.isClosed) return;
     const startedAtMs = performance.now();
     const idleMs = scope.hasRunningStatement ? 0 : startedAtMs - scope.usedAtMs;
-    // Kysely does not report the end of a statement, so up to one interval of it may count as idle time.
+    // The guard does not see the end of a stream, so up to one interval of it may count as idle time.
     if (idleMs >= limitMs() + intervalMs()) return sessions.ended(scope);
     if (idleMs >= intervalMs()) {
       const { usedAtMs } = scope;
