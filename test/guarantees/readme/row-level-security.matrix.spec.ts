@@ -144,7 +144,7 @@ describeOnDatabases(['postgres'], "the README's service with row-level security"
     await boot('enforce');
     await admin.query(`UPDATE loan SET id = 'LN-1', paid = 5 WHERE id = '1';
       INSERT INTO instalment ("loanId", "paymentId", cents) VALUES ('LN-1', 'p', 5), ('ln-1', 'q', 5)`);
-    const steps = readFileSync(join(REPOSITORY, 'docs/upgrading/index.md'), 'utf8');
+    const steps = readFileSync(join(REPOSITORY, 'docs/upgrading/older.md'), 'utf8');
 
     expect(await admin.query(/SELECT loan\.id.*?;/s.exec(steps)![0])).toEqual([{ id: 'LN-1', missing: '5' }]);
   });
