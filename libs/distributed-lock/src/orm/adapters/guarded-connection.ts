@@ -8,6 +8,7 @@ import { type AdapterOptions, hasMethod, sqlOf } from '../adapter.js';
 
 type Guard = AdapterOptions['guard'];
 type Method = (...args: unknown[]) => unknown;
+type Callback = (error: Error | null, ...results: unknown[]) => void;
 
 interface ViewOptions {
   /**
@@ -124,14 +125,14 @@ function sendGuarded(
 
 /** Gives the guard a promise, so that it sees the statement's end and its error. */
 function sendWithCallback(
-  send: (done: Method) => unknown,
+  send: (done: Callback) => unknown,
   guard: (send: () => Promise<unknown[]>) => Promise<unknown[]>,
   callback: Method,
 ): unknown {
   let isAdmitted = false;
   let command: unknown;
   const sendAndWait = (): Promise<unknown[]> => {
-    let done!: Method;
+    let done!: Callback;
     const response = new Promise<unknown[]>((resolve, reject) => {
       done = (error, ...results) => (error ? reject(error) : resolve(results));
     });
