@@ -74,7 +74,13 @@ module.exports = {
     '<rootDir>/test/support/seed-math-random.ts',
     '<rootDir>/test/support/array-lengths.ts',
   ],
-  transform: { '^.+\\.ts$': ['@swc/jest', typescript], '^.+\\.m?js$': ['@swc/jest', esModules] },
+  transform: {
+    '^.+\\.ts$': [
+      process.env.COVERAGE_RECORDS ? '<rootDir>/test/branch-coverage/transform.cjs' : '@swc/jest',
+      typescript,
+    ],
+    '^.+\\.m?js$': ['@swc/jest', esModules],
+  },
   // The MongoDB driver has an `import()` in runtime_adapters.js, which Jest cannot run without a flag.
   transformIgnorePatterns: [`/node_modules/(?!.*mongodb/lib/runtime_adapters|${ES_MODULES.join('|')})`],
   resolver: '<rootDir>/test/support/resolver.cjs',

@@ -1,5 +1,5 @@
-// @swc/jest, with the mistake in PLANTED_MISTAKE applied in memory. The file on disk is never changed.
-const swc = require('@swc/jest');
+// Plants the mistake in PLANTED_MISTAKE.
+const { rewritingTransformer } = require('../support/rewriting-transformer.cjs');
 
 const mistake = JSON.parse(process.env.PLANTED_MISTAKE ?? 'null');
 
@@ -9,10 +9,4 @@ function plant(source, path) {
     : source;
 }
 
-exports.createTransformer = (options) => {
-  const transformer = swc.createTransformer(options);
-  return {
-    process: (source, path, ...rest) => transformer.process(plant(source, path), path, ...rest),
-    getCacheKey: (source, path, ...rest) => transformer.getCacheKey(plant(source, path), path, ...rest),
-  };
-};
+module.exports = rewritingTransformer(plant);

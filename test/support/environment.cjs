@@ -2,6 +2,7 @@
 // promise from then on: after 16 files in one process, 200,000 promises took 1 s instead of 0.04 s.
 const { AsyncLocalStorage } = require('node:async_hooks');
 const { TestEnvironment } = require('jest-environment-node');
+const { recorderOf } = require('../branch-coverage/recorder.cjs');
 const { bindBuiltIns, compileModulesOnce } = require('./fast-sandbox.cjs');
 const { lastingResources, resourcesLeftOpen } = require('./open-resources.cjs');
 const { seedChildren } = require('./processes/child-seeds.cjs');
@@ -43,6 +44,8 @@ function fullTitle({ name, parent }) {
 }
 
 module.exports = class extends TestEnvironment {
+  static fullTitle = fullTitle;
+
   #file;
   #closeLimitMs;
   /** Each block and test has its own random values, so `-t` reproduces them. */
@@ -51,13 +54,13 @@ module.exports = class extends TestEnvironment {
   #shares = new Map();
   /** Set only for full specs. @type {string[] | undefined} */
   #openBefore;
+  #coverage = recorderOf(this.global);
 
   constructor(config, context) {
     super(config, context);
-    this.#file = context.testPath.slice(config.projectConfig.rootDir.length);
+    this.#file = context.testPath.slice(config.projectConfig.rootDir.length + 1).replaceAll('\\', '/');
     this.#closeLimitMs = config.projectConfig.testEnvironmentOptions.closeLimitMs ?? CLOSE_LIMIT_MS;
-    const portableFile = this.#file.slice(1).replaceAll('\\', '/');
-    this.#selectRandomValues = seedCrypto(`${process.env.SEED ?? 1} ${portableFile}`);
+    this.#selectRandomValues = seedCrypto(`${process.env.SEED ?? 1} ${this.#file}`);
   }
 
   /** @override */
@@ -77,6 +80,7 @@ module.exports = class extends TestEnvironment {
       selectTests(process.env.TEST_SUITE, this.#file, rootDescribeBlock, this.#shares);
     if (name === 'run_describe_start' || name === 'test_start')
       this.#selectRandomValues(fullTitle(test ?? describeBlock));
+    if (name === 'test_done') this.#coverage?.endTest(fullTitle(test), test.duration);
     if (name === 'run_describe_finish' && describeBlock.parent === rootDescribeBlock) disableStorages();
     return name === 'run_finish' ? this.#failIfLeftOpen(unhandledErrors) : undefined;
   }
@@ -96,6 +100,7 @@ module.exports = class extends TestEnvironment {
 
   /** @override */
   async teardown() {
+    this.#coverage?.write({ spec: this.#file, suite: process.env.TEST_SUITE });
     disableStorages();
     await super.teardown();
   }

@@ -17,6 +17,8 @@ import { dirname, join, relative, resolve } from 'node:path';
 import { pathToFileURL } from 'node:url';
 
 import jestConfig from '../../../jest.config.cjs';
+import { withCounters } from '../../branch-coverage/instrument.cjs';
+import { recordChildProcess } from '../../branch-coverage/recorder.cjs';
 import { seedCrypto } from '../seeded-crypto.cjs';
 import { seededSource } from '../seeded-source.cjs';
 import { ownSeed, seedChildren } from './child-seeds.cjs';
@@ -39,6 +41,7 @@ const FOLDER = join(
   'node_modules',
   '.cache',
   `typescript-${digestOf([ROOT, OPTIONS, IMPORTED.source, String(withPlaces), String(seededSource)])}`,
+  process.env.COVERAGE_RECORDS ? 'with-counters' : 'plain',
 );
 
 /**
@@ -58,8 +61,9 @@ async function codeOf(source) {
   const { mtimeMs, mtime } = statSync(source);
   const known = statSync(place, { throwIfNoEntry: false });
   if (known && Math.abs(known.mtimeMs - mtimeMs) < 1) return readFileSync(place, 'utf8');
-  const { transformFile } = await import('@swc/core');
-  const code = withPlaces((await transformFile(source, OPTIONS)).code, source);
+  const { transform } = await import('@swc/core');
+  const typescript = withCounters(readFileSync(source, 'utf8'), source);
+  const code = withPlaces((await transform(typescript, { ...OPTIONS, filename: source })).code, source);
   mkdirSync(dirname(place), { recursive: true });
   const draft = `${place}.${process.pid}`;
   writeFileSync(draft, code);
@@ -138,6 +142,7 @@ if (seed) {
   seedCrypto(seed);
   seedChildren();
 }
+recordChildProcess();
 const [script = ''] = process.argv.splice(2, 1);
 await load(resolve(script));
 module.flushCompileCache?.(); // most of these processes are killed

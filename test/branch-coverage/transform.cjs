@@ -1,0 +1,4 @@
+const { rewritingTransformer } = require('../support/rewriting-transformer.cjs');
+const { withCounters } = require('./instrument.cjs');
+
+module.exports = rewritingTransformer(withCounters);
