@@ -1,0 +1,50 @@
+import { type ChildProcess, fork } from 'node:child_process';
+import { join } from 'node:path';
+
+/** Tests of one spec, in the suite that ran them. */
+export interface Selection {
+  readonly spec: string;
+  readonly suite: string;
+  readonly titles: readonly string[];
+}
+
+interface Outcome {
+  readonly hasPassed: boolean;
+  /** Missing if the file failed as a whole, or the process crashed or hung. */
+  readonly failedTitle?: string;
+}
+
+/** A disabled check may loop without end. */
+const LIMIT_MS = 120_000;
+const MAX_HEAP_BYTES = 1.5 * 1024 ** 3;
+
+/** Runs tests in a child process, and replaces that when it has ended or grown too large. */
+export class Runner {
+  #worker: ChildProcess | undefined;
+
+  run(selection: Selection, disabled?: string): Promise<Outcome> {
+    const worker = (this.#worker ??= fork(join(import.meta.dirname, 'worker.cjs'), {
+      execArgv: ['--max-semi-space-size=64'],
+      stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
+    }));
+    return new Promise((resolve) => {
+      const timer = setTimeout(() => worker.kill('SIGKILL'), LIMIT_MS);
+      const end = (outcome: Outcome, isUsable: boolean) => {
+        clearTimeout(timer);
+        worker.removeAllListeners('exit').removeAllListeners('message');
+        if (!isUsable) this.close();
+        resolve(outcome);
+      };
+      worker.once('exit', () => end({ hasPassed: false }, false));
+      worker.once('message', (outcome: Outcome & { heapBytes: number }) =>
+        end(outcome, outcome.heapBytes < MAX_HEAP_BYTES),
+      );
+      worker.send({ ...selection, disabled });
+    });
+  }
+
+  close(): void {
+    if (this.#worker?.connected) this.#worker.disconnect();
+    this.#worker = undefined;
+  }
+}
