@@ -14,7 +14,10 @@ import {
 const read = (...ids: string[]) =>
   trackQuery('Invoice', async () => {
     for (const id of ids)
-      rememberRead(id, { reading: { at: 0, under: [], atWork: [], site: undefined }, values: [] });
+      rememberRead(id, {
+        reading: { at: 0, loadedAt: 0, under: [], atWork: [], site: undefined },
+        values: [],
+      });
   });
 
 describe('The memory for reads', () => {

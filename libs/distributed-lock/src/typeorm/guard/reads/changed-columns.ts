@@ -26,24 +26,26 @@ interface RowChanges {
 const comparisons = new WeakMap<RowSnapshot, RowChanges & { readonly leases: readonly Lease[] }>();
 
 /**
- * The columns that have changed since each of these reads of one row. It sends one SELECT, and reuses the result for
- * later writes under the same locks.
+ * Pairs each check with the columns that have changed since its read. All reads are of one row. It sends one SELECT,
+ * and reuses the result for later writes under the same locks.
  */
-export async function changedColumns(
+export async function changedColumns<Check extends { readonly read: RowSnapshot }>(
   runner: QueryRunner,
   entity: FencedEntity,
-  reads: readonly RowSnapshot[],
+  checks: readonly Check[],
   leases: readonly Lease[],
-): Promise<ReadonlyMap<RowSnapshot, RowChanges>> {
-  const changes = new Map<RowSnapshot, RowChanges>();
+): Promise<ReadonlyMap<Check, RowChanges>> {
+  const reads = checks.map(({ read }) => read);
+  const changes = new Map<Check, RowChanges>();
   let stored: Promise<readonly unknown[]> | undefined;
-  for (const read of reads) {
+  for (const check of checks) {
+    const { read } = check;
     let comparison = comparisons.get(read);
     if (!comparison || leases.some((lease) => !comparison?.leases.includes(lease))) {
       const current = await (stored ??= storedValues(runner, entity, reads));
       comparisons.set(read, (comparison = { leases, ...compare(runner, entity, read, current) }));
     }
-    changes.set(read, comparison);
+    changes.set(check, comparison);
   }
   return changes;
 }

@@ -10,6 +10,8 @@ import type { RowReads, RowSnapshot } from '../calls/request-reads.js';
 import { currentWriteCall } from '../calls/write-call.js';
 import type { AttemptedWrite, Violations } from '../policy/violations.js';
 import { changedColumns } from './changed-columns.js';
+import { hasValues } from './row-queries.js';
+import type { SnapshotWithValues } from './snapshots.js';
 import { type Exposure, hasColumn, type WrittenValues } from './stale-values.js';
 
 /**
@@ -131,7 +133,7 @@ export class EarlyReads {
     const { violations } = this;
     const { reading } = read;
     const call = currentWriteCall();
-    const canCompare = call && read.entity && !writesRelatedRows(write, row);
+    const canCompare = call && hasValues(read) && !writesRelatedRows(write, row);
     if (!this.#parameters.comparesFirst || !canCompare) return violations.readBeforeLock(write, reading);
     call.addCheck(async (runner) => {
       await this.requireUnchanged(runner, write, leases, read);
@@ -144,11 +146,11 @@ export class EarlyReads {
     runner: QueryRunner,
     write: AttemptedWrite,
     leases: readonly Lease[],
-    read: RowSnapshot,
+    read: SnapshotWithValues,
   ): Promise<void> {
-    const { entity = write.entity, reading } = read;
-    const changed = (await changedColumns(runner, entity, [read], leases)).get(read)?.all ?? [];
-    if (changed.length > 0) this.violations.readBeforeLock({ ...write, entity }, reading, changed);
+    const { entity, reading } = read;
+    for (const [, { all }] of await changedColumns(runner, entity, [{ read }], leases))
+      if (all.length > 0) this.violations.readBeforeLock({ ...write, entity }, reading, all);
   }
 
   /**
@@ -282,12 +284,11 @@ export class EarlyReads {
 
   async #compare(runner: QueryRunner, attempt: WriteAfterRead, checks: readonly ReadCheck[]): Promise<void> {
     const { write, leases, written, early, matchesRow } = attempt;
-    const reads = checks.map(({ read }) => read);
-    const changes = await changedColumns(runner, write.entity, reads, leases);
-    for (const { read, exposure, columns } of checks) {
+    const compared = await changedColumns(runner, write.entity, checks, leases);
+    for (const [{ read, exposure, columns }, changes] of compared) {
       // If the write is a copy of the read's values, also count what this request has itself changed since that read,
       // because the copy would undo those changes.
-      const changed = changes.get(read)?.[exposure.isCopy ? 'all' : 'byOthers'] ?? [];
+      const changed = exposure.isCopy ? changes.all : changes.byOthers;
       const conflicts = changed.filter((index) => columns.includes(index));
       if (conflicts.length === 0 || (await matchesRow?.(runner)) === false) continue;
       if (!this.#onlyWarnsOf(exposure)) return this.violations.readBeforeLock(write, read.reading, conflicts);

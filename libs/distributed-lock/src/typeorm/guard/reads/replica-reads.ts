@@ -10,6 +10,7 @@ import { watchAccessors } from '../hooks/accessors.js';
 import { primaryKeyOf } from '../hooks/row-identity.js';
 import type { LoadedRows, ReadBuilder } from '../hooks/typeorm-hooks.js';
 import { RowQueries } from './row-queries.js';
+import type { SnapshotWithValues } from './snapshots.js';
 
 /** A short name for each layout that a read-only DataSource has. Other entities have no reads to look for. */
 const layoutNumbers = new Map<string, number>();
@@ -85,12 +86,12 @@ function layoutOf(entity: FencedEntity): string {
  * DataSource that writes the row.
  */
 export function snapshotOnPrimary(
-  read: RowSnapshot,
+  read: SnapshotWithValues,
   entity: FencedEntity,
   idOf: (row: object) => string | undefined,
 ): RowSnapshot {
   const { columns, primaryColumns } = entity.metadata;
-  const paths = read.entity?.metadata.columns.map(({ propertyPath }) => propertyPath) ?? [];
+  const paths = read.entity.metadata.columns.map(({ propertyPath }) => propertyPath);
   const positions = columns.map(({ propertyPath }) => paths.indexOf(propertyPath));
   const values = positions.map((position) => read.values[position]);
   const texts = read.texts && positions.map((position) => read.texts?.[position]);

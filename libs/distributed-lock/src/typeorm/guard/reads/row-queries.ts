@@ -13,12 +13,24 @@ import {
 } from '../calls/request-reads.js';
 import { loadedValue } from '../hooks/accessors.js';
 import type { LoadedRows, ReadBuilder } from '../hooks/typeorm-hooks.js';
-import { filteredForeignKeys, ignoreLoadHooks, linksOf, mayHaveRelatedRows, textsOf } from './snapshots.js';
+import {
+  filteredForeignKeys,
+  ignoreLoadHooks,
+  linksOf,
+  mayHaveRelatedRows,
+  type SnapshotWithValues,
+  textsOf,
+} from './snapshots.js';
 
 /** The latest read of each row object. All DataSources share the map, because `reload()` is intercepted on the entity class. */
 export const readings = new WeakMap<object, RowSnapshot>();
 /** The snapshot values of an object whose values at the time of its read are not known. */
 export const NO_VALUES: RowSnapshot['values'] = [];
+
+/** True if the snapshot has the values of its row, and not only the time of its read. */
+export function hasValues(read: RowSnapshot | undefined): read is SnapshotWithValues {
+  return read?.entity !== undefined;
+}
 
 interface RowQueriesOptions {
   readonly dataSource: DataSource;
