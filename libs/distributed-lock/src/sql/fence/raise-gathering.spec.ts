@@ -52,6 +52,14 @@ describe('RaiseGathering', () => {
     expect([sentAtMs, clock.armed]).toEqual([[15], 0]);
   });
 
+  it('sends a group once the load is unknown', async () => {
+    const { clock, pool, join, sentAtMs } = setUp(SATURATED);
+    join();
+    pool.load = undefined;
+    await clock.advance(5);
+    expect([sentAtMs, clock.armed]).toEqual([[5], 0]);
+  });
+
   it('sends a group when a signal of one of its calls aborts', async () => {
     const { clock, join, sentAtMs } = setUp(SATURATED);
     const controller = new AbortController();
