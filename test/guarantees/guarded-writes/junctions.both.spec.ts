@@ -14,6 +14,7 @@ import { FencedBy, LockTokenColumn, unfenced } from 'nestjs-distributed-lock/typ
 import { describeOnEachDialect } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { contents, elsewhere, Owners, type Owner } from '../../support/owners.js';
+import { SentStatements } from '../../support/sent-statements.js';
 
 /** Has no lock; the other side has. */
 @Entity()
@@ -60,6 +61,24 @@ class Basket {
   lockToken!: number;
 }
 
+/** Its junction rows do not refer to its primary key. */
+@Entity()
+@FencedBy('shop:<id>')
+class Shop {
+  @PrimaryColumn({ type: 'int' })
+  id!: number;
+
+  @Column({ type: 'varchar', length: 20, unique: true })
+  code!: string;
+
+  @ManyToMany(() => Label)
+  @JoinTable({ joinColumn: { name: 'code', referencedColumnName: 'code' } })
+  labels!: Label[];
+
+  @LockTokenColumn()
+  lockToken!: number;
+}
+
 describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
   let owners: Owners;
   let owner: Owner;
@@ -69,7 +88,7 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
   let lastId = 0;
 
   beforeAll(async () => {
-    owners = await Owners.on(await start(), [Invoice, InvoiceLine, Label, Tag, Ticket, Basket]);
+    owners = await Owners.on(await start(), [Invoice, InvoiceLine, Label, Tag, Ticket, Basket, Shop]);
     owner = await owners.add();
     successor = await owners.add();
     await owner.repository(Label).save(['a', 'b', 'c'].map((name) => ({ name })));
@@ -111,6 +130,35 @@ describeOnEachDialect('Junction rows of a fenced entity', (start, dialect) => {
     await expectRejected('FENCED_OUT', () => lease.run(() => label('a', 'b')));
     await expectRejected('FENCED_OUT', () => lease.run(() => label()));
     await current.release();
+  });
+
+  it('are changed by a relation builder inside unfenced(), without a transaction', async () => {
+    const sent = new SentStatements();
+    const { dataSource } = await owners.add({}, { logger: sent });
+    const relation = dataSource.createQueryBuilder().relation(Invoice, 'labels').of(id);
+    sent.take();
+    await unfenced('a repair', () => relation.addAndRemove('b', 'a'));
+    expect(sent.take().map((sql) => sql.split(' ')[0])).toEqual(['DELETE', 'INSERT']);
+    expect(await labels()).toEqual(['b']);
+  });
+
+  it('are protected if they refer to a unique column instead of the primary key', async () => {
+    const shop = { id: 1, code: 'north' };
+    const shops = owner.repository(Shop);
+    await shops.insert([{ ...shop }, { id: 2, code: 'south' }]);
+    const relation = (of: unknown) => owner.dataSource.createQueryBuilder().relation(Shop, 'labels').of(of);
+    const steps: [write: () => Promise<unknown>, count: number][] = [
+      [() => shops.save({ ...shop, labels: [{ name: 'a' }, { name: 'b' }] }), 2],
+      [() => relation('north').remove('b'), 1],
+      [() => relation('north').add('b'), 2],
+      [() => relation({ code: 'north' }).add('c'), 3],
+      [() => shops.save({ ...shop, labels: [] }), 0],
+    ];
+    for (const [write, count] of steps) {
+      await expectRejected('FENCED_OUT', () => owner.locks.withLock('shop:2', write));
+      await owner.locks.withLock('shop:1', write);
+      expect(await owner.dataSource.query('SELECT * FROM shop_labels_label')).toHaveLength(count);
+    }
   });
 
   it('are rejected in raw SQL, and without a transaction', async () => {

@@ -12,6 +12,7 @@ import type {
 import type { FencedJunction } from '../../fence/index.js';
 import { currentPersistCall, isUnfenced, runPersistCall, type Stamp } from '../calls/call-context.js';
 import { currentWriteCall, WriteCall, type WriteStatement } from '../calls/write-call.js';
+import { rowIdOf } from '../hooks/row-identity.js';
 import type { RelationBuilder } from '../hooks/typeorm-hooks.js';
 import { newPersistCall } from './entity-managers.js';
 import type { GuardDependencies } from './guard-dependencies.js';
@@ -62,7 +63,7 @@ export class JunctionGuard implements EntitySubscriberInterface {
     const isOwnerFenced = junction.metadata.ownerColumns[0]?.referencedColumn?.entityMetadata === metadata;
     const ids = [isOwnerFenced === relation.isManyToManyOwner ? of : value]
       .flat()
-      .map((id) => metadata.ensureEntityIdMap(id));
+      .map((id) => idMapOf(junction, id));
     const persist = newPersistCall([], undefined);
     const changeOn = (runner: QueryRunner): Promise<void> => {
       persist.runner = runner;
@@ -83,7 +84,7 @@ export class JunctionGuard implements EntitySubscriberInterface {
   }
 
   #stampAll(
-    { entity, metadata }: FencedJunction,
+    { entity, metadata, idColumns }: FencedJunction,
     ids: readonly ObjectLiteral[],
     verb: Stamp['verb'],
     runner: QueryRunner,
@@ -91,16 +92,22 @@ export class JunctionGuard implements EntitySubscriberInterface {
     const call = currentPersistCall();
     if (!call || isUnfenced()) return;
     const path = `${currentWriteCall()?.path ?? 'save()'} of a many-to-many relation`;
-    const distinct = new Map(ids.map((id) => [JSON.stringify(entity.metadata.getEntityIdMap(id) ?? id), id]));
+    const distinct = new Map(ids.map((id) => [rowIdOf(entity, id) ?? id, id]));
     for (const id of distinct.values()) {
       const write = { entity, path, key: this.access.keyOf(entity, id) };
       const tokens = this.access.toRow(
         write,
         id,
-        call.rows.find((row) => entity.isRow(row, id)),
+        call.rows.find((row) => entity.isRow(row, id, idColumns)),
         runner,
       );
-      call.stamps.push(this.stamps.stamp(write, tokens, id, { table: metadata.tablePath, verb }));
+      call.stamps.push(this.stamps.stamp(write, tokens, id, { table: metadata.tablePath, verb }, idColumns));
     }
   }
+}
+
+/** As in TypeORM, a plain value stands for the column that junction rows refer to. */
+function idMapOf({ idColumns }: FencedJunction, id: unknown): ObjectLiteral {
+  if (typeof id === 'object' && id !== null) return id;
+  return Object.assign({}, ...idColumns.map((column) => column.createValueMap(id))) as ObjectLiteral;
 }
