@@ -11,7 +11,7 @@ import type {
 
 import type { FencedJunction } from '../../fence/index.js';
 import { currentPersistCall, isUnfenced, runPersistCall, type Stamp } from '../calls/call-context.js';
-import { currentWriteCall, WriteCall, type WriteStatement } from '../calls/write-call.js';
+import { WriteCall, type WriteStatement } from '../calls/write-call.js';
 import { rowIdOf } from '../hooks/row-identity.js';
 import type { RelationBuilder } from '../hooks/typeorm-hooks.js';
 import { newPersistCall } from './entity-managers.js';
@@ -64,7 +64,7 @@ export class JunctionGuard implements EntitySubscriberInterface {
     const ids = [isOwnerFenced === relation.isManyToManyOwner ? of : value]
       .flat()
       .map((id) => idMapOf(junction, id));
-    const persist = newPersistCall([], undefined);
+    const persist = newPersistCall(`relation().${method}()`, []);
     const changeOn = (runner: QueryRunner): Promise<void> => {
       persist.runner = runner;
       if (method === 'remove') this.#stampAll(junction, ids, 'DELETE', runner);
@@ -72,7 +72,7 @@ export class JunctionGuard implements EntitySubscriberInterface {
     };
     const given = builder.queryRunner;
     const open = dialect === 'sqlite' ? transactions.current() : given && transactions.of(given);
-    return new WriteCall(`relation().${method}()`, metadata.name).run(() =>
+    return new WriteCall(persist.path, metadata.name).run(() =>
       runPersistCall(persist, () =>
         open
           ? changeOn(open.runner)
@@ -91,7 +91,7 @@ export class JunctionGuard implements EntitySubscriberInterface {
   ): void {
     const call = currentPersistCall();
     if (!call || isUnfenced()) return;
-    const path = `${currentWriteCall()?.path ?? 'save()'} of a many-to-many relation`;
+    const path = `${call.path} of a many-to-many relation`;
     const distinct = new Map(ids.map((id) => [rowIdOf(entity, id) ?? id, id]));
     for (const id of distinct.values()) {
       const write = { entity, path, key: this.access.keyOf(entity, id) };

@@ -103,7 +103,7 @@ export class OtherSpellings {
       .update(entity.target)
       .whereInIds(ids) as unknown as StatementBuilder;
     const cases = held.map((key, index) => {
-      const conditions = (matchKey(template, key) ?? []).map((text, part) =>
+      const conditions = (matchKey(template, key) as readonly string[]).map((text, part) =>
         this.#finds(builder, part, text),
       );
       return `WHEN ${conditions.join(' AND ')} THEN ${index}`;
