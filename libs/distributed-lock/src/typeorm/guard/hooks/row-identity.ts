@@ -19,10 +19,13 @@ export function columnValue(column: ColumnMetadata, row: object): unknown {
   return column.relationMetadata?.isLazy ? undefined : column.getEntityValue(row);
 }
 
-/** The primary key as text, so that `7` and `'7'` are the same row. Undefined if a part is missing or is not a plain value. */
+/**
+ * The primary key as text, so that `7` and `'7'` are the same row. Undefined if a part is missing or is not a plain
+ * value, and for a `@ViewEntity()` without a primary key.
+ */
 export function primaryKeyOf({ metadata }: HasMetadata, row: object): readonly string[] | undefined {
   const parts = metadata.primaryColumns.map((column) => textOf(storedValue(column, row)));
-  return parts.every((part) => part !== undefined) ? parts : undefined;
+  return parts.length > 0 && parts.every((part) => part !== undefined) ? parts : undefined;
 }
 
 export function rowIdOf(entity: FencedEntity, row: object): string | undefined {
@@ -101,11 +104,11 @@ export function rowsNamedBy(
 }
 
 /**
- * Matches one condition of a WHERE clause that has only ANDs. It captures the column, the operator, and the parameter
- * if there is only one. Lower bounds such as `>` do not match.
+ * Matches one condition of a WHERE clause that has only ANDs. It captures the column, the operator if that is `=` or
+ * `IN`, and the parameter if there is only one. Lower bounds such as `>` do not match.
  */
 const CONDITION =
-  /\b(?:WHERE|AND)[\s(]+(?:["`]?\w+["`]?\.)?["`]?(\w+)["`]?\s*(=|<|!=|(?:NOT\s+)?IN\b|IS\b)\s*(?:\(?\s*:(\w+)\b(?!\s*,))?/gi;
+  /\b(?:WHERE|AND)[\s(]+(?:["`]?\w+["`]?\.)?["`]?(\w+)["`]?\s*(?:(=|IN\b)|<|!=|NOT\s+IN\b|IS\b)\s*(?:\(?\s*:(\w+)\b(?!\s*,))?/gi;
 const NO_CONJUNCTION = /\b(?:OR\b|SELECT\b|NOT\s*\()/i;
 
 /**
@@ -120,9 +123,9 @@ export function criteriaInSql(
   const where = whereOf(builder);
   if (NO_CONJUNCTION.test(where)) return undefined;
   const criteria: ObjectLiteral = {};
-  for (const [, name, operator = '', parameter = ''] of where.matchAll(CONDITION)) {
+  for (const [, name, equals, parameter = ''] of where.matchAll(CONDITION)) {
     const column = metadata.columns.find((one) => one.propertyPath === name || one.databaseName === name);
-    const value = /^(?:=|IN)$/i.test(operator) ? builder.expressionMap.parameters[parameter] : undefined;
+    const value = equals ? builder.expressionMap.parameters[parameter] : undefined;
     column?.setEntityValue(criteria, column.isPrimary ? value : true);
   }
   return primaryKeyOf({ metadata }, criteria) && criteria;
