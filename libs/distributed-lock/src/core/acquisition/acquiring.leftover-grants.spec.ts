@@ -2,8 +2,10 @@ import { runInNewContext } from 'node:vm';
 import { gate, lockBench, outcomeOf, settled, type LockBench } from '../../../test/lock-bench.js';
 import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
+import { Releases } from '../renewal/releases.js';
 import type { LockClaim } from '../store/store.js';
 import { markUnsent } from '../store/unsent.js';
+import { LeftoverGrants } from './leftover-grants.js';
 
 const KEY = 'invoice:1';
 const SKIP = { onBusy: 'skip', ttlMs: 3_000, outageWaitMs: 0 } as const;
@@ -139,6 +141,19 @@ describe('a busy key after an outage', () => {
     expect(await call).toMatchObject({ code: 'STORE_UNAVAILABLE', outcome: 'not-started' });
   });
 
+  it('counts as an unavailable store if the release of an attempt that may have arrived late fails', async () => {
+    const bench = lockBench();
+    const deliver = await abandonAttempt(bench);
+    await deliver();
+    recover(bench);
+    bench.store.onRelease = connectionRefused;
+    expect(await skipping(bench)).toMatchObject({
+      code: 'STORE_UNAVAILABLE',
+      cause: { message: 'connection refused' },
+    });
+    expect(bench.store.releases).toHaveLength(2);
+  });
+
   it('costs no further release once no request can be on its way', async () => {
     const bench = lockBench();
     await abandonAttempt(bench);
@@ -181,5 +196,15 @@ describe('a failed attempt', () => {
     const bench = lockBench();
     bench.store.onAcquire = () => Promise.reject(runInNewContext('new Error("ECONNREFUSED")') as Error);
     expect(await skipping(bench)).toHaveProperty('message', expect.stringContaining('failed: ECONNREFUSED'));
+  });
+});
+
+describe('the failed releases of a long outage', () => {
+  it('are limited to 20 000, and the oldest is forgotten first', () => {
+    const { clock, store } = lockBench();
+    const leftovers = new LeftoverGrants(clock, store, new Releases(clock));
+    const keys = Array.from({ length: 20_002 }, (_, i) => `invoice:${i}`);
+    for (const key of keys) leftovers.noteFailedRelease(key, { key, ownerId: 'ours', keepForMs: 0 });
+    expect(keys.filter((key) => leftovers.versionOf(key) === 0)).toEqual(['invoice:0', 'invoice:1']);
   });
 });

@@ -1,8 +1,10 @@
-import { lockBench, outcomeOf, settled, type LockBench } from '../../../test/lock-bench.js';
-import { after, noResponse } from '../../../test/scripted-store.js';
+import { gate, lockBench, outcomeOf, settled, type LockBench } from '../../../test/lock-bench.js';
+import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
+import { warningsIn } from '../../../test/spied-warnings.js';
 import { type Lease } from '../leases/lease.js';
 import { FencedOutError } from '../errors/errors.js';
 import { type Fence } from './fence.js';
+import type { CommitHook, TransactionOutcome } from './transaction-tracker.js';
 
 const KEY = 'invoice:1';
 const TTL = { ttlMs: 3_000 };
@@ -187,6 +189,60 @@ describe('a fence', () => {
     expect(raised).toEqual([0, 1, 3, 4, 5].map((i) => `invoice:${i}`));
   });
 
+  it('that is removed during its setup is still raised for the call that waits for it', async () => {
+    const { locks } = lockBench();
+    const setup = gate();
+    const remove = locks.fences.add({ prepare: () => setup.passed, raise: connectionRefused });
+    const call = outcomeOf(locks.withLock(KEY, () => 'entered'));
+    await settled();
+    remove();
+    setup.open();
+    expect(await call).toMatchObject({ code: 'STORE_UNAVAILABLE', cause: { message: 'connection refused' } });
+  });
+
+  it('that tolerates a failure lets the body start, but is not told of an aborted call', async () => {
+    const { locks } = lockBench();
+    const aborter = new AbortController();
+    const tolerated: string[] = [];
+    locks.fences.add({
+      raise: ({ key }) => {
+        if (key === 'aborted') aborter.abort('gone');
+        return connectionRefused();
+      },
+      tolerateFailure: ({ key }) => void tolerated.push(key),
+    });
+    const call = (key: string) => outcomeOf(locks.withLock(key, { signal: aborter.signal }, () => 'entered'));
+    expect([await call(KEY), await call('aborted'), tolerated]).toEqual(['entered', 'gone', [KEY]]);
+  });
+
+  it('that cannot check a received token makes it count as unconfirmed', async () => {
+    const { locks } = lockBench();
+    locks.fences.add({ raise: settled, accept: connectionRefused });
+    await expect(locks.acceptToken({ key: KEY, token: 7 })).rejects.toMatchObject({
+      code: 'STORE_UNAVAILABLE',
+      outcome: 'not-started',
+      message: expect.stringContaining('did not confirm whether token 7 is the newest'),
+      cause: { message: 'connection refused' },
+    });
+  });
+
+  it('that has only raise() passes a health check, names no data and needs no reset', async () => {
+    const { locks } = lockBench();
+    const steps: string[] = [];
+    locks.fences.add({ raise: connectionRefused });
+    locks.fences.add({
+      raise: settled,
+      probe: async () => void steps.push('probe'),
+      guards: () => ['Invoice'],
+      runUnguarded: (work) => (steps.push('unguarded'), work()),
+      resetForTest: async () => void steps.push('reset'),
+    });
+    await locks.fences.probe(1_000);
+    await locks.fences.resetForTest(() => steps.push('empty'));
+    expect(steps).toEqual(['probe', 'unguarded', 'empty', 'reset']);
+    expect(locks.fences.guardedBy({ key: KEY, qualifiedKey: KEY })).toEqual(['Invoice']);
+  });
+
   it('that cannot be raised fails the call, even if all others succeed', async () => {
     const bench = lockBench();
     bench.locks.fences.add(fenceThat(() => Promise.resolve()));
@@ -198,6 +254,29 @@ describe('a fence', () => {
     ).toMatchObject({
       code: 'STORE_UNAVAILABLE',
     });
+  });
+});
+
+describe('adding a fence', () => {
+  let warnings: jest.SpyInstance;
+
+  beforeEach(() => void (warnings = jest.spyOn(process, 'emitWarning').mockImplementation()));
+  afterEach(() => warnings.mockRestore());
+
+  it('under a lock warns once, and names the tenant', async () => {
+    const { locks } = lockBench({ tenant: () => 'acme' });
+    await locks.withLock(KEY, () => [1, 2].map(() => locks.fences.add(fenceThat(settled))));
+    expect(warningsIn(warnings, 'FENCE_CREATED_LATE')).toEqual([
+      expect.stringContaining('"invoice:1" of the tenant "acme"'),
+    ]);
+  });
+
+  it('again under a lock does not warn', async () => {
+    const { locks } = lockBench();
+    const fence = fenceThat(settled);
+    locks.fences.add(fence);
+    await locks.withLock(KEY, () => locks.fences.add(fence));
+    expect(warningsIn(warnings, 'FENCE_CREATED_LATE')).toEqual([]);
   });
 });
 
@@ -229,5 +308,31 @@ describe('an idempotent call', () => {
     steps.length = 0;
     await call();
     expect(steps).toEqual(['billing bars invoice:1', 'call', 'billing ends']);
+  });
+
+  it.each<[TransactionOutcome, TransactionOutcome, TransactionOutcome]>([
+    ['committed', 'committed', 'committed'],
+    ['rolled-back', 'rolled-back', 'rolled-back'],
+    ['committed', 'rolled-back', 'unknown'],
+    ['rolled-back', 'committed', 'unknown'],
+  ])('that has written in two transactions, which end as %s and %s, is %s', async (first, last, expected) => {
+    const { locks } = lockBench();
+    const hooks: CommitHook[] = [];
+    const outerTransactions = () => [{ defer: (hook: CommitHook) => void hooks.push(hook) }];
+    for (const members of [{ outerTransactions }, {}, { outerTransactions }])
+      locks.fences.add({ raise: settled, ...members });
+    const outcomes: TransactionOutcome[] = [];
+    locks.fences.outerTransaction()?.defer({
+      beforeCommit: () => {
+        throw new Error('the record is lost');
+      },
+      settle: async (outcome) => void outcomes.push(outcome),
+    });
+
+    for (const hook of hooks) expect(() => hook.beforeCommit()).toThrow('the record is lost');
+    await hooks[0]?.settle(first);
+    expect(outcomes).toEqual([]);
+    await hooks[1]?.settle(last);
+    expect(outcomes).toEqual([expected]);
   });
 });

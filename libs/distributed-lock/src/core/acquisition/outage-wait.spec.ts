@@ -223,6 +223,16 @@ describe('many calls that wait for the store', () => {
     expect(most).toBe(32);
   });
 
+  it('give up after outageWaitMs, also those that have never had their turn to retry', async () => {
+    const { clock, store, locks, events } = lockBench({ defaults: { waitMs: 0, outageWaitMs: 3_000 } });
+    store.onAcquire = noResponse;
+    const calls = Array.from({ length: 100 }, (_, i) => outcomeOf(locks.acquire(`key:${i}`)));
+    await clock.advance(3_300);
+    expect(events.filter(({ type }) => type === 'refused')).toHaveLength(100);
+    expect(await Promise.all(calls)).toMatchObject(Array(100).fill({ code: 'STORE_UNAVAILABLE' }));
+    expect(store.acquires.length).toBeLessThanOrEqual(100 + 2 * 32);
+  });
+
   it('are limited to 10 000, and a further one fails at once and says why', async () => {
     const { clock, store, locks } = lockBench();
     store.onAcquire = disconnected;

@@ -185,4 +185,66 @@ describe.each([
       expect(order).toBe('a');
     },
   );
+
+  it('delays a call by at most one attempt timeout when its commands hang', async () => {
+    cluster.waiters = 'Aaa';
+    const locks = cluster.replica(1, { updateWaitQueue: noResponse });
+    void locks.withLock(KEY, { ttlMs: 600 }, () => (order += 'a'));
+    await cluster.clock.advance(310);
+    expect(order).toBe('a');
+  });
+});
+
+describe('a process that has waited for several keys', () => {
+  it('joins first only the queues of those that were contended in the last two seconds', async () => {
+    const clock = new ManualClock();
+    const joined: string[] = [];
+    const updateWaitQueue: LockStore['updateWaitQueue'] = async ({ key, add }) => {
+      if (add) joined.push(key);
+      return { waiters: add, remainingMs: (await store.taken(key)) ? 10 : null };
+    };
+    const store: ScriptedStore = Object.assign(new ScriptedStore(clock), { updateWaitQueue });
+    const locks = new LockService({ stores: { default: store }, clock });
+    const keys = ['first', 'second', 'third'];
+    for (const key of keys) {
+      await clock.advance(1_500);
+      await store.giveToAnother(key, 10);
+      await Promise.all([locks.withLock(key, () => 'ran'), clock.advance(20)]);
+    }
+    joined.length = 0;
+    for (const key of keys) await locks.withLock(key, () => 'ran');
+    expect(joined).toEqual(['second', 'third']);
+  });
+});
+
+describe('a replica that moves to the end of the queue', () => {
+  it('does not take a second turn because of a notification from before the move', async () => {
+    const clock = new ManualClock();
+    const store = new ScriptedStore(clock);
+    let waiters = '';
+    let notify!: (state: WaitQueueState) => void;
+    const updateWaitQueue: LockStore['updateWaitQueue'] = async ({ add, remove }) => {
+      if (add && remove.includes(add)) notify({ waiters, remainingMs: null });
+      for (const id of remove) waiters = waiters.replace(id, '');
+      if (!waiters.includes(add)) waiters += add;
+      return { waiters, remainingMs: (await store.taken(KEY)) ? 10 : null };
+    };
+    const watchWaitQueue: LockStore['watchWaitQueue'] = (_, listener) => {
+      notify = listener;
+      return { hears: true, stop: () => undefined };
+    };
+    Object.assign(store, { updateWaitQueue, watchWaitQueue });
+    const locks = new LockService({ stores: { default: store }, clock });
+    await store.giveToAnother(KEY, 50);
+    let runs = 0;
+    for (let call = 0; call < 2; call += 1)
+      void locks.withLock(KEY, () => after(clock, 5, () => Promise.resolve((runs += 1))));
+    await clock.advance(20);
+    waiters += waiters === 'Aaa' ? 'Baa' : 'Aaa';
+
+    await clock.advance(400);
+    expect(runs).toBe(1);
+    await clock.advance(1_000); // the other replica misses its turn
+    expect(runs).toBe(2);
+  });
 });

@@ -1,5 +1,12 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { contextLeases, currentLease, requireLease } from './context.js';
+import {
+  contextLeases,
+  currentLease,
+  receivedTokens,
+  requireLease,
+  requireToken,
+  withReceivedTokens,
+} from './context.js';
 
 const KEY = 'invoice:1';
 
@@ -139,5 +146,26 @@ describe('the context', () => {
         expect(currentLease('a')).toBe(a);
       }),
     );
+  });
+});
+
+describe('received tokens', () => {
+  const INVOICE = { key: KEY, token: 7 };
+  const ORDER = { key: 'order:1', token: 8 };
+
+  it('have one entry for a key that an inner call has received again', async () => {
+    const inner = { ...INVOICE };
+    const tokens = await withReceivedTokens([INVOICE, ORDER], () =>
+      withReceivedTokens([inner], receivedTokens),
+    );
+    expect(tokens).toEqual([INVOICE, ORDER]);
+    expect(tokens[0]).toBe(inner);
+  });
+
+  it('must be selected by key if a call has received several', async () => {
+    await withReceivedTokens([INVOICE, ORDER], () => {
+      expect(() => requireToken()).toThrow('Several tokens were passed in ("invoice:1", "order:1")');
+      expect(requireToken('order:1')).toBe(ORDER);
+    });
   });
 });

@@ -1,7 +1,7 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
-import { after, ScriptedStore } from '../../../test/scripted-store.js';
+import { after, connectionRefused, ScriptedStore } from '../../../test/scripted-store.js';
 import { LockService } from '../locks/lock-service.js';
 import { contextLeases, currentLease } from './context.js';
 import { type Lease } from './lease.js';
@@ -245,6 +245,26 @@ describe('a call that waits for its turn', () => {
     });
     expect(await outcomeOf(outer)).toMatchObject({ code: 'LEASE_LOST', outcome: 'unknown' });
     expect(work).not.toHaveBeenCalled();
+  });
+
+  it('does not start when the lease has become uncertain meanwhile', async () => {
+    const { clock, store, locks } = lockBench();
+    store.onRenew = connectionRefused;
+    const lease = await locks.acquire(KEY, { ttlMs: 3_000 });
+    void locks.withLock(KEY, { lease }, () => after(clock, 2_500, () => Promise.resolve()));
+    const next = outcomeOf(locks.withLock(KEY, { lease }, () => 'entered'));
+    await clock.advance(2_500);
+    expect(await next).toMatchObject({ code: 'LEASE_UNCERTAIN', outcome: 'not-started' });
+  });
+
+  it('stops when the holder is asked to stop, as a leader is that steps down', async () => {
+    const { locks } = lockBench();
+    const lease = await locks.acquire(KEY);
+    void locks.withLock(KEY, { lease }, () => gate().passed);
+    const next = outcomeOf(locks.withLock(KEY, { lease }, () => 'entered'));
+    lease.hold.requestStop();
+    expect(await next).toMatchObject({ name: 'AbortError' });
+    expect(lease.state.kind).toBe('acquired');
   });
 
   it('stops when the lease is lost meanwhile', async () => {

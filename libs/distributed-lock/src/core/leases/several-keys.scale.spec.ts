@@ -1,6 +1,7 @@
 import { type LockBench, lockBench, outcomeOf } from '../../../test/lock-bench.js';
-import { after } from '../../../test/scripted-store.js';
+import { after, noResponse } from '../../../test/scripted-store.js';
 import { contextChain } from '../context/async-context.js';
+import { currentLease } from './context.js';
 
 const KEYS = Array.from({ length: 300 }, (_, i) => `item:${100 + i}`);
 
@@ -36,6 +37,16 @@ describe('a call with many keys', () => {
     expect(events.filter(({ type }) => type === 'acquired')).toHaveLength(KEYS.length);
   });
 
+  it('waits for a key that another call of this process holds, without asking the store for later ones', async () => {
+    const { clock, store, locks } = batchingBench();
+    const [holder] = await Promise.all([locks.acquire('item:140'), clock.advance(1)]);
+    const call = locks.withLock(KEYS, () => 'ran');
+    await clock.advance(50);
+    expect(store.acquires.slice(1).map(({ key }) => key)).toEqual(KEYS.slice(0, 40));
+    await Promise.all([holder.release(), clock.advance(50)]);
+    expect(await call).toBe('ran');
+  });
+
   it.each(['a fence fails', 'it is aborted'])('leaves no lock when %s in a batch', async (fault) => {
     const { clock, store, locks } = batchingBench();
     const aborter = new AbortController();
@@ -56,5 +67,21 @@ describe('a call with many keys', () => {
     const call = locks.withLock(KEYS, () => store.giveToAnother(key).then(() => 'done'));
     await expect(call).rejects.toMatchObject({ code: 'LEASE_LOST', key, value: 'done' });
     expect(store.releases).toHaveLength(KEYS.length);
+  });
+
+  it('has no lease for another key', async () => {
+    const { locks } = lockBench();
+    const keys = await locks.withLock(KEYS, () =>
+      ['item:399', 'item:400'].map((key) => currentLease(key)?.key),
+    );
+    expect(keys).toEqual(['item:399', undefined]);
+  });
+
+  it('releases all of 2 000 keys when its work hangs beyond maxHoldMs', async () => {
+    const { clock, store, locks } = lockBench();
+    const keys = Array.from({ length: 2_000 }, (_, i) => `item:${i}`);
+    void outcomeOf(locks.withLock(keys, { maxHoldMs: 1_000 }, noResponse));
+    await clock.advance(1_001);
+    expect([store.releases.length, locks.busy]).toEqual([2_000, false]);
   });
 });

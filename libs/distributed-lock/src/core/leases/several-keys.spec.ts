@@ -132,3 +132,13 @@ describe('several keys', () => {
     expect(locks.busy).toBe(false);
   });
 });
+
+describe('the signal of several keys', () => {
+  it('is aborted from the start if one of them was lost before it is first read', async () => {
+    const { clock, store, locks } = lockBench();
+    const lease = await locks.acquire([FROM, TO], { ttlMs: 3_000 });
+    await store.giveToAnother(TO);
+    await clock.advance(1_000);
+    expect(lease.signal.reason).toMatchObject({ code: 'LEASE_LOST', key: TO });
+  });
+});

@@ -200,3 +200,30 @@ describe('closing the service', () => {
     await locks.close();
   });
 });
+
+describe('a shutdown', () => {
+  it('neither sends nor releases an attempt that is still queued', async () => {
+    const clock = new ManualClock();
+    const store = Object.assign(new ScriptedStore(clock), { triesAtOnce: 1 });
+    store.onAcquire = (_, forward) => after(clock, 100, forward);
+    const locks = new LockService({ stores: { default: store }, clock });
+    const calls = ['sent', 'queued'].map((key) => outcomeOf(locks.acquire(key)));
+    await settled();
+    await Promise.all([locks.close(0), clock.advance(2_000)]);
+    expect(await Promise.all(calls)).toMatchObject(Array(2).fill({ code: 'SHUTTING_DOWN' }));
+    expect(new Set([...store.acquires, ...store.releases].map(({ key }) => key))).toEqual(new Set(['sent']));
+  });
+
+  it('delays the rejection of acquire() where a queue consumer would fail its whole backlog', async () => {
+    const { locks } = lockBench();
+    locks.lifecycle.delaysRejections = true;
+    const holder = await locks.acquire(KEY);
+    const closed = locks.close();
+    const aborter = new AbortController();
+    const call = outcomeOf(locks.acquire('invoice:2', { signal: aborter.signal }));
+    await settled();
+    aborter.abort('still waiting');
+    expect(await call).toBe('still waiting');
+    await Promise.all([holder.release(), closed]);
+  });
+});

@@ -26,4 +26,11 @@ describe('LockService', () => {
     expect(locks.busy).toBe(false);
     await locks.close();
   });
+
+  it('accepts undefined in place of the options, as a caller in JavaScript may pass it', async () => {
+    const locks = new LockService({ stores: { default: memoryStore() } });
+    const options = undefined as unknown as { waitMs: number };
+    expect(await locks.withLock('invoice:1', options, ({ key }) => key)).toBe('invoice:1');
+    await locks.close();
+  });
 });

@@ -1,5 +1,6 @@
 import { gate, lockBench, outcomeOf } from '../../../test/lock-bench.js';
 import { connectionRefused } from '../../../test/scripted-store.js';
+import { isThrownByOnBusy } from './on-busy.js';
 
 describe('withLock() with onBusy', () => {
   afterEach(() => jest.restoreAllMocks());
@@ -35,6 +36,34 @@ describe('withLock() with onBusy', () => {
       () => 'ran',
     );
     expect(result).toBe('report is busy');
+  });
+
+  it('rejects with the error of an async function, which then stands for the busy lock', async () => {
+    const { locks, store } = lockBench();
+    await store.giveToAnother('report');
+    const conflict = new Error('try again later');
+    const call = locks.withLock('report', { waitMs: 0, onBusy: () => Promise.reject(conflict) }, () => 'ran');
+    await expect(call).rejects.toBe(conflict);
+    expect(isThrownByOnBusy(conflict)).toBe(true);
+  });
+
+  it.each(['busy', null])('rejects with %j if the function throws that', async (thrown: unknown) => {
+    const { locks, store } = lockBench();
+    await store.giveToAnother('report');
+    const onBusy = (): never => {
+      throw thrown;
+    };
+    await expect(locks.withLock('report', { waitMs: 0, onBusy }, () => 'ran')).rejects.toBe(thrown);
+  });
+
+  it('skips although the caller has emptied its list of keys meanwhile', async () => {
+    const { locks, store, events } = lockBench();
+    await store.giveToAnother('report:1');
+    const keys = ['report:1'];
+    const call = locks.withLock(keys, { onBusy: 'skip' }, () => 'ran');
+    keys.length = 0;
+    expect(await call).toBeUndefined();
+    expect(events.at(-1)).toMatchObject({ type: 'skipped', key: 'report:1', template: 'report:1' });
   });
 
   it('hides neither the timeout of an inner lock nor an outage', async () => {

@@ -1,6 +1,7 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
 import type { Clock } from '../runtime/clock.js';
+import { PartialRenewalError } from '../store/store-responses.js';
 
 const KEY = 'invoice:1';
 const TTL = { ttlMs: 3_000 };
@@ -52,5 +53,30 @@ describe('a renewal that', () => {
     lease.assertHeld();
     expect(await lease.release()).toBe('released');
     await settled();
+  });
+
+  it.each([
+    ['is confirmed', () => Promise.resolve(['renewed'])],
+    ['is rejected', connectionRefused],
+  ])('%s after a pause beyond the deadline only reveals the loss', async (_, respond) => {
+    const { clock, store, locks, events } = lockBench();
+    const arrival = gate();
+    store.onRenew = () => arrival.passed.then((): unknown => respond());
+    const lease = await locks.acquire(KEY, TTL);
+    await clock.advance(1_000);
+    clock.block(2_000);
+    arrival.open();
+    await settled();
+    expect(events.map(({ type }) => type)).toEqual(['acquired', 'lease-lost']);
+    expect(lease.state).toEqual({ kind: 'lease-lost', reason: 'expired' });
+  });
+
+  it('is decided for only some leases of its batch leaves only the others uncertain', async () => {
+    const { clock, store, locks } = lockBench();
+    store.onRenew = () =>
+      Promise.reject(new PartialRenewalError('row locked', ['renewed', undefined, 'lost']));
+    const leases = await Promise.all(['a', 'b', 'c'].map((key) => locks.acquire(key, TTL)));
+    await clock.advance(1_000);
+    expect(leases.map(({ state }) => state.kind)).toEqual(['acquired', 'uncertain', 'lease-lost']);
   });
 });
