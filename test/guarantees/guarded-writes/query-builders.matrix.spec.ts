@@ -1,20 +1,33 @@
 // Query builders that are incomplete, are reused, or do not come from the guarded DataSource.
 import {
+  Column,
+  Entity,
   type EntityManager,
   type EntitySubscriberInterface,
   InsertQueryBuilder,
+  PrimaryGeneratedColumn,
   type QueryRunner,
   type UpdateQueryBuilder,
   UpdateValuesMissingError,
 } from 'typeorm';
 
 import type { Lease } from 'nestjs-distributed-lock';
+import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnDatabases } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { Opened } from '../../support/opened.js';
-import { contents, type Owner, type Owners, seed } from '../../support/owners.js';
+import { contents, type Owner, type Owners, seed, withOwners } from '../../support/owners.js';
 import { useHeldInvoice } from './held-invoice.js';
+
+@Entity()
+@FencedBy('product:<id>', { unfencedWrites: 'warn' })
+class Product {
+  @PrimaryGeneratedColumn() id!: number;
+  @Column('varchar', { unique: true }) sku!: string;
+  @Column('int', { default: 0 }) stock!: number;
+  @LockTokenColumn() lockToken?: number;
+}
 
 let owners: Owners, owner: Owner, successor: Owner, id: string, lease: Lease;
 
@@ -157,4 +170,32 @@ describeOnDatabases(['postgres'], 'An update with a common table expression', (s
     expect(await stored()).toMatchObject({ paid: 1 });
     expect(violationsOf(lenient)).toEqual([]);
   });
+});
+
+describeOnDatabases(['postgres'], "An upsert of rows with generated ids, under 'warn'", (start) => {
+  const withProducts = (test: (by: Owner) => Promise<void>) =>
+    withOwners(
+      start,
+      async (own) => {
+        const by = await own.add();
+        await by.repository(Product).insert([{ sku: 'a' }, { sku: 'b' }]);
+        await test(by);
+        expect(violationsOf(by)).toMatchObject([{ kind: 'no-lock', path: 'upsert()' }]);
+      },
+      [Product],
+    );
+
+  it('passes without a lock, and is reported', () =>
+    withProducts(async (by) => {
+      await by.repository(Product).upsert({ sku: 'a', stock: 1 }, ['sku']);
+      expect(await by.repository(Product).findBy({ stock: 1 })).toMatchObject([{ sku: 'a' }]);
+    }));
+
+  it('passes with the lock of only one row, and is reported', () =>
+    withProducts(async (by) => {
+      const rows = ['a', 'b'].map((sku, i) => ({ id: i + 1, sku, stock: 1 }));
+      const upsert = builder(by).insert().into(Product).values(rows).orUpdate(['stock'], ['sku']);
+      await by.locks.withLock('product:1', () => upsert.execute());
+      expect(await by.repository(Product).countBy({ stock: 1 })).toBe(2);
+    }));
 });

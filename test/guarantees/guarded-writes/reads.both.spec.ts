@@ -1,9 +1,11 @@
+import type { QueryRunner } from 'typeorm';
+
 import type { Lease } from 'nestjs-distributed-lock';
 import { readAndFence, unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDialect } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
-import { contents, type Owners, seed, withOwners, type Owner } from '../../support/owners.js';
+import { contents, empty, type Owners, seed, withOwners, type Owner } from '../../support/owners.js';
 import { useHeldInvoice } from './held-invoice.js';
 
 describeOnEachDialect('readAndFence()', (start, dialect) => {
@@ -124,6 +126,48 @@ describeOnEachDialect('readAndFence()', (start, dialect) => {
     await expect(beside).rejects.toMatchObject({ code: 'OUTSIDE_TRANSACTION' });
     expect(await token()).toBe(0);
   });
+
+  if (dialect !== 'sqlite')
+    describe('with the manager of a query runner', () => {
+      /** Returns the row, and the verbs that this runner has sent. */
+      async function readOn(runner: QueryRunner, afterLoad?: () => Promise<unknown>) {
+        const verbs: unknown[] = [];
+        owner.dataSource.subscribers.push({
+          afterLoad,
+          beforeQuery: ({ query, queryRunner }) =>
+            void (queryRunner === runner && verbs.push(query.split(' ')[0])),
+        });
+        try {
+          return {
+            row: await lease.run(() => readAndFence(Invoice, id, { manager: runner.manager })),
+            verbs,
+          };
+        } finally {
+          owner.dataSource.subscribers.pop();
+          await runner.release();
+        }
+      }
+
+      it('uses that runner, and begins no transaction on it', async () => {
+        expect(await readOn(owner.dataSource.createQueryRunner())).toMatchObject({
+          row: { id },
+          verbs: dialect === 'postgres' ? ['WITH'] : ['UPDATE', 'SELECT', 'UPDATE'],
+        });
+      });
+
+      it('uses another runner if that one is for a replica', async () => {
+        expect(await readOn(owner.dataSource.createQueryRunner('slave'))).toMatchObject({
+          row: { id },
+          verbs: [],
+        });
+      });
+
+      if (dialect === 'mysql')
+        it('returns null if the row is removed between its two stamps', async () => {
+          const { row } = await readOn(owner.dataSource.createQueryRunner(), () => empty(successor));
+          expect(row).toBeNull();
+        });
+    });
 
   it('says what it needs: a lock, a fenced entity, a whole id', async () => {
     await expect(readAndFence(Invoice, id)).rejects.toMatchObject({ code: 'LOCK_NOT_HELD' });

@@ -1,7 +1,7 @@
 // How the guard recognises a row whose primary key or lock key is unusual, incomplete or missing.
 import { Column, Entity, type EntityManager, MoreThan, PrimaryColumn, ViewEntity } from 'typeorm';
 
-import { FencedBy, LockTokenColumn, unfenced } from 'nestjs-distributed-lock/typeorm';
+import { FencedBy, LockTokenColumn, readAndFence, unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnDatabases } from '../../support/databases.js';
 import { type Owner, Owners, withOwners } from '../../support/owners.js';
@@ -183,6 +183,11 @@ describeOnDatabases(['sqlite'], 'A fenced row', (start) => {
     const insert = manager.createQueryBuilder().insert().into(Note).updateEntity(false);
     await unfenced('an import', () => insert.values([undefined as never]).execute());
     expect(await plain.findOneBy(Note, { id: 2 })).toMatchObject({ customer: null, paid: 0 });
+  });
+
+  it('with a primary key of two columns is not read by one value', async () => {
+    const read = owner.locks.withLock('customer:ann', () => readAndFence(Switch, 1));
+    await expect(read).rejects.toThrow('needs the id of one row, and <id> is missing');
   });
 
   it('with an invalid lock key is saved only inside unfenced()', async () => {

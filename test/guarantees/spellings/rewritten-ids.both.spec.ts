@@ -51,6 +51,12 @@ describeOnDatabases(['postgres'], 'A rewritten id', (start) => {
     expect(warningsIn(warn, 'KEY_REWRITTEN')).toEqual([expect.stringContaining(`as "${stored}"`)]);
   });
 
+  it('only warns in observing mode, although strict rejects an integer', async () => {
+    const { locked, warn } = await bank(start, { type: 'int' }, { mode: 'observe' });
+    expect(await locked('07')).toBe('ran');
+    expect(warningsIn(warn, 'KEY_NOT_CANONICAL')).toEqual([expect.stringContaining('as "7"')]);
+  });
+
   it('is named by the error of an update', async () => {
     const { loans, locked } = await bank(start, { type: 'uuid' });
     await loans.insert({ id: UUID });

@@ -22,8 +22,17 @@ async function failingOnce(code: string) {
   );
   await statements.intercept({} as QueryRunner, Promise.resolve(client));
   const send = (what: string): Promise<string> => client.query(`${what} ${statements.mark}`);
-  return { state, sent, send };
+  return { state, sent, send, client, mark: statements.mark };
 }
+
+describe('a statement that the application passes as an object', () => {
+  it('keeps its own name, and is not sent again', async () => {
+    const { sent, client, mark } = await failingOnce('0A000');
+    const statement = { name: 'own', text: `UPDATE ${mark}` };
+    await expect(client.query(statement)).rejects.toThrow('refused');
+    expect(sent).toEqual([statement]);
+  });
+});
 
 describe('a statement with a name', () => {
   it.each(['0A000', '22P02', '42804'])(
