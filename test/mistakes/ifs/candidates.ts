@@ -1,4 +1,5 @@
-import { libraryFiles, records } from '../../branch-coverage/records.js';
+import type { CoverageRecord } from '../../branch-coverage/recorder.cjs';
+import { type LibraryFile, libraryFiles, records } from '../../branch-coverage/records.js';
 import type { Selection } from './runner.js';
 import { FOLDERS } from './switches.cjs';
 
@@ -6,8 +7,14 @@ export interface Candidate {
   /** `FILE:LINE:COLUMN` */
   readonly name: string;
   readonly code: string;
-  /** The tests in which the condition was true, with the cheapest spec first. No other test can miss the branch. */
-  readonly selections: (Selection & { readonly msPerTest: number })[];
+  /** The tests in which the condition was true, with the most promising spec first. No other test can miss the branch. */
+  readonly selections: readonly Selection[];
+}
+
+/** One run of a spec, and the branches of one source file that it took. */
+interface Visit extends Omit<Selection, 'titles'> {
+  readonly tests: CoverageRecord['tests'];
+  readonly arms: CoverageRecord['taken'][string];
 }
 
 /** About the time that a spec needs to load and to create its database. */
@@ -15,35 +22,45 @@ const START_MS = 2000;
 
 /** Each `if` that has a switch, with its tests from the records of `npm run test:coverage`. */
 export async function candidates(): Promise<Candidate[]> {
-  const byBranch = new Map<string, Candidate>();
-  for (const { file, source, coverage } of libraryFiles().filter(({ file }) => FOLDERS.test(file)))
-    for (const [branch, { type, loc }] of Object.entries(coverage.branchMap)) {
-      if (type !== 'if') continue;
-      const { line, column } = loc.start;
-      const code = source.split('\n')[line - 1].trim();
-      byBranch.set(`${coverage.path} ${branch}.0`, {
-        name: `${file}:${line}:${column + 1}`,
-        code,
-        selections: [],
-      });
-    }
-
+  const files = libraryFiles().filter(({ file }) => FOLDERS.test(file));
+  const visits = new Map(files.map(({ coverage }) => [coverage.path, [] as Visit[]]));
   for await (const { spec, suite, tests, taken } of records()) {
     if (!spec || !suite || tests.length === 0) continue;
-    for (const [path, arms] of Object.entries(taken))
-      for (const [arm, indexes] of Object.entries(arms)) {
-        const candidate = byBranch.get(`${path} ${arm}`);
-        if (!candidate) continue;
-        const taking = indexes.map((index) => tests[index]);
-        const ms = taking.reduce((sum, test) => sum + test.ms, START_MS);
-        candidate.selections.push({
+    for (const [path, arms] of Object.entries(taken)) visits.get(path)?.push({ spec, suite, tests, arms });
+  }
+  return files.flatMap((file) => candidatesIn(file, visits.get(file.coverage.path) ?? []));
+}
+
+function candidatesIn({ file, source, coverage }: LibraryFile, visits: readonly Visit[]): Candidate[] {
+  const lines = source.split('\n');
+  const focusOf = focusAmong(visits);
+  return Object.entries(coverage.branchMap)
+    .filter(([, { type }]) => type === 'if')
+    .map(([branch, { loc }]) => {
+      const selections = visits.flatMap((visit) => {
+        const { spec, suite, arms } = visit;
+        const tests = (arms[`${branch}.0`] ?? []).map((index) => visit.tests[index]);
+        if (tests.length === 0) return [];
+        const ms = tests.reduce((sum, test) => sum + test.ms, START_MS);
+        return {
           spec,
           suite,
-          titles: taking.map(({ title }) => title),
-          msPerTest: ms / taking.length,
-        });
-      }
-  }
-  for (const { selections } of byBranch.values()) selections.sort((a, b) => a.msPerTest - b.msPerTest);
-  return [...byBranch.values()];
+          titles: tests.map(({ title }) => title),
+          promise: focusOf(visit) / Math.sqrt(ms),
+        };
+      });
+      return {
+        name: `${file}:${loc.start.line}:${loc.start.column + 1}`,
+        code: lines[loc.start.line - 1].trim(),
+        selections: selections.sort((a, b) => b.promise - a.promise),
+      };
+    });
+}
+
+/** A spec that is about a file takes the branches that few other specs take. */
+function focusAmong(visits: readonly Visit[]): (visit: Visit) => number {
+  const takers = new Map<string, number>();
+  for (const arm of visits.flatMap(({ arms }) => Object.keys(arms)))
+    takers.set(arm, (takers.get(arm) ?? 0) + 1);
+  return ({ arms }) => Object.keys(arms).reduce((sum, arm) => sum + 1 / (takers.get(arm) ?? 1), 0);
 }

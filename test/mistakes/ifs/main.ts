@@ -14,6 +14,7 @@ const waiting = (await candidates()).filter(
 const total = waiting.length;
 if (total === 0) throw new Error(`The guard's checks have no \`if\` at ${places.join(', ')}.`);
 
+const passedControls = new Set<string>();
 let survivors = 0;
 await Promise.all(Array.from({ length: RUNS_AT_ONCE }, disableWaitingIfs));
 console.log(`${total - survivors} of ${total} found, ${survivors} survived`);
@@ -44,6 +45,9 @@ async function testThatFinds(
 ): Promise<string | undefined> {
   const { hasPassed, failedTitle } = await runner.run(selection, name);
   if (hasPassed) return undefined;
-  const control = await runner.run(failedTitle ? { ...selection, titles: [failedTitle] } : selection);
-  return control.hasPassed ? (failedTitle ?? 'the whole file') : undefined;
+  const control = failedTitle ? { ...selection, titles: [failedTitle] } : selection;
+  const id = JSON.stringify([control.spec, control.titles]);
+  if (!passedControls.has(id) && !(await runner.run(control)).hasPassed) return undefined;
+  passedControls.add(id);
+  return failedTitle ?? 'the whole file';
 }
