@@ -184,6 +184,17 @@ describeOnEachDatabase('a fenced entity', (start, dialect) => {
     await expectFenced(name);
   });
 
+  it("does not report the application's NULL in a domain as a stale write", async () => {
+    await sql(
+      'CREATE DOMAIN required_text AS text NOT NULL',
+      `CREATE TABLE named (id text PRIMARY KEY, status required_text DEFAULT 'new', token ${TOKEN})`,
+      row('named'),
+    );
+    const { locks, dataSource } = await ownerOf(schemaOf('named'));
+    const write = () => dataSource.manager.update('named', { id: '1' }, { status: null });
+    await expect(locks.withLock('named:1', write)).rejects.toMatchObject({ code: '23502' });
+  });
+
   it('whose token is of a nullable domain gets no lock', async () => {
     await sql('CREATE DOMAIN optional AS bigint', `CREATE TABLE loose (${COLUMNS}, token optional)`);
     await expect(firstLock('loose')).rejects.toThrow('column token of table loose takes NULL');

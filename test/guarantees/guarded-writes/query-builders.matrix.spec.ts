@@ -67,6 +67,14 @@ describeOnDatabases(['sqlite'], 'A query builder', (start) => {
     await expectRejected({ code: 'FENCED_OUT' }, deleteLines);
   });
 
+  it('of a stale owner is rejected by the NOT NULL of the token column', async () => {
+    const current = await owners.takeOver(lease, successor);
+    const update = () => builder().update(Invoice).set({ paid: 1 }).where({ id }).execute();
+    const cause = { code: 'SQLITE_CONSTRAINT_NOTNULL' };
+    await expectRejected({ code: 'FENCED_OUT', cause }, () => lease.run(update));
+    await current.release();
+  });
+
   it('with andWhere() alone is guarded', async () => {
     await seed(owner, `${id}-b`);
     const pay = (row: string) =>
@@ -76,7 +84,8 @@ describeOnDatabases(['sqlite'], 'A query builder', (start) => {
   });
 
   it('for a table without an entity keeps its criteria', async () => {
-    await owner.dataSource.query("CREATE TABLE imported AS SELECT 'a' AS name UNION SELECT 'b'");
+    await owner.dataSource.query("CREATE TABLE imported AS SELECT 'a' AS name");
+    await builder().insert().into('imported').values({ name: 'b' }).execute();
     const found = builder().select('i.name', 'name').from('imported', 'i');
     await builder().delete().from('imported').where({ name: 'a' }).execute();
     expect(await found.getRawMany()).toEqual([{ name: 'b' }]);

@@ -17,8 +17,6 @@ interface ColumnName {
 export interface TokenStorage extends ColumnName {
   /** `unknown`: a view whose writes cannot be traced to a table. */
   readonly state: 'not-null' | 'nullable' | 'missing' | 'unknown';
-  /** PostgreSQL only: the domain that rejects NULL, unless another column of the table has it too. */
-  readonly domain?: string | undefined;
   /** MySQL only: the engine, if it has no transactions. */
   readonly unsafeEngine?: string | undefined;
 }
@@ -30,7 +28,6 @@ interface CatalogRow {
   /** This flag is null if the column is missing. */
   readonly not_null: Flag;
   readonly is_view: Flag;
-  readonly not_null_domain?: string | null;
   readonly unsafe_engine?: string | null;
 }
 
@@ -74,7 +71,6 @@ async function storagesOf(
     const own: TokenStorage = {
       ...column,
       state: row.not_null === null ? 'missing' : Number(row.not_null) === 1 ? 'not-null' : 'nullable',
-      domain: row.not_null_domain ?? undefined,
       unsafeEngine: row.unsafe_engine ?? undefined,
     };
     const isView = Number(row.is_view) === 1 && own.state !== 'missing';
@@ -106,8 +102,7 @@ const isMysqlTable = ({ schema, table }: ColumnName): string =>
 const CATALOG: Readonly<Record<Dialect, (column: ColumnName) => string>> = {
   // A domain inherits NOT NULL from the domain that it is based on.
   postgres: (name) => `
-    CASE WHEN a.attnum IS NOT NULL THEN a.attnotnull OR d.typname IS NOT NULL END AS not_null, c.relkind = 'v' AS is_view,
-    CASE WHEN (SELECT count(*) FROM pg_attribute WHERE attrelid = c.oid AND atttypid = a.atttypid) = 1 THEN d.typname::text END AS not_null_domain
+    CASE WHEN a.attnum IS NOT NULL THEN a.attnotnull OR d.typname IS NOT NULL END AS not_null, c.relkind = 'v' AS is_view
     FROM pg_class c
     LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attname = ${textLiteral('postgres', name.column)}
     LEFT JOIN pg_type d ON d.oid = a.atttypid AND EXISTS (
