@@ -281,6 +281,16 @@ describeOnDatabases(['postgres'], 'FencedDatabase', () => {
     ]);
   });
 
+  it('rejects another owner with the same token', async () => {
+    const { locks, key, pay, balance } = await setUp();
+    const call = locks.withLock(key, async () => {
+      await bank.admin.query(`UPDATE lock_fence SET owner_id = 'another' WHERE key = '${key}'`);
+      await pay();
+    });
+    await expect(call).rejects.toMatchObject({ code: 'FENCED_OUT' });
+    expect(await balance()).toBe(0);
+  });
+
   it('fences by a received token', async () => {
     const { locks, key, pay, balance } = await setUp();
     const tokens = { [key]: await locks.withLock(key, ({ token }) => token) };

@@ -3,7 +3,13 @@
 import { Test } from '@nestjs/testing';
 import { DistributedLockModule } from 'nestjs-distributed-lock';
 import { DistributedLockTypeOrmModule, type GuardOptions } from 'nestjs-distributed-lock/typeorm';
-import { DataSource, RelationQueryBuilder, SelectQueryBuilder, UpdateQueryBuilder } from 'typeorm';
+import {
+  DataSource,
+  type QueryRunner,
+  RelationQueryBuilder,
+  SelectQueryBuilder,
+  UpdateQueryBuilder,
+} from 'typeorm';
 import { Broadcaster } from 'typeorm/subscriber/Broadcaster.js';
 
 import { describeOnEachDatabase } from '../support/databases.js';
@@ -33,6 +39,15 @@ const LENIENT = { strict: false } as const;
 
 const silence = (method: string) =>
   jest.spyOn(Broadcaster.prototype as unknown as Methods, method).mockImplementation();
+
+/** Simulates a TypeORM version whose event lacks `databaseEntity`. */
+function omitLoadedRow(method: string) {
+  const prototype = Broadcaster.prototype as unknown as Methods;
+  const broadcast = prototype[method]!;
+  jest.spyOn(prototype, method).mockImplementation(function (this: Methods, ...args) {
+    return broadcast.apply(this, args.slice(0, 3));
+  });
+}
 
 describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
   let owners: Owners;
@@ -71,6 +86,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
       'save() and remove() carry no fencing token',
     ],
     ['afterLoad', () => silence('broadcastLoadEvent'), 'updates may be lost'],
+    ['afterUpdate', () => omitLoadedRow('broadcastAfterUpdateEvent'), 'updates may be lost'],
     [
       'update().createUpdateExpression',
       () => rename(UpdateQueryBuilder, 'createUpdateExpression', ['getQuery']),
@@ -113,6 +129,16 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
     expect(await warningsOfFirstLock(await owners.add(LENIENT, { cache: true }))).toEqual([
       expect.stringContaining('did not call getFromCache, storeInCache. '),
     ]);
+  });
+
+  it('all fire if another package adds a query of its own to each read', async () => {
+    const prototype = SelectQueryBuilder.prototype as unknown as Methods;
+    const load = prototype['loadRawResults']!;
+    jest.spyOn(prototype, 'loadRawResults').mockImplementation(async function (this: Methods, runner) {
+      const [tenant] = await (runner as QueryRunner).query('SELECT current_user');
+      return tenant && load.call(this, runner);
+    });
+    expect(await warningsOfFirstLock()).toEqual([]);
   });
 
   it('names the lost guarantee if statements go past the guard', async () => {

@@ -114,6 +114,33 @@ describeOnEachDatabase('The self-test of the guards', (start) => {
     expect(await body()).toBe('entered');
   });
 
+  it.each([
+    [
+      'a fence could not be raised for a new key',
+      (sql: string) => (/^INSERT INTO .lock_fence/.test(sql) ? sql.replace(/ < \d+ /, ' < 0 ') : sql),
+    ],
+    [
+      'a write by the newest owner was rejected',
+      (sql: string) => sql.replace('END AS newest', 'END + 1 AS newest'),
+    ],
+    [
+      'a write by the newest owner was rejected',
+      (sql: string) => sql.replace(/AS lock_self_test$/, 'AS lock_self_test WHERE 1 = 0'),
+    ],
+    [
+      'a write that changes nothing matched 0 rows instead of 1',
+      (sql: string) => sql.replace('SET token = token WHERE', 'SET token = token WHERE 1 = 0 AND'),
+    ],
+  ])('grants no lock if %s (%#)', async (seen, change) => {
+    const { locks, dataSource, stop } = await owners.add();
+    corrupt(dataSource, change);
+    await expect(locks.withLock('invoice:1', () => 'entered')).rejects.toMatchObject({
+      code: 'LOCK_CONFIG_INVALID',
+      message: expect.stringContaining(seen) as string,
+    });
+    await stop();
+  });
+
   it('finds a token column that was made nullable, and grants no lock', async () => {
     const dataSource = await owners.database.connect({ entities: [Invoice, InvoiceLine, Label] });
     const column = dataSource.driver.escape('lockToken');

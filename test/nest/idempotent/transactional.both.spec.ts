@@ -92,6 +92,12 @@ class Billing {
     await this.labels.insert({ name });
   }
 
+  @Idempotent('pay:<id>', { transactional: { claim: 'inside' } })
+  @Locked('invoice:<id>', settings)
+  async claimInside(id: string, @CurrentManager() _manager?: EntityManager): Promise<string> {
+    return id;
+  }
+
   /** Does not use the manager, so this would be a separate transaction. */
   @Idempotent('pay:<id>', { transactional })
   @Locked('invoice:<id>', settings)
@@ -208,6 +214,26 @@ describeOnEachDialect('@Idempotent({ transactional }) in an application', (start
       await held.release();
     },
   );
+
+  if (dialect === 'postgres')
+    it("keeps a stale owner's claim from the table of records, where it would block the successor", async () => {
+      const other = await owners.database.connect();
+      // A sequence also counts the claims that are rolled back.
+      await other.query(`CREATE SEQUENCE claims;
+        CREATE FUNCTION count_claim() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN PERFORM nextval('claims'); RETURN NEW; END $$;
+        CREATE TRIGGER count_claim BEFORE INSERT ON idempotency_record FOR EACH ROW EXECUTE FUNCTION count_claim()`);
+      const claims = () => other.query('SELECT last_value, is_called FROM claims');
+      await billing.claimInside('rightful');
+      const before = await claims();
+      dataSource.subscribers.push({
+        beforeTransactionStart: () =>
+          other.query(`UPDATE lock_fence SET token = token + 1 WHERE key LIKE '%:stale'`),
+      });
+      const stale = billing.claimInside('stale').finally(() => dataSource.subscribers.pop());
+
+      await expect(stale).rejects.toMatchObject({ code: 'FENCED_OUT' });
+      expect([before[0].is_called, await claims()]).toEqual([true, before]);
+    });
 
   it.each(['recordAbove', 'lockAbove'] as const)(
     'frees the record when the lock is busy, and has begun nothing (%s)',

@@ -94,6 +94,8 @@ describeOnEachDatabase('an installed trigger', (start, dialect, kind) => {
         expect.stringMatching(/on other\.label \(observing.*, invoice \(disabled/),
       ]);
       expect(await bootWarnings()).toEqual([]);
+      expect(await bootWarnings({ entities: [Label], schema: 'public' })).toEqual([]);
+      expect(await bootWarnings({ entities: [Label], schema: 'other' })).toHaveLength(1);
     });
 
   if (dialect !== 'sqlite')

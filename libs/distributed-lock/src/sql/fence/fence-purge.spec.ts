@@ -61,6 +61,22 @@ describe('The purge of fences', () => {
     expect(await floor()).toMatchObject({ isUnfinished: false });
   });
 
+  it('reads its floor once for many raises', async () => {
+    await setFloor(hoursAgo(36), 1);
+    await raise();
+    bench.take();
+
+    expect([await raise({ qualifiedKey: 'next' }), bench.take().length]).toEqual([true, 1]);
+  });
+
+  it('only sets a floor of zero the first time', async () => {
+    await pass(1);
+    await raise();
+
+    expect(await floor()).toEqual({ token: 0, isUnfinished: false });
+    expect(await bench.keys()).toContain('old');
+  });
+
   it('sends no statement before it is due', async () => {
     await setFloor(hoursAgo(36), 1);
     await pass(1);

@@ -29,6 +29,13 @@ describe('The mark of a session', () => {
     expect(advisoryMarks([first, second])).toBeUndefined();
   });
 
+  it('reports the name that it has replaced, without an earlier mark', () => {
+    const replaced = (name: string) => replacedName([{ rows: [] }, { rows: [{ application_name: name }] }]);
+
+    expect(replaced('billing')).toEqual({ name: 'billing', hadMark: false });
+    expect(replaced('billing lock:3q2_7wAA.hp7ce1rb4k')).toEqual({ name: 'billing', hadMark: true });
+  });
+
   it('has replaced no name if the response is that of a single statement', () => {
     expect(replacedName({ rows: [{ application_name: 'billing' }] })).toBeUndefined();
   });

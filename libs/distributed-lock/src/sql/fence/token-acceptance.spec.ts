@@ -22,6 +22,13 @@ describe('A received token', () => {
     expect([await accept(), bench.take().length]).toEqual(['newest', 1]);
   });
 
+  it('raises the fence if it is newer', async () => {
+    await raiseTo(40);
+
+    expect(await accept()).toBe('raised');
+    expect(await rows.read(bench.other, 'a')).toMatchObject({ token: 41, ownerId: '' });
+  });
+
   it('is accepted if its owner raises the fence at the same moment, and that owner stays', async () => {
     bench.before(/^INSERT/, () => raiseTo(41));
 
