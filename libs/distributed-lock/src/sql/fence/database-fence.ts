@@ -150,8 +150,8 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     return this.#options.onAcquire ? this.#raises.gather(lease, limitOf) : undefined;
   }
 
+  /** `Fences` calls it only for a lease that {@link concerns} this database. */
   async raise(lease: Lease, timeoutMs: number): Promise<void> {
-    if (!this.concerns(lease)) return;
     const remainingMs = countdown(timeoutMs);
     this.#options.onConcern?.(lease);
     await this.requireVerified(lease);
@@ -198,8 +198,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 
   async evict(token: TokenCheck, timeoutMs: number): Promise<'fenced' | 'blocked'> {
-    const { staleSessions, tenantKeys } = this.#options;
-    if (!tenantKeys.concern(token)) return 'fenced';
+    const { staleSessions } = this.#options;
     const limitMs = Math.min(timeoutMs, EVICT_MS);
     return evictHolder({
       staleSessions,

@@ -219,7 +219,7 @@ export class FencePurge {
       );
       return false;
     }
-    const [nextToken = 0, sinceMicros = 0] = next.split(' ').map(Number);
+    const [nextToken, sinceMicros = 0] = next.split(' ').map(Number) as [number, ...number[]];
     if (token === REPLACED || Math.abs(nowMicros - sinceMicros) < PERIOD_MICROS) return false;
     // If the clock was ahead at the last purge, the age of the floor is unknown. It then stays for another period.
     const wasAhead = nowMicros < sinceMicros;

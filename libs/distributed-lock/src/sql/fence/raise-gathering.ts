@@ -82,7 +82,6 @@ export class RaiseGathering {
 
   #releaseGroup(): void {
     const group = this.#group;
-    if (group.length === 0) return;
     this.#group = [];
     this.#poll?.cancel();
     this.#poll = undefined;

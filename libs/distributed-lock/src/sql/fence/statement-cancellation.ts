@@ -23,7 +23,7 @@ interface RunningStatement {
 const TIMEOUT_MS = 2_000;
 const CANCELLED = /^(?:57014|ER_QUERY_INTERRUPTED)$/;
 /** The server shows only the beginning of a statement. MySQL shows it with the values in place of each `?`. */
-const BEGINNING = /^[^?]{0,60}/;
+const SHOWN_LENGTH = 60;
 
 // A load balancer may send our own connection to another server, where the id is that of another session.
 const cancelOnPostgres = (pid: number, beginning: string): string =>
@@ -73,7 +73,7 @@ export class StatementCancellation {
   }
 
   async #cancel(session: SqlSession, connection: ServerConnection, sql: string): Promise<void> {
-    const [beginning = ''] = BEGINNING.exec(sql) ?? [];
+    const beginning = sql.slice(0, SHOWN_LENGTH).replace(/\?.*/s, '');
     if (this.dialect === 'postgres')
       return void (await session.query(cancelOnPostgres(Number(connection.processID), beginning)));
     const id = Number(connection.threadId);
