@@ -61,7 +61,7 @@ export function tieRecords(
   if (!innermost || effect === 'read') return;
   // Without the context, a queue may have run the write of another caller here. Then the rollback has not undone this call.
   const isAround = enclosing.includes(transaction);
-  const { begunAt } = calls.at(-1) ?? innermost;
+  const { begunAt } = calls.at(-1) as IdempotentCall;
   if (isAround && enclosing.some(({ recordSince }) => recordSince > begunAt)) {
     if (effect === 'write' && !mayRepeat) throw writeInOlderTransaction(innermost.key);
     if (warned.isFirst('older transaction')) warn('WRITE_IN_OLDER_TRANSACTION');

@@ -2,6 +2,7 @@
 // grants and failed releases. `StoreLocks` (acquiring.ts) releases them before it believes that a key is busy.
 // Otherwise a call with `onBusy: 'skip'` would drop its work because of its own process.
 
+import { ownersIn } from '../activity/holders.js';
 import type { Releases } from '../renewal/releases.js';
 import type { Clock } from '../runtime/clock.js';
 import { withinTime } from '../runtime/wait.js';
@@ -90,7 +91,7 @@ export class LeftoverGrants {
       all.length > MAX_RELEASES
         ? await lookAtKey(this.store, qualifiedKey, mode.permits, timeoutMs)
         : undefined;
-    const owners = holder ? [holder, ...(holder.others ?? [])].map(({ ownerId }) => ownerId) : [];
+    const owners = ownersIn(holder).map(({ ownerId }) => ownerId);
     const suspects =
       holder === undefined ? all : all.filter(({ release }) => owners.includes(release.ownerId));
     const releases = suspects.map(async (leftover) => {

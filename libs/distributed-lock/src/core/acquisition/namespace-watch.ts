@@ -27,7 +27,7 @@ interface FencedData {
   readonly template: KeyTemplate;
   /** The qualified name. Undefined if the fence does not know what the application writes. */
   readonly table?: string | undefined;
-  /** The column of that table for each placeholder. */
+  /** The column of that table for each placeholder. A fence that knows the table also knows these. */
   readonly keyColumns?: readonly { readonly databaseName: string }[];
 }
 
@@ -65,7 +65,7 @@ export class NamespaceWatch {
       this.#watched.set(subject, { subject, namespace: shortened(name), hasTables });
     for (const { template, table, keyColumns } of fenced) {
       watch(`keys ${template.literals.join('<>')}`, table !== undefined);
-      if (table === undefined) continue;
+      if (table === undefined || !keyColumns) continue;
       watch(`table ${table}`, false);
       // The guard requires one key for all entities of a table.
       watch(LOCK_OF + table, false, keyByColumns(template, keyColumns));
@@ -123,10 +123,8 @@ export class NamespaceWatch {
 }
 
 /** Names each placeholder by its column, because two programs may map one column to different properties. */
-function keyByColumns({ literals }: KeyTemplate, columns: FencedData['keyColumns']): string {
-  return literals.reduce(
-    (key, literal, index) => `${key}<${columns?.[index - 1]?.databaseName ?? ''}>${literal}`,
-  );
+function keyByColumns({ literals }: KeyTemplate, columns: NonNullable<FencedData['keyColumns']>): string {
+  return String.raw({ raw: literals }, ...columns.map(({ databaseName }) => `<${databaseName}>`));
 }
 
 function shortened(name: string): string {

@@ -170,8 +170,9 @@ export class RetainedLocks {
     const holds = [...this.#holds.values()];
     this.#holds.clear();
     for (const hold of holds) {
-      hold.retainedBy?.delete(this);
-      for (const other of hold.retainedBy ?? []) other.wakeNext(hold);
+      const retainers = hold.retainedBy as Retainers;
+      retainers.delete(this);
+      for (const other of retainers) other.wakeNext(hold);
     }
     await Promise.all(holds.flatMap((hold) => hold.releaseIfUnused() ?? []));
   }
@@ -203,9 +204,12 @@ export function resume(hold: Hold, { request, candidates }: PendingCall): Hold {
   return hold.resume({ at: nextSequenceNumber(), from, unconfirmed, waitMs: request.timing.waitMs });
 }
 
+/** Each lock in this file has been retained, also an idle one: otherwise it is released when its work ends. */
+type Retainers = NonNullable<Hold['retainedBy']>;
+
 /** The open transactions in which a call has used the lock. */
 function usersOf({ retainedBy }: Hold): NonNullable<Hold['resumption']>['from'] {
-  return [...(retainedBy ?? [])].filter(({ kind }) => kind === 'used');
+  return [...(retainedBy as Retainers)].filter(({ kind }) => kind === 'used');
 }
 
 /** True if the lock is still held, and no body runs under it. */

@@ -41,7 +41,7 @@ export class SlotSearches {
       // A random choice keeps replicas from racing for the same slot.
       const chosen = unclaimed[Math.floor(random() * unclaimed.length)];
       if (chosen === undefined) {
-        await Promise.race(candidates.flatMap((slot) => this.#claims.get(slot) ?? []));
+        await Promise.race(candidates.map((slot) => this.#claims.get(slot) as Promise<unknown>));
       } else {
         attempt.claim = { key: chosen, ownerId, ttlMs };
         const { kind } = await this.#claim(attempt.claim, timeoutMs);
@@ -49,11 +49,10 @@ export class SlotSearches {
       }
       const snapshot = await this.#read(slots, timeoutMs);
       candidates = slots.filter((_, i) => !snapshot[i]);
-      if (candidates.length === 0)
-        return {
-          kind: 'busy',
-          retryAfterMs: Math.min(...snapshot.map((holder) => holder?.remainingMs ?? 0)),
-        };
+      if (candidates.length === 0) {
+        const holders = snapshot as readonly { readonly remainingMs: number }[]; // each row of a lease table has an expiry
+        return { kind: 'busy', retryAfterMs: Math.min(...holders.map(({ remainingMs }) => remainingMs)) };
+      }
     }
     throw new Error('no caller was waiting for a permit any more');
   }

@@ -154,8 +154,10 @@ interface InFlight {
 /** The place of this process in the queue of one key. All its local callers share it. */
 export class QueuePlace {
   readonly #id = newWaiterId();
-  /** The replicas before this one. Undefined until the store has responded, and empty if it has failed. */
-  #ahead: readonly string[] | undefined;
+  /** False after a join or a move, until the store has responded or failed. */
+  #hasPosition = false;
+  /** The replicas before this one. Empty without a position, and if the store has failed. */
+  #ahead: readonly string[] = [];
   /** Replicas that have missed their turn. They are removed together with this one. */
   #skipped: readonly string[] = [];
   /** The time left on the holder's lease. Null if the key is free. */
@@ -204,7 +206,7 @@ export class QueuePlace {
 
   /** The key is idle until the next replica notices its turn. So polling is fast near the front, and slows down while nothing moves. */
   get polling(): Polling {
-    const position = this.#ahead?.length ?? 0;
+    const position = this.#ahead.length;
     const shortestMs = this.#watch?.hears ? FREE_RECHECK_MS / 4 : 1;
     return {
       intervalMs: Math.max(shortestMs, 2 * position, (this.clock.monotonicMs() - this.#movedAtMs) / 3),
@@ -230,7 +232,7 @@ export class QueuePlace {
         kind: 'busy',
         retryAfterMs: this.#remainingMs && Math.max(0, this.#remainingMs - this.#ageMs),
       };
-    this.#skipped = this.#ahead ?? [];
+    this.#skipped = this.#ahead;
     return undefined;
   }
 
@@ -244,11 +246,11 @@ export class QueuePlace {
   moveToEnd(): void {
     const remove = [...this.#skipped, this.#id];
     this.#skipped = [];
-    this.#ahead = undefined;
+    this.#forgetPosition();
     this.#isOutdated = true;
     this.#hasAdvanced = true;
     void this.#enqueue(() => {
-      this.#ahead = undefined; // an earlier command may have set it again
+      this.#forgetPosition(); // an earlier command may have set it again
       this.#isAlone = true;
       return this.#update(remove);
     });
@@ -257,13 +259,18 @@ export class QueuePlace {
   leave(): Promise<void> {
     this.#watch?.stop();
     return this.#enqueue(async () => {
-      const skipped = this.#isStalled ? (this.#ahead ?? []) : this.#skipped;
+      const skipped = this.#isStalled ? this.#ahead : this.#skipped;
       await this.send({ remove: [...skipped, this.#id], add: '' });
     });
   }
 
+  #forgetPosition(): void {
+    this.#hasPosition = false;
+    this.#ahead = [];
+  }
+
   get #isFirst(): boolean {
-    return this.#ahead?.length === 0;
+    return this.#hasPosition && this.#ahead.length === 0;
   }
 
   get #ageMs(): number {
@@ -295,7 +302,7 @@ export class QueuePlace {
    * live replica usually wins, and several dead ones cost only one timeout.
    */
   #isOverdue(waitMs: number): boolean {
-    const timeoutMs = Math.min(TURN_TIMEOUT_MS, waitMs / 2) * (1.5 - 0.5 / (this.#ahead?.length ?? 1));
+    const timeoutMs = Math.min(TURN_TIMEOUT_MS, waitMs / 2) * (1.5 - 0.5 / this.#ahead.length);
     return this.clock.monotonicMs() - (this.#freeSinceMs ?? Infinity) >= timeoutMs;
   }
 
@@ -327,7 +334,7 @@ export class QueuePlace {
   /** A notification without this place may predate the join, so it only marks the state as outdated. */
   #onNotification(state: WaitQueueState | undefined): void {
     if (this.#inFlight) this.#inFlight.notification = { state };
-    if (this.#inFlight || !this.#ahead || !state?.waiters.includes(this.#id)) {
+    if (this.#inFlight || !this.#hasPosition || !state?.waiters.includes(this.#id)) {
       this.#isOutdated = true;
       return;
     }
@@ -346,12 +353,13 @@ export class QueuePlace {
     const hasOthers = ids.some((id) => id !== this.#id);
     if (hasOthers) this.#isAlone = false;
     if (hasOthers || remainingMs !== null) this.#hasMetOthers = true;
-    if (!this.#ahead || ahead[0] !== this.#ahead[0]) {
-      this.#hasAdvanced ||= this.#ahead !== undefined;
+    if (!this.#hasPosition || ahead[0] !== this.#ahead[0]) {
+      this.#hasAdvanced ||= this.#hasPosition;
       this.#movedAtMs = nowMs;
       this.#freeSinceMs = undefined;
     }
     if (remainingMs === null && this.#freeSinceMs === undefined) this.#freeSinceMs = this.#movedAtMs = nowMs;
+    this.#hasPosition = true;
     this.#ahead = ahead;
     this.#remainingMs = remainingMs;
     return position >= 0;
