@@ -241,6 +241,18 @@ describeOnDatabases(['postgres'], 'FencedDatabase', () => {
     await expect(call).rejects.toThrow('ended early');
   });
 
+  it('works with a custom adapter whose transaction is only an id', async () => {
+    const { client } = await bank.replica();
+    let connection: unknown;
+    const adapter: TransactionAdapter<unknown> = {
+      transaction: (options, work) =>
+        client.adapter.transaction(options, (tx, query) => ((connection = tx), work('tx-1', query))),
+    };
+    const { locks, db, id, key, balance } = await setUp({ adapter });
+    const pay = (tx: unknown) => deposit(client, connection, id, 1).then(() => tx);
+    expect([await locks.withLock(key, () => db.transaction(pay)), await balance()]).toEqual(['tx-1', 1]);
+  });
+
   it('keeps the connection when the work releases it', async () => {
     const { locks, db, key, pay, balance } = await setUp();
     await locks.withLock(key, () =>

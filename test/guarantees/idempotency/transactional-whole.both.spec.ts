@@ -111,17 +111,17 @@ describeOnEachDatabase('what a transactional call writes', (start, dialect) => {
       });
 
     if (dialect !== 'sqlite')
-      it('gives a warning if unfenced() sends it through a transaction that began before the call', async () => {
+      it('gives a warning, once, if unfenced() sends it through a transaction that began before the call', async () => {
         const { dataSource, service } = await place.replica(); // which has not warned yet
         const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
         await dataSource.transaction((outer) =>
           service.runOnce(key, { transactional }, () =>
-            unfenced('a log entry', () => write(outer, key, 'outer')),
+            unfenced('a log entry', () => write(outer, key, 'one').then(() => write(outer, key, 'two'))),
           ),
         );
         const warnings = warningsIn(warn, 'WRITE_IN_OLDER_TRANSACTION');
         warn.mockRestore();
-        expect(await place.effectsOf(key)).toEqual(['outer']);
+        expect(await place.effectsOf(key)).toEqual(['one', 'two']);
         expect(warnings).toHaveLength(1);
       });
 

@@ -252,6 +252,8 @@ describe('an argument that only resembles a transaction', () => {
   const session = { inTransaction: spy, withTransaction: spy, advanceClusterTime: spy };
   class MockedSession {}
   Object.assign(MockedSession.prototype, session);
+  class MockedDrizzle {}
+  Object.assign(MockedDrizzle.prototype, { rollback: spy, selectDistinct: spy, transaction: spy });
 
   it.each<[string, Work]>([
     ['JSON', () => json],
@@ -266,6 +268,7 @@ describe('an argument that only resembles a transaction', () => {
     ['a stub of EntityManager', () => Object.assign(Object.create(EntityManager.prototype), json)],
     ['a mocked session', () => ({ ...session, hasEnded: false })],
     ['an instance of a mocked class', () => new MockedSession()],
+    ['a mocked Drizzle transaction', () => new MockedDrizzle()],
     ['a mocked Knex transaction', () => Object.assign(jest.fn(), { isTransaction: true, isCompleted: spy })],
   ])('is accepted, and none of its code runs: %s', async (_, make) => {
     const { accounts } = await startApplication();

@@ -271,3 +271,17 @@ class CountingClock implements Clock {
     };
   }
 }
+
+describe('a transaction that begins while the release of its lock is in flight', () => {
+  it.each([
+    ['learns of a takeover that only the release reveals', true, 'taken-over'],
+    ['finds no loss if the lock was held until then', false, undefined],
+  ])('%s', async (_, isTakenOver, reason) => {
+    const { clock, store, locks } = lockBench();
+    store.onRelease = (_, forward) => after(clock, 100, forward);
+    const lease = await locks.acquire('invoice:1', TTL);
+    if (isTakenOver) await store.giveToAnother('invoice:1');
+    const [, loss] = await Promise.all([lease.release(), lease.hold.knownLoss(), clock.advance(100)]);
+    expect(loss?.reason).toBe(reason);
+  });
+});

@@ -1,3 +1,5 @@
+import { compileFunction } from 'node:vm';
+
 import { LockService } from '../../../core/index.js';
 import { memoryStore } from '../../../stores/memory/index.js';
 import { CallSite, CAPTURES_PER_PLACE } from '../../../transaction/index.js';
@@ -55,8 +57,34 @@ describe('Stack capture', () => {
     expect([round(), round(), round(), round()]).toEqual([1_000, 1_000, 2_000, 4_000]);
   });
 
+  it('is refilled once for several reports that it has missed together', () => {
+    const missed = sites('Booking', CAPTURES_PER_PLACE + 3).slice(-3);
+    expect(missed.map(isNamed)).toEqual([false, false, false]);
+    expect(capturesIn(() => sites('Booking', MANY))).toBe(1_000);
+  });
+
   it('is not needed to report a write that is still running', () => {
     capturesIn(() => sites('Payment', MANY, 'save()'));
     expect(sites('Payment', 1, 'save()').map(isNamed)).toEqual([true]);
+  });
+});
+
+describe("A call site under the application's own stack formatter", () => {
+  const original = Error.prepareStackTrace;
+  const pay = compileFunction('return (function pay() { return capture(); })()', ['capture'], {
+    filename: '/app/dist/billing.js',
+  }) as (capture: () => CallSite) => CallSite;
+
+  afterEach(() => void (Error.prepareStackTrace = original));
+
+  it('has the location that a source map gives', () => {
+    Error.prepareStackTrace = (error, frames) =>
+      [error.name, ...frames.map(() => '    at mapped (/app/src/billing.ts:40:7)')].join('\n');
+    expect(pay(() => new CallSite()).text).toMatch(/^pay \(\/app\/src\/billing\.ts:40\)/);
+  });
+
+  it('has the location in the loaded file if the formatter prints no frames', () => {
+    Error.prepareStackTrace = (error) => JSON.stringify({ name: error.name });
+    expect(pay(() => new CallSite()).text).toMatch(/^pay \(\/app\/dist\/billing\.js:1\)/);
   });
 });
