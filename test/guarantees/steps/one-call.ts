@@ -14,7 +14,8 @@ let calls = 0;
 /** A fixture for one idempotent call: its key, a provider, and a ledger that lists the transactions that have run. */
 export function oneCall(options: Partial<IdempotencyServiceOptions> = {}) {
   const clock = new ManualClock();
-  const { store, puts } = connectionTo(sharedStore(clock));
+  const records = sharedStore(clock);
+  const { store, puts } = connectionTo(records);
   const [fences, ledger, provider] = [{}, [] as string[], new Provider()];
   const database = mockDatabase(ledger);
   markerDatabasesOf(fences).add(database);
@@ -32,6 +33,8 @@ export function oneCall(options: Partial<IdempotencyServiceOptions> = {}) {
   const key = `order-${(calls += 1)}`;
   return {
     clock,
+    records,
+    fences,
     puts,
     ledger,
     provider,
@@ -44,6 +47,13 @@ export function oneCall(options: Partial<IdempotencyServiceOptions> = {}) {
     charge: ({ step }: Attempt, card = 'visa', name = 'charge') =>
       step(name, { card }, provider.charge, RULES),
     write: ({ transaction }: Attempt, name: string) => transaction(name, () => void ledger.push(name)),
+    /** Changes the stored text of the unfinished call, to what an earlier release has written. */
+    rewriteEntry: (change: (body: string) => string) =>
+      service.journals.send(async (journal, space) => {
+        const entry = (await journal.list(space, '', 1, 1_000)).entries[0]!;
+        const body = change(entry.body);
+        await journal.put(space, { ...entry, body, version: entry.version + 1, forMs: 1_000 }, 1_000);
+      }),
     reasons: async () => (await service.unfinished()).map(({ reason }) => reason),
   };
 }

@@ -37,11 +37,9 @@ describe('a refusal that a transaction has followed', () => {
     const pay = (attempt: Attempt) =>
       call.charge(attempt, 'visa', 'recipient').then(() => withdrawal(call)(attempt));
     await call.run(pay);
-    await call.service.journals.send(async (journal, space) => {
-      const [entry] = (await journal.list(space, '', 1, 1_000)).entries;
-      const body = entry!.body.replace(',"caughtAt":0', '').replace('"refusal-final"', '"refused"');
-      await journal.put(space, { ...entry!, body, version: entry!.version + 1, forMs: 1_000 }, 1_000);
-    });
+    await call.rewriteEntry((body) =>
+      body.replace(',"caughtAt":0', '').replace('"refusal-final"', '"refused"'),
+    );
     expect([await call.reasons(), await call.run(pay)]).toEqual([['refused'], UNFINISHED]);
     expect([call.provider.keys.length, await call.reasons()]).toEqual([2, ['refusal-final']]);
   });

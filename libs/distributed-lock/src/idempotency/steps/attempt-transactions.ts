@@ -1,7 +1,7 @@
 // Runs the calls of `attempt.transaction()` in one attempt. Each transaction commits a marker row with its result. A
 // rerun that finds the marker returns that result instead of running the transaction again.
 
-import { contextLeases, newOwnerId, warnOnce } from '../../core/index.js';
+import { contextLeases, LockConfigInvalidError, newOwnerId, warnOnce } from '../../core/index.js';
 import { flushedAfter } from '../store/deferred-writes.js';
 import type { SavedCall } from '../journal/saved-call.js';
 import { unfinished } from '../outcomes/idempotency-errors.js';
@@ -136,7 +136,7 @@ export class AttemptTransactions {
     if (!chosen && databases.isAmbiguous(database, tenant, leases))
       warnOnce('TRANSACTION_DATABASE_AMBIGUOUS', { label });
     progress.requireOwner();
-    const isContinued = journal.call !== undefined && journal.call.callId !== progress.ownCallId;
+    const isContinued = this.#isContinued;
     if (isContinued || isReplay) this.#inDoubt.add(name);
     // An earlier attempt's COMMIT of this transaction may still be in flight. So assume that it may be committed until
     // this attempt has claimed the marker row, which proves that it was not.
@@ -172,7 +172,8 @@ export class AttemptTransactions {
     } catch (error) {
       if (database.provesRollback?.(error)) this.#noteNotCommitted(name, id);
       const mayHaveCommitted = mayBeCommitted || this.#unconfirmed.size > 0 || this.hasCommitted;
-      if (!progress.blockedBy) journal.update({ mayHaveCommitted });
+      // A parallel step may have found an earlier attempt's entry meanwhile, whose commits are not looked up yet.
+      if (!progress.blockedBy && isContinued === this.#isContinued) journal.update({ mayHaveCommitted });
       throw error;
     }
     if (response.kind !== 'claimed' && response.kind !== 'done')
@@ -184,9 +185,11 @@ export class AttemptTransactions {
     if (response.kind === 'claimed') return value;
     const { outcome, codec, body } = response.result;
     if (outcome === 'omitted') return unreadableResult(name) as T;
-    return this.values.revive(
-      codec === CODEC ? body : ((await call.encryption?.decrypt(body, id)) ?? body),
-    ) as T;
+    if (codec === CODEC) return this.values.revive(body) as T;
+    if (call.encryption) return this.values.revive(await call.encryption.decrypt(body, id)) as T;
+    throw new LockConfigInvalidError(
+      `The result of the transaction "${name}" is encrypted, and no encryption is configured here.`,
+    );
   }
 
   /**
@@ -220,8 +223,14 @@ export class AttemptTransactions {
     return { kind: 'done', result, keepMs: KEEP_MARKER_MS };
   }
 
+  /** True if the journal has the call of an earlier attempt. */
+  get #isContinued(): boolean {
+    const { journal, ownCallId } = this.progress;
+    return journal.call !== undefined && journal.call.callId !== ownCallId;
+  }
+
   #isCommitted(name: string): boolean {
-    return this.#committed.has(markerId(this.progress.journal.call?.callId ?? '', name));
+    return this.#committed.has(markerId(this.progress.begunCall.callId, name));
   }
 
   #noteNotCommitted(name: string, id: string): void {

@@ -86,6 +86,11 @@ export class CallProgress {
     this.journal.mayGetLateWrite = record.takenOver;
   }
 
+  /** The call in the journal. It exists once a step or a transaction has begun, in this attempt or an earlier one. */
+  get begunCall(): SavedCall {
+    return this.journal.call as SavedCall;
+  }
+
   /** True while a retry or a recovery has to continue the call. */
   get isUnfinished(): boolean {
     return this.journal.mayBeOpen || this.journal.isOpen;
@@ -160,7 +165,7 @@ export class CallProgress {
    * step's result has had in other calls in this process.
    */
   noteExpectedResult(step = currentStepOf(this.journal.saved) ?? ''): void {
-    const shape = this.call.journals.resultShapes.of(this.journal.call?.method ?? '', step);
+    const shape = this.call.journals.resultShapes.of(this.begunCall.method, step);
     if (shape) this.journal.update({ expected: { step, shape } });
   }
 
@@ -189,8 +194,8 @@ export class CallProgress {
    * operator.
    */
   checkParameters(): void {
-    if (!this.call.options.steps?.recovery) return;
-    const now = this.source?.parameters ?? [];
+    const now = this.source?.parameters;
+    if (!now || !this.call.options.steps?.recovery) return;
     const hasMoved = (name: string, index: number): boolean =>
       name !== '' && now[index] !== name && now.includes(name);
     const parameter = this.journal.call?.parameters?.find(hasMoved);
