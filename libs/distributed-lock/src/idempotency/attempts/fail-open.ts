@@ -68,7 +68,7 @@ export class FailOpen {
   }
 
   #mayBypass({ local, identity, leases }: RunOnceCall): boolean {
-    local.hasSeenRecord ||= this.running.isClaimed(identity.id) || leases.isSendingResult(identity.id);
+    local.hasSeenRecord ||= this.running.isClaimed(local) || leases.isSendingResult(identity.id);
     return !local.hasSeenRecord;
   }
 

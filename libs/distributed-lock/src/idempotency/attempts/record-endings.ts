@@ -29,6 +29,9 @@ export async function doneWith<T>(call: RunOnceCall<T>, value: T): Promise<Recor
   return { kind: 'done', result, keepMs: call.options.retentionMs };
 }
 
+/** A failed attempt never abandons its record. Only a verdict of `onCrash` does. */
+export type FailureEnding = Exclude<RecordEnding, { readonly kind: 'abandoned' }>;
+
 /** The reasons why a failed call may have had an effect: an earlier attempt crashed, or a COMMIT got no response. */
 type Doubts = Pick<ClaimedAttempt, 'takenOver' | 'hasUnknownEffect'>;
 
@@ -51,7 +54,7 @@ export async function failedWith<T>(
   call: RunOnceCall<T>,
   error: unknown,
   attempt: Doubts,
-): Promise<RecordEnding> {
+): Promise<FailureEnding> {
   if (hasCode(error, ...UNKNOWN_OUTCOME) || attempt.hasUnknownEffect) return CRASHED;
   const description = call.options.finalErrors?.describe(error);
   // If the error's outcome is unknown, as when a nested lock was busy, leave the record `lapsed`, as after a crash.
@@ -77,9 +80,9 @@ export async function failedWith<T>(
 export function withRetryAfterBusyLock<T>(
   { options }: RunOnceCall<T>,
   claimed: Pick<Attempt, 'attempt' | 'takenOver'>,
-  ending: RecordEnding,
+  ending: FailureEnding,
   error: unknown,
-): RecordEnding {
+): FailureEnding {
   const isRoutine =
     ending === UNCOUNTED_LAPSE && options.onCrash === 'rerun' && hasCode(error, 'LOCK_TIMEOUT');
   if (!isRoutine || claimed.takenOver || claimed.attempt <= options.maxAttempts) return ending;
@@ -91,9 +94,9 @@ export const NOT_BEGUN = { countsAttempt: false };
  * Leaves the record with an unknown outcome, so that a retry takes it over as after a crash. Unlike a crash, this
  * attempt does not count towards `maxAttempts`.
  */
-export const UNCOUNTED_LAPSE: RecordEnding = { kind: 'lapsed', countsAttempt: false };
+export const UNCOUNTED_LAPSE: FailureEnding = { kind: 'lapsed', countsAttempt: false };
 /** Leaves the record as a crash would: the outcome is unknown, and the attempt counts towards `maxAttempts`. */
-export const CRASHED: RecordEnding = { kind: 'lapsed', countsAttempt: true };
+export const CRASHED: FailureEnding = { kind: 'lapsed', countsAttempt: true };
 
 /**
  * Frees the record, so that the next call with this key runs the work.
@@ -106,7 +109,7 @@ export function notDone<T>(
   { options }: RunOnceCall<T>,
   { takenOver }: Doubts,
   { countsAttempt }: { readonly countsAttempt: boolean },
-): RecordEnding {
+): FailureEnding {
   return takenOver ? UNCOUNTED_LAPSE : { kind: 'freed', countsAttempt, keepMs: options.retentionMs };
 }
 
@@ -125,20 +128,19 @@ export function abandoned<T>({ options }: RunOnceCall<T>): RecordEnding {
 export function reportFailure<T>(
   call: RunOnceCall<T>,
   attempt: ClaimedAttempt,
-  ending: RecordEnding,
+  ending: FailureEnding,
   cause: unknown,
   hasStepOrCommit: boolean,
 ): void {
   noteBusyLock(cause, !hasStepOrCommit && !attempt.hasUnknownEffect && retryRuns(call, attempt, ending));
-  if (ending.kind !== 'abandoned')
-    call.emit({ type: 'failed', attempt: attempt.attempt, ending: ending.kind, cause });
+  call.emit({ type: 'failed', attempt: attempt.attempt, ending: ending.kind, cause });
 }
 
 /** Whether the next call with this key runs the work, without asking an `onCrash` function or an operator. */
 function retryRuns<T>(
   { options }: RunOnceCall<T>,
   { attempt }: Pick<Attempt, 'attempt'>,
-  ending: RecordEnding,
+  ending: FailureEnding,
 ): boolean {
   if (ending.kind !== 'lapsed') return ending.kind === 'freed';
   return (

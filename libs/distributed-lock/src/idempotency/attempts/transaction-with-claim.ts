@@ -40,6 +40,7 @@ import {
   reportFailure,
   UNCOUNTED_LAPSE,
   withRetryAfterBusyLock,
+  type FailureEnding,
 } from './record-endings.js';
 import {
   requireClaimResponse,
@@ -255,7 +256,7 @@ class UnleasedAttempt<T> extends ClaimedAttempt {
    * the error came from the `onCrash` function. The record is then left lapsed, so that the next retry calls `onCrash`
    * again.
    */
-  async endingAfter(error: unknown): Promise<RecordEnding> {
+  async endingAfter(error: unknown): Promise<FailureEnding> {
     return this.#hasBegun ? failedWith(this.call, error, this) : UNCOUNTED_LAPSE;
   }
 }

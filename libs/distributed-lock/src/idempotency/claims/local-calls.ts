@@ -21,9 +21,9 @@ export class LocalCalls {
     return [...this.#byRecord.values()].flatMap((calls) => [...calls].map(({ identity }) => identity.key));
   }
 
-  /** Whether a call in progress owns this record. */
-  isClaimed(id: string): boolean {
-    for (const call of this.#byRecord.get(id) ?? []) if (call.hasClaimed) return true;
+  /** Whether a call in progress owns the record of this call, which is itself in progress. */
+  isClaimed({ identity }: LocalCall): boolean {
+    for (const call of this.#byRecord.get(identity.id) as Set<LocalCall>) if (call.hasClaimed) return true;
     return false;
   }
 

@@ -68,7 +68,7 @@ export interface CaughtError {
   readonly transaction: string;
   readonly error: SavedError;
   /** The errors nested in the error's properties, such as `cause` or `driverError`. */
-  readonly nested?: Readonly<Record<string, SavedError>> | undefined;
+  readonly nested: Readonly<Record<string, SavedError>>;
   /** The index in `SavedCall.afterErrors` of the first step or transaction that the method began after this error. */
   readonly caughtAt: number;
   /**

@@ -86,7 +86,7 @@ export class CaughtErrors {
     if (this.#mayRunAgain(run, stored)) return;
     progress.requireOwner();
     const codec = this.#codec;
-    const nested = Object.entries(stored.nested ?? {}).map(([key, one]) => [key, codec.revive(one)] as const);
+    const nested = Object.entries(stored.nested).map(([key, one]) => [key, codec.revive(one)] as const);
     const copy = codec.revive(stored.error, Object.fromEntries(nested));
     this.#copies.add(copy);
     run.replayedErrors.add(name);

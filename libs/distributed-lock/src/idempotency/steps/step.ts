@@ -147,7 +147,7 @@ export class Step<T> {
     const verdict = await this.#ask(saved);
     const isProof = verdict === 'reject' || (verdict !== 'rerun' && 'completed' in verdict);
     // Clamp the age to 0: `lastSentAtMs` of a failed request is rounded up, so it can be later than `askedAtMs`.
-    const ageMs = Math.max(askedAtMs - (saved.lastSentAtMs ?? 0), 0);
+    const ageMs = Math.max(askedAtMs - (saved.lastSentAtMs as number), 0);
     if (isProof || ageMs >= inFlightMs) return verdict;
     throw unfinished(progress.call, `the request of its step "${this.name}" may still reach the provider`);
   }
@@ -157,13 +157,14 @@ export class Step<T> {
    * fixed value. `'rerun'` becomes `'reject'` once the step's key is older than `keyTtlMs`.
    */
   async #ask({ key, firstSentAtMs }: SavedStep): Promise<StepVerdict<T>> {
-    const { call, journal } = this.context.progress;
+    const { call, begunCall } = this.context.progress;
     const { onUnknown, keyTtlMs = KEY_TTL_MS } = this.options;
     if (typeof onUnknown === 'function') {
       this.#source = 'provider';
       return requireVerdict(await onUnknown(key as string));
     }
-    const keyAgeMs = call.clock.wallMs() - (firstSentAtMs ?? journal.call?.begunAtMs ?? 0);
+    // Release 0.5 has dropped `firstSentAtMs` from a done step.
+    const keyAgeMs = call.clock.wallMs() - (firstSentAtMs ?? begunCall.begunAtMs);
     return keyAgeMs >= keyTtlMs ? 'reject' : onUnknown;
   }
 
@@ -273,7 +274,7 @@ export class Step<T> {
 
   async #done(value: T): Promise<T> {
     const { progress } = this.context;
-    progress.call.journals.resultShapes.note(progress.journal.call?.method ?? '', this.name, value);
+    progress.call.journals.resultShapes.note(progress.begunCall.method, this.name, value);
     this.#saved = done(this.#saved as SavedStep, this.input, this.#resultOf(value));
     progress.noteProgress();
     // Let the method continue even if the step's result could not be stored. The database write that follows the step
