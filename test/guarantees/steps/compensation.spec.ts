@@ -7,7 +7,7 @@ import { markerDatabasesOf, mockDatabase } from '../../../libs/distributed-lock/
 import { billingWith, deployment, logged, SWEEP_MS } from './deployment.js';
 import { deliver, dropRequest } from './faulty-store.js';
 import { UNFINISHED } from './one-call.js';
-import { failing, WITH_KEYS } from './provider.js';
+import { failing, told, WITH_KEYS } from './provider.js';
 import { timedCall } from './timed-call.js';
 import { collectWarnings } from './warnings.js';
 
@@ -195,9 +195,9 @@ describe('a step beside a transaction that stays open', () => {
         await attempt.transaction('book', async () => void ledger.push((await charging).id));
       };
       provider.faults.push(...faults);
-      const told = [];
-      while (told.length < outcomes.length) told.push(await Promise.race([run(pay), sleep(4 * WAIT_MS)]));
-      expect([told, provider.charges.length, ledger]).toEqual([outcomes, 1, ['ch1']]);
+      const seen = [];
+      while (seen.length < outcomes.length) seen.push(await Promise.race([run(pay), sleep(4 * WAIT_MS)]));
+      expect([seen, provider.charges.length, ledger]).toEqual([outcomes, 1, ['ch1']]);
     });
 
     it('keeps the error of that transaction, if it fails after the refund was sent', async () => {
@@ -440,5 +440,119 @@ describe('the recovery on another replica gets', () => {
 
   it('that class once it is registered, as the warning advises', async () => {
     expect(await recover(new SoldOut(), isSoldOut, { SoldOut: { type: SoldOut } })).toEqual(ENDED);
+  });
+});
+
+describe('a method that returns after its booking has failed', () => {
+  it.each([
+    ['under strict, without a refund', '0.7', false],
+    ['without strict, also after a refund', '0.5', true],
+  ] as const)('is unfinished %s', async (_, strict, refunds) => {
+    const { run, charge } = timedCall({ strict });
+    const pay = async (attempt: Attempt) => {
+      await charge(attempt);
+      await attempt.transaction('book', soldOut).catch(() => refunds && charge(attempt, 'refund', 'refund'));
+    };
+    expect(await run(pay)).toBe(UNFINISHED);
+  });
+});
+
+describe('a stored error of a transaction', () => {
+  it('gives way in a rerun that calls the transaction again after its step', async () => {
+    const { run, charge, provider, ledger } = timedCall();
+    const connect = failing();
+    const book = ({ transaction }: Attempt) => transaction('book', () => (connect(), ledger.push('book')));
+    const pay = (attempt: Attempt) => book(attempt).catch(() => charge(attempt).then(() => book(attempt)));
+    provider.faults.push('timeout');
+    expect([await run(pay), await run(pay), ledger]).toEqual([UNFINISHED, 'ok', ['book']]);
+  });
+
+  it.each([
+    ['text', 'sold out'],
+    ['an object without a class', Object.assign(Object.create(null), { code: 'sold-out' })],
+  ])('may be %s, and the rerun still refunds', async (_, thrown: unknown) => {
+    const { run, charge, provider, ledger } = timedCall();
+    const errors = [thrown];
+    const book = () => (errors.length > 0 ? Promise.reject(errors.pop()) : ledger.push('book'));
+    const pay = (attempt: Attempt) =>
+      attempt.transaction('book', book).then(undefined, async () => {
+        await charge(attempt, 'refund', 'refund');
+        throw new UndoneError(new Error('not booked'));
+      });
+    provider.faults.push('lost');
+    expect([await run(pay), await run(pay), ledger]).toEqual([UNFINISHED, 'not booked', []]);
+    expect(provider.charges).toEqual([{ card: 'refund' }]);
+  });
+
+  it('counts as uncaught without strict if the method throws it in an AggregateError', async () => {
+    const { attempt, stage, effects } = order('0.5');
+    stage.end = (error) => new AggregateError([error]);
+    expect([await attempt(), await attempt(), effects().at(-1)]).toEqual([UNFINISHED, 'ok', 'book']);
+  });
+
+  it('waits for a slower branch that has its compensation, before the call ends as undone', async () => {
+    const { run, charge, sleep, ledger } = timedCall();
+    const stage = { reopen: failing(), delayMs: 0 };
+    const pay = async (attempt: Attempt) => {
+      await charge(attempt);
+      await attempt.transaction('book', soldOut).catch(async (error: unknown) => {
+        const reopening = sleep(stage.delayMs).then(() =>
+          attempt.transaction('reopen', () => (stage.reopen(), ledger.push('reopen'))),
+        );
+        if (stage.delayMs === 0) await reopening;
+        throw new UndoneError(error);
+      });
+    };
+    expect(await run(pay)).toBe(UNFINISHED);
+    stage.delayMs = 1_000;
+    expect([await run(pay), ledger]).toEqual(['sold out', ['reopen']]);
+  });
+
+  describe('that may be unrelated to the step after it', () => {
+    /** The first attempt has stored the errors of both bookings, and then sent a mail. */
+    async function afterFailedBookings(strict: '0.5' | '0.7' = '0.7') {
+      const call = timedCall({ strict });
+      const connect = failing(2);
+      const book = ({ transaction }: Attempt, name: string) =>
+        transaction(name, () => (connect(), call.ledger.push(name)));
+      const mail = (attempt: Attempt) => call.charge(attempt, 'mail', 'mail');
+      const pay = async (attempt: Attempt) => {
+        const branches = [
+          book(attempt, 'flight'),
+          book(attempt, 'hotel'),
+          call.sleep(500).then(() => mail(attempt)),
+        ];
+        const ends = await Promise.allSettled(branches);
+        if (ends.some(({ status }) => status === 'rejected')) throw new Error('a branch has failed');
+      };
+      expect(await call.run(pay)).toBe(UNFINISHED);
+      return { ...call, book, pay };
+    }
+
+    it('lets each of several transactions run again', async () => {
+      const { run, pay, ledger } = await afterFailedBookings();
+      expect([await run(pay), ledger.toSorted()]).toEqual(['ok', ['flight', 'hotel']]);
+    });
+
+    it('does not delay a rerun that has failed in another branch', async () => {
+      const { run, book, sleep, clock, ledger } = await afterFailedBookings();
+      const startedAtMs = clock.monotonicMs();
+      const outcome = await run((attempt) =>
+        Promise.all([book(attempt, 'flight'), sleep(100).then(failing())]),
+      );
+      expect([outcome, clock.monotonicMs() - startedAtMs, ledger]).toEqual([UNFINISHED, 100, []]);
+    });
+
+    it('is not thrown in a slow run, if a wrapper has started another that has booked', async () => {
+      const { service, key, book, pay, sleep, clock, ledger } = await afterFailedBookings('0.5');
+      const runs = [async (attempt: Attempt) => void (await book(attempt, 'flight')), pay];
+      const around = async (work: () => Promise<void>) =>
+        void (await Promise.all([work(), sleep(100).then(work)]));
+      const call = told(
+        service.runOnce(key, { fingerprint: 'first', around }, (attempt) => runs.shift()!(attempt)),
+      );
+      await clock.advance(60_000);
+      expect([await call, ledger]).toEqual(['ok', ['flight', 'hotel']]);
+    });
   });
 });

@@ -121,3 +121,40 @@ it('a branch whose replay has failed does not stop the call for the work behind 
   jest.spyOn(database, 'claimWithin').mockRejectedValueOnce(new Error('connection terminated'));
   expect([await run(pay), await run(pay), ledger]).toEqual([UNFINISHED, 'ok', ['reserve', 'note']]);
 });
+
+describe('a new step that waits for the work of earlier attempts', () => {
+  it('gets the error that has stopped the attempt in another branch', async () => {
+    const { run, charge, sleep, provider } = timedCall({ strict: '0.5' });
+    provider.faults.push('timeout', 'timeout');
+    await run((attempt) => Promise.allSettled([charge(attempt), charge(attempt, 'fee', 'fee')]));
+    const errors: string[] = [];
+    await run((attempt) =>
+      Promise.all([
+        charge(attempt, 'mail', 'mail').catch(({ message }: Error) => errors.push(message)),
+        sleep(100).then(() => charge(attempt, 'amex')),
+      ]),
+    );
+    expect([errors, provider.keys.length]).toEqual([[expect.stringContaining('another input')], 2]);
+  });
+
+  it('blames no deploy if a failed step may have ended the branch with that work', async () => {
+    const { run, charge, provider, reasons } = timedCall({ strict: '0.7' });
+    provider.faults.push('timeout', undefined as never, 'timeout');
+    await run((attempt) => Promise.allSettled([charge(attempt), charge(attempt, 'fee', 'fee')]));
+    const errors: string[] = [];
+    await run(async (attempt) => {
+      await Promise.allSettled([
+        charge(attempt).then(() => charge(attempt, 'fee', 'fee')),
+        charge(attempt, 'mail', 'mail').catch(({ message }: Error) => errors.push(message)),
+      ]);
+    });
+    expect([errors, await reasons()]).toEqual([
+      [
+        expect.stringContaining(
+          'a step or a transaction has failed before this attempt reached its done step "fee"',
+        ),
+      ],
+      ['no-recover'],
+    ]);
+  });
+});

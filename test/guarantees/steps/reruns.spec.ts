@@ -176,3 +176,62 @@ it('an instance that a transaction returns is the same input in a rerun', async 
     step('charge', await transaction('reserve', () => new Reservation()), provider.charge, RULES);
   expect([await run(pay), await run(pay)]).toEqual([UNFINISHED, 'ok']);
 });
+
+it('a rerun that returns without its unknown step is reported at once', async () => {
+  const { run, charge, provider, reasons } = oneCall();
+  provider.faults.push('timeout');
+  await run((attempt) => charge(attempt));
+  expect([await run(async () => 'paid'), await reasons()]).toEqual([UNFINISHED, ['step-missed']]);
+});
+
+it('without strict, a skipped step is reported once, also if a wrapper runs the method twice', async () => {
+  const { run, charge, service, key } = oneCall({ strict: false });
+  await run((attempt) => charge(attempt).then(failing()));
+  await service.runOnce(key, { fingerprint: 'first', around: (work) => work().then(work) }, () => 'paid');
+  expect(warnings.filter((code) => code === 'STEP_SKIPPED')).toHaveLength(1);
+});
+
+it.each([
+  [999, 'ok', 2],
+  [1_000, 'IDEMPOTENCY_OUTCOME_UNKNOWN', 1],
+])(
+  'the key of a done step that 0.5 has stored is as old as its call: after %i ms',
+  async (ageMs, outcome, requests) => {
+    const { run, clock, rewriteEntry } = oneCall();
+    const [keys, book] = [[] as string[], failing()];
+    const request = (_: object, key: string) => (keys.push(key), 'x'.repeat(300_000));
+    const pay = ({ step }: Attempt) => step('charge', {}, request, { ...RULES, keyTtlMs: 1_000 }).then(book);
+    await run(pay);
+    await rewriteEntry((body) => body.replace(/"firstSentAtMs":\d+,/, ''));
+    clock.block(ageMs);
+    expect([await run(pay), keys.length]).toEqual([outcome, requests]);
+  },
+);
+
+describe('the result of a transaction that could not be stored', () => {
+  it('stops a rerun only if that reads it', async () => {
+    const { run, ledger } = oneCall();
+    const errors: string[] = [];
+    const book = ({ transaction }: Attempt) =>
+      transaction('book', () => ({ id: ledger.push('book'), body: 'x'.repeat(300_000) }));
+    await run((attempt) => book(attempt).then(failing()));
+    const reading = (attempt: Attempt) =>
+      book(attempt)
+        .then(({ id }) => id)
+        .catch(({ message }: Error) => errors.push(message));
+    expect([await run(reading), ledger]).toEqual(['ok', ['book']]);
+    expect(errors).toEqual([expect.stringContaining('"book" was committed by an earlier attempt')]);
+  });
+});
+
+it('the copy of a result says what it lacks, if the caller reads that after the call', async () => {
+  const { run, service, key } = oneCall();
+  const charge = ({ step }: Attempt) =>
+    step('charge', {}, () => ({ id: 'ch1', refund: () => 'refunded' }), RULES);
+  await run((attempt) => charge(attempt).then(failing()));
+  const result = await service.runOnce(key, { fingerprint: 'first' }, async (attempt) => {
+    const copy = await charge(attempt);
+    return () => copy.refund();
+  });
+  expect(result).toThrow(/was run again, and only the data of the result of its step "charge" is stored/);
+});

@@ -1,3 +1,5 @@
+import { createHash } from 'node:crypto';
+
 import {
   type Attempt,
   IdempotencyService,
@@ -6,6 +8,7 @@ import {
 } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
+import { reportUnknownCommit } from '../../../libs/distributed-lock/test/call-outcomes.js';
 import { deferred } from '../../support/deferred.js';
 import {
   connectionTo,
@@ -183,6 +186,33 @@ describe('a stale owner', () => {
     });
   });
 
+  it('does not go on after a step whose result a successor has stored first', async () => {
+    const { run, replica, provider, clock, charge } = setUp();
+    const booked: string[] = [];
+    const overtaken = async (input: object, key: string) => {
+      clock.block(LEASE_MS);
+      await told(replica().run((attempt) => charge(attempt).then(failing())));
+      return provider.charge(input, key);
+    };
+    const pay = ({ step }: Attempt) =>
+      step('charge', { card: 'visa' }, overtaken, WITH_KEYS).then(({ id }) => booked.push(id));
+    expect([await told(run(pay)), booked]).toEqual(['IDEMPOTENCY_LEASE_LOST', []]);
+  });
+
+  it('leaves no unknown step if its attempt ends while that step is stored, as behind a timeout', async () => {
+    const { run, puts, provider, clock, charge, calls } = setUp();
+    puts.push((send) => new Promise<void>((resolve) => clock.schedule(2_000, resolve)).then(send));
+    const timeout = new Promise<never>((_, reject) =>
+      clock.schedule(1_000, () => reject(new Error('timeout'))),
+    );
+    const call = told(
+      run((attempt) => charge(attempt), { around: (work) => Promise.race([work(), timeout]) }),
+    );
+    await clock.advance(3_000);
+    await call;
+    expect([provider.keys, await calls.unfinished()]).toEqual([[], []]);
+  });
+
   it('cannot undo what an operator has decided', async () => {
     const { run, replica, clock } = setUp();
     const [sent, responded] = [deferred(), deferred()];
@@ -306,6 +336,44 @@ describe('a call', () => {
     expect([await told(run(pay)), provider.charges.length]).toEqual(['ok', 1]);
   });
 
+  it('is not listed as refused if the refused step has succeeded since', async () => {
+    const { run, charge, provider, calls } = setUp();
+    provider.faults.push('rate-limit');
+    const pay = (attempt: Attempt) =>
+      charge(attempt)
+        .catch(() => charge(attempt))
+        .then(failing());
+    expect(await told(run(pay))).toBe(UNFINISHED);
+    expect(await calls.unfinished()).toMatchObject([{ reason: 'no-recover' }]);
+  });
+
+  it('counts as crashed after a refusal if one of its own commits has an unknown outcome', async () => {
+    const { run, charge } = setUp();
+    expect(await told(run((attempt) => charge(attempt, 'bad').finally(reportUnknownCommit)))).toBe(
+      'card_declined',
+    );
+    expect(await run(({ takenOver }) => takenOver)).toBe(true);
+  });
+
+  it('hashes a key that providers would reject as too long, and keeps room for its suffix', async () => {
+    const { run, provider } = setUp();
+    const [fitting, long] = ['k'.repeat(250), 'k'.repeat(251)];
+    const pay = (name: string, key: string) =>
+      told(run(({ step }) => step(name, { card: 'bad' }, provider.charge, { ...WITH_KEYS, key })));
+    await pay('fee', fitting);
+    await pay('charge', long);
+    await pay('charge', long);
+    const digest = createHash('sha256').update(long).digest('base64url');
+    expect(provider.keys).toEqual([fitting, digest, `${digest}#2`]);
+  });
+
+  it('does not store the result of a step if only its characters fit, and not its bytes', async () => {
+    const { run } = setUp();
+    const pay = async ({ step }: Attempt) => void (await step('charge', {}, () => '€'.repeat(50), WITH_KEYS));
+    await run(pay, { maxResultBytes: 100 });
+    expect(warnings).toEqual(['STEP_RESULT_OMITTED']);
+  });
+
   it('ends with a refusal whose message is no text', async () => {
     const { run, calls } = setUp();
     const refusal = Object.assign(new Declined(), { message: { de: 'abgelehnt' } });
@@ -415,11 +483,36 @@ describe('a step that is written wrongly', () => {
       ({ step }) => step('charge', {}, request, { ...WITH_KEYS, inFlightMs: -1 }),
       'inFlightMs',
     ],
+    [
+      'an input that cannot be read',
+      ({ step }) =>
+        step(
+          'charge',
+          Object.defineProperty({}, 'card', { enumerable: true, get: failing() }),
+          request,
+          WITH_KEYS,
+        ),
+      'but connection terminated',
+    ],
+    ['no work', ({ transaction }) => transaction('book', undefined as never), 'write transaction(name'],
     ['no database', ({ transaction }) => transaction('book', request), 'needs a guarded DataSource'],
   ])('is rejected before it runs: %s', async (_, work, advice) => {
     const { run, calls } = setUp();
     await expect(run(work)).rejects.toThrow(advice);
     expect([request.mock.calls, await calls.unfinished()]).toEqual([[], []]);
+  });
+
+  it('stays unknown if its look-up returns no verdict', async () => {
+    const { run, provider, calls } = setUp();
+    const onUnknown = () => ({ id: 'ch1' }) as never;
+    const pay = ({ step }: Attempt) => step('charge', {}, provider.charge, { onUnknown, inFlightMs: 0 });
+    provider.faults.push('timeout');
+    await told(run(pay));
+    await expect(run(pay)).rejects.toMatchObject({
+      code: UNFINISHED,
+      cause: { message: expect.stringContaining('The look-up in onUnknown must return') },
+    });
+    expect([provider.keys.length, await calls.unfinished()]).toMatchObject([1, [{ step: 'charge' }]]);
   });
 
   it('is rejected if its name is in use, or its method has returned', async () => {

@@ -67,8 +67,8 @@ class Replica {
   hasShownRecord = false;
   readonly locks;
 
-  constructor(defaults?: { outageWaitMs: number }) {
-    const records = memoryIdempotencyStore({ clock: this.clock });
+  constructor(defaults?: { outageWaitMs: number }, maxRecords = 10_000) {
+    const records = memoryIdempotencyStore({ clock: this.clock, maxRecords });
     const store = new Proxy(records, {
       get: (_, name: keyof IdempotencyStore) => {
         const member: unknown = Reflect.get(records, name);
@@ -186,6 +186,47 @@ describe("a method with onUnavailable: 'run'", () => {
     replica.faultOf = (command) => (command === 'read' ? 'refused' : 'none');
     expect((await add('1', 'second')).result).toMatchObject({ code: 'STORE_UNAVAILABLE' });
     expect(replica.runs).toBe(1);
+  });
+
+  describe('with a key that version 0.1 has spelled in another way', () => {
+    const ID = 'A0EEBC99-9C0B-4EF8-BB6D-6BB9BD380A11';
+    const refuseClaims = () => (replica.faultOf = (command) => (command === 'claim' ? 'refused' : 'none'));
+
+    it('does not bypass a result that the look-up of legacy records has found', async () => {
+      await add(ID);
+      refuseClaims();
+      expect((await add(ID)).result).toMatchObject({ code: 'STORE_UNAVAILABLE' });
+      expect(replica.runs).toBe(1);
+    });
+
+    it('bypasses the record of a failed attempt', async () => {
+      await replica.finish(replica.comments.around(() => Promise.reject(new Error('boom')), ID));
+      refuseClaims();
+      expect((await replica.finish(replica.comments.around(async () => 'done', ID))).result).toBe('done');
+      expect(replica).toMatchObject({ runs: 2, unprotected: 1 });
+    });
+  });
+
+  it('runs unprotected if the store is full, and still retries the next claim that fails', async () => {
+    await stop();
+    replica = new Replica(undefined, 1);
+    await add('1');
+    expect(await add('2')).toEqual({ result: '2', waitedMs: 0 });
+    expect(replica.events.at(-1)).toMatchObject({
+      unprotected: true,
+      cause: { message: expect.stringContaining('is full') },
+    });
+    const faults: Fault[] = ['refused'];
+    replica.faultOf = () => faults.shift() ?? 'none';
+    await add('1');
+    expect(replica).toMatchObject({ runs: 2, unprotected: 1 });
+  });
+
+  it('does not start if the grace period of a shutdown ends while it retries its claim', async () => {
+    replica.faultOf = () => 'refused';
+    replica.clock.schedule(200, () => void replica.locks.close(0));
+    expect((await add('1')).result).toMatchObject({ code: 'SHUTTING_DOWN', outcome: 'not-started' });
+    expect(replica).toMatchObject({ runs: 0, unprotected: 0 });
   });
 
   it('does not bypass a record that this process owns', async () => {

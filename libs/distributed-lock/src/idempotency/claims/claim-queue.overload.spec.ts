@@ -59,6 +59,14 @@ describe('more claims than the store takes at once', () => {
     expect(claim).toHaveBeenCalledTimes(2);
   });
 
+  it('are still sent if the duplicate before them has failed at once', async () => {
+    const { clock, claim, pay } = setUp(2);
+    claim.mockRejectedValueOnce(markUnsent(new Error('not connected')));
+    const duplicates = Promise.all([pay('k'), pay('k')]);
+    await clock.advance(0);
+    expect(await duplicates).toEqual(['STORE_UNAVAILABLE', 'paid']);
+  });
+
   it('poll with half of that limit while they wait as duplicates', async () => {
     const { clock, store, claim, payMany } = setUp(4);
     claim.mockResolvedValue({ kind: 'running', retryAfterMs: LEASE_MS });
@@ -99,6 +107,21 @@ describe('a failed claim', () => {
     expect(sent).toBeGreaterThan(1);
     await clock.advance(600_000);
     expect(undos()).toHaveLength(sent);
+  });
+
+  it.each([
+    ['proves that it was not sent', markUnsent(new Error('not connected')), false],
+    ['loses its connection', new Error('ECONNRESET'), true],
+  ])('is undone after its timeout, until the driver %s (goes on: %s)', async (_, error, goesOn) => {
+    const { clock, store, claim, pay } = setUp();
+    let undos = 0;
+    jest.spyOn(store, 'settle').mockImplementation(() => ((undos += 1), Promise.resolve('refused')));
+    claim.mockImplementationOnce(() => after(clock, LEASE_MS / 2, () => Promise.reject(error)));
+    void pay('k');
+    await clock.advance(LEASE_MS / 2 + 100);
+    const untilFailure = undos;
+    await clock.advance(LEASE_MS);
+    expect([untilFailure > 0, undos > untilFailure]).toEqual([true, goesOn]);
   });
 
   it('causes none once a retry has completed the record', async () => {

@@ -81,6 +81,22 @@ describe('a record whose result is not confirmed', () => {
   });
 });
 
+describe('the release of a failed attempt', () => {
+  it('is given up after one lease if a thousand others wait for the store', async () => {
+    const { clock, service, forward, settle, stateOf } = setUp();
+    const fail = (key: string) =>
+      outcomeOf(service.runOnce(key, {}, () => Promise.reject(new Error('boom'))));
+    settle.mockImplementation(connectionRefused);
+    for (let i = 0; i <= 1_000; i += 1) void fail(`order:${i}`);
+    await clock.advance(0);
+    clock.block(2 * LEASE_MS);
+    await clock.advance(0);
+    settle.mockImplementation(forward.settle);
+    await clock.advance(5_000);
+    expect([await stateOf('order:999'), await stateOf('order:1000')]).toEqual(['absent', 'lapsed']);
+  });
+});
+
 describe('a shutdown with queued results', () => {
   /** Twenty of the results are stored when the shutdown begins. */
   async function closeAfterBurst(graceMs: number) {

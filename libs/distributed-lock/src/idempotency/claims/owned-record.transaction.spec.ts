@@ -1,5 +1,5 @@
 import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
-import { after } from '../../../test/scripted-store.js';
+import { after, noResponse } from '../../../test/scripted-store.js';
 import { warningsIn } from '../../../test/spied-warnings.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
@@ -8,7 +8,7 @@ import type { RecordTransactions } from '../store/idempotency-store.js';
 const LEASE_MS = 3_000;
 
 /** A transaction ends two leases after its work. `test/orm/silent-connection.matrix.spec.ts` covers the real databases. */
-function setUp(outcome: 'settled' | 'refused') {
+function setUp(outcome: 'settled' | 'refused', renew = () => Promise.resolve('lost' as const)) {
   const clock = new ManualClock();
   const transactions: RecordTransactions = {
     requireReady: () => undefined,
@@ -16,7 +16,7 @@ function setUp(outcome: 'settled' | 'refused') {
     claimWithin: () => Promise.reject(new Error('no call claims inside')),
     async settleWithin(_owned, _isolation, work) {
       await work(undefined);
-      jest.spyOn(store, 'renew').mockResolvedValue('lost');
+      jest.spyOn(store, 'renew').mockImplementation(renew);
       return after(clock, 2 * LEASE_MS, () => Promise.resolve(outcome));
     },
   };
@@ -40,6 +40,15 @@ describe('a transactional call', () => {
     await Promise.all([outcomeOf(call), clock.advance(3 * LEASE_MS)]);
     expect(onLoss).toHaveBeenCalledTimes(count);
     expect(onAbort).toHaveBeenCalledTimes(count);
+  });
+
+  it('reports no loss if its lease expires during a commit that blocks the renewals', async () => {
+    const { clock, calls } = setUp('settled', noResponse);
+    const events: string[] = [];
+    calls.subscribe(({ type }) => void (type !== 'store-unanswered' && events.push(type)));
+    const call = calls.runOnce('fee', { transactional: true, leaseMs: LEASE_MS }, () => 'booked');
+    await clock.advance(3 * LEASE_MS);
+    expect([await call, events]).toEqual(['booked', ['claimed', 'completed']]);
   });
 });
 

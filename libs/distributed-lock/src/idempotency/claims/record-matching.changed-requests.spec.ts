@@ -89,3 +89,19 @@ describe('a lost attempt that is repeated with other data', () => {
     expect(await rejected).toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED' });
   });
 });
+
+it('runs a changed request if the running attempt fails between its claim and the read that verifies it', async () => {
+  const clock = new ManualClock();
+  const store = memoryIdempotencyStore({ clock });
+  const calls = new IdempotencyService({ store, clock });
+  const [begun, declined] = [gate(), gate()];
+  const decline = () => (begun.open(), declined.passed.then(() => Promise.reject(new Error('declined'))));
+  const first = outcomeOf(calls.runOnce('k', { fingerprint: 'visa' }, decline));
+  await begun.passed;
+  const read = store.read.bind(store);
+  jest.spyOn(store, 'read').mockImplementationOnce((...args) => {
+    declined.open();
+    return first.then(() => read(...args));
+  });
+  expect(await calls.runOnce('k', { fingerprint: 'amex' }, () => 'paid')).toBe('paid');
+});

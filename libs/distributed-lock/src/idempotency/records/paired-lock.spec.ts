@@ -96,6 +96,24 @@ describe('a lock that is paired with a record', () => {
     });
   });
 
+  it('is released before its result is encrypted, which may call another service', async () => {
+    const heldLocks: number[] = [];
+    const encrypt = (text: string) => (heldLocks.push([...locks.leases].length), text);
+    const encryption = { encrypt, decrypt: (text: string) => text };
+    records = new IdempotencyService({ store: recordStore, locks, clock, encryption });
+    const call = pay('a', {}, () => 'paid');
+    await clock.advance(1);
+    expect([await call, heldLocks]).toEqual(['paid', [0]]);
+  });
+
+  it("does not complete its record before the caller's transaction has committed", async () => {
+    const fences = { outerTransaction: () => ({ defer: () => undefined }) };
+    records = new IdempotencyService({ store: recordStore, locks, clock, fences });
+    const call = pay('a', {}, () => 'paid');
+    await clock.advance(1);
+    expect([await call, await records.inspect('a')]).toMatchObject(['paid', { state: 'running' }]);
+  });
+
   it('keeps the record claimed while a release takes longer than its lease', async () => {
     lockStore.onRelease = (_, forward) => after(clock, 3_000, forward);
     void pay('a', { leaseMs: 900 }, () => 'paid');

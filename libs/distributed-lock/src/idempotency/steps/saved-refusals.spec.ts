@@ -49,3 +49,11 @@ describe('the code of a stored error', () => {
     expect([copy.constructor.name, codeOf(copy)]).toEqual([className, code]);
   });
 });
+
+it('a stored error gets no class if two listed classes have its name, as after minification', () => {
+  const minified = () => class e extends Error {};
+  const [Soft, Hard] = [minified(), minified()];
+  const ambiguous = new SavedRefusals({}, [Soft, Hard]);
+  const saved = ambiguous.save(new Hard());
+  expect([ambiguous.revive(saved).constructor, ambiguous.likenessOf(saved)]).toEqual([Error, 'plain-error']);
+});

@@ -1,0 +1,111 @@
+import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
+import { after, connectionRefused } from '../../../test/scripted-store.js';
+import { memoryIdempotencyStore } from '../../stores/memory/index.js';
+import { IdempotencyService, type IdempotencyServiceOptions } from '../idempotency-service.js';
+import type { Attempt } from '../options/idempotency-options.js';
+import { SentResponseStore } from './results.js';
+
+function setUp(options: Partial<IdempotencyServiceOptions> = {}, claimsAtOnce?: number) {
+  const clock = new ManualClock();
+  const store = Object.assign(memoryIdempotencyStore({ clock }), { claimsAtOnce });
+  return { clock, store, calls: new IdempotencyService({ store, clock, ...options }) };
+}
+
+describe('a result is returned, but not stored,', () => {
+  const withNul = { encrypt: (text: string) => `\0${text}`, decrypt: (text: string) => text.slice(1) };
+
+  it.each<[string, Partial<IdempotencyServiceOptions>, string]>([
+    ['if only its characters fit, and not its bytes', { defaults: { maxResultBytes: 100 } }, '152 bytes'],
+    ['if its ciphertext has a character that PostgreSQL rejects', { encryption: withNul }, 'Return base64'],
+  ])('%s', async (_, options, reason) => {
+    const { calls } = setUp(options);
+    const reasons: string[] = [];
+    calls.subscribe((event) => void (event.type === 'result-omitted' && reasons.push(String(event.cause))));
+    const pay = () => calls.runOnce('k', {}, () => '€'.repeat(50));
+    expect(await pay()).toBe('€'.repeat(50));
+    await expect(pay()).rejects.toMatchObject({ code: 'IDEMPOTENCY_RESULT_OMITTED' });
+    expect(reasons).toEqual([expect.stringContaining(reason)]);
+  });
+});
+
+it('a final error that cannot be stored frees the record, as another error does', async () => {
+  const { calls } = setUp({ defaults: { maxResultBytes: 10 } });
+  const options = { finalErrors: { describe: String, revive: () => new Error('replayed') } };
+  const decline = () => Promise.reject(new Error('the card was declined'));
+  await expect(calls.runOnce('k', options, decline)).rejects.toThrow('declined');
+  expect(await calls.runOnce('k', options, ({ attempt, takenOver }) => [attempt, takenOver])).toEqual([
+    2,
+    false,
+  ]);
+});
+
+it('a replica without encryption says why it cannot replay an encrypted result', async () => {
+  const encryption = { encrypt: (text: string) => btoa(text), decrypt: (text: string) => atob(text) };
+  const { calls, store, clock } = setUp({ encryption });
+  await calls.runOnce('k', {}, () => 'paid');
+  await expect(
+    new IdempotencyService({ store, clock }).runOnce('k', {}, () => 'again'),
+  ).rejects.toMatchObject({
+    code: 'IDEMPOTENCY_RESULT_OMITTED',
+    message: expect.stringContaining('no encryption is configured here') as string,
+  });
+});
+
+describe('the response that replaces a result', () => {
+  async function completed(claimsAtOnce?: number) {
+    const bench = setUp({}, claimsAtOnce);
+    const { calls, store } = bench;
+    const responses = new SentResponseStore({}, calls.resender);
+    let owner!: Attempt;
+    await calls.runOnce('k', {}, (attempt) => ((owner = attempt), 'result'));
+    const forward = store.settle.bind(store);
+    return {
+      ...bench,
+      forward,
+      settle: jest.spyOn(store, 'settle'),
+      put: (keepsTrying = false) => responses.put(owner, 'value', 'response', undefined, keepsTrying),
+      replay: () => calls.runOnce('k', {}, () => 'again'),
+    };
+  }
+
+  it('is rejected if the record is gone', async () => {
+    const { calls, put } = await completed();
+    await calls.forget('k');
+    await expect(put()).rejects.toThrow('is gone');
+  });
+
+  it.each([
+    [true, 'response'],
+    [false, 'result'],
+  ])('is sent again after a failure only on request (%s)', async (keepsTrying, replayed) => {
+    const { clock, settle, put, replay } = await completed();
+    settle.mockImplementationOnce(connectionRefused);
+    await expect(put(keepsTrying)).rejects.toThrow('connection refused');
+    await clock.advance(5_000);
+    expect(await replay()).toBe(replayed);
+  });
+
+  it.each([
+    [1, undefined, 'response'],
+    [5, 'ResponseTimeoutError', 'result'],
+  ])('waits behind %i slow writes, but is dropped after two seconds', async (count, error, replayed) => {
+    const { clock, calls, settle, forward, put, replay } = await completed(1);
+    settle.mockImplementation((...args) => after(clock, 600, () => forward(...args)));
+    for (let i = 0; i < count; i += 1) void calls.runOnce(`other:${i}`, {}, () => i);
+    await clock.advance(0);
+    const putting = outcomeOf(put());
+    await clock.advance(10_000);
+    expect([(await putting)?.constructor.name, await replay()]).toEqual([error, replayed]);
+  });
+
+  it('is not sent again while a thousand other writes wait for the store', async () => {
+    const { clock, calls, settle, forward, put, replay } = await completed();
+    settle.mockImplementation(connectionRefused);
+    for (let i = 0; i < 1_000; i += 1) void calls.runOnce(`other:${i}`, {}, () => i);
+    await clock.advance(0);
+    await expect(put(true)).rejects.toThrow('connection refused');
+    settle.mockImplementation(forward);
+    await clock.advance(5_000);
+    expect(await replay()).toBe('result');
+  });
+});

@@ -1,0 +1,28 @@
+import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
+import { memoryIdempotencyStore } from '../../stores/memory/index.js';
+import { mockDatabase } from '../../testing/mock-database.js';
+import type { Attempt } from '../options/idempotency-options.js';
+
+it('replays the error of a transaction where DOMException is missing, as in the sandbox of an old Jest', async () => {
+  const descriptor = Object.getOwnPropertyDescriptor(globalThis, 'DOMException')!;
+  Reflect.deleteProperty(globalThis, 'DOMException');
+  jest.resetModules();
+  const { IdempotencyService, markerDatabasesOf } = await import('../index.js').finally(() =>
+    Object.defineProperty(globalThis, 'DOMException', descriptor),
+  );
+  const [clock, fences] = [new ManualClock(), {}];
+  markerDatabasesOf(fences).add(mockDatabase(undefined));
+  const calls = new IdempotencyService({ store: memoryIdempotencyStore({ clock }), clock, fences });
+  const errors: unknown[] = [];
+  const order = ({ step, transaction }: Attempt) =>
+    transaction('book', () => Promise.reject(new RangeError(`sold out in run ${errors.length + 1}`))).catch(
+      (error: unknown) => {
+        errors.push(error);
+        const refund = () => Promise.reject(new Error('timeout'));
+        return step('refund', {}, refund, { onUnknown: 'rerun', keyTtlMs: Infinity });
+      },
+    );
+  await outcomeOf(calls.runOnce('k', {}, order));
+  await outcomeOf(calls.runOnce('k', {}, order));
+  expect(errors).toMatchObject(Array(2).fill({ constructor: RangeError, message: 'sold out in run 1' }));
+});
