@@ -20,7 +20,7 @@ const CONTEXTS: Context[] = ['request', 'global', 'fork'];
 
 const banksWithTables = new WeakSet<Bank>();
 
-async function setUp(bank: Bank, version: 6 | 7, context: Context) {
+async function setUp(bank: Bank, version: 6 | 7, context: Context, service: { strict?: '0.7' } = {}) {
   const mikro = await mikroOrmPackage(version);
   const Payment: InstanceType<typeof mikro.EntitySchema<Payment>> = new mikro.EntitySchema<Payment>({
     name: 'Payment',
@@ -48,7 +48,7 @@ async function setUp(bank: Bank, version: 6 | 7, context: Context) {
   if (!banksWithTables.has(bank)) await orm.schema.execute(await orm.schema.getCreateSchemaSQL());
   banksWithTables.add(bank);
   await bank.admin.query('DELETE FROM payment');
-  const replica = await bank.replica({ adapter: mikroOrmAdapter(orm) });
+  const replica = await bank.replica({ adapter: mikroOrmAdapter(orm), service });
   const em = context === 'fork' ? orm.em.fork() : orm.em;
   const { key } = await bank.account();
   return {
@@ -206,6 +206,23 @@ function locksBesideFlushes(bank: Bank, version: 6 | 7): void {
       await finish();
     });
     expect([await app.paid(), ...app.warnings()]).toEqual([3]);
+  });
+
+  it('warns of a lock that commits em.begin() if it ends in the next one, but not beside a flush', async () => {
+    const app = await setUp(bank, version, 'fork', { strict: '0.7' });
+    let finish!: () => Promise<void>;
+    await app.em.begin();
+    await app.locked(async () => {
+      await app.em.commit();
+      finish = await pausedFlush(app);
+    });
+    await finish();
+    expect(app.warnings()).toEqual([]);
+
+    await app.em.begin();
+    await app.locked(() => app.em.commit().then(() => app.em.begin()));
+    await app.em.rollback();
+    expect(app.warnings()).toEqual([warning('TRANSACTION_UNTRACKED')]);
   });
 
   it('warns of a lock in a hook of the flush', async () => {

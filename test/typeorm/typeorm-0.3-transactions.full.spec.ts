@@ -7,6 +7,7 @@ describeWithTypeOrm03(
   '../guarantees/transactions/transactions-fenced.both',
   '../guarantees/transactions/transactions-isolation',
   '../guarantees/transactions/transaction-libraries.matrix',
+  '../guarantees/transactions/untracked/untracked',
   '../guarantees/stale-commits/generated.both',
   '../guarantees/stale-commits/rule.both',
 );
