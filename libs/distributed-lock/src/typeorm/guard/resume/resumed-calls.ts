@@ -13,7 +13,7 @@ import {
 } from '../../../core/index.js';
 import { type ClassifiedSql, wordOf } from '../../../sql/index.js';
 import type { Hazard } from '../../../transaction/index.js';
-import type { ObservedStatement, ResumeGuesses } from '../../resume-guesses/index.js';
+import type { ObservedStatement, ResumeGuesses, RowChange } from '../../resume-guesses/index.js';
 import type { GuardPolicy } from '../policy/guard-policy.js';
 import type { Transaction } from '../transactions/transactions.js';
 
@@ -40,6 +40,8 @@ const OVERWRITES: Hazard = {
  * transaction may itself be awaiting the statement's call, and would then never end.
  */
 const LONGEST_WAIT_MS = 60_000;
+
+type Resumption = NonNullable<Hold['resumption']>;
 
 /** A transaction that retains locks. */
 export interface Retaining {
@@ -97,7 +99,7 @@ export class ResumedCalls {
   async #checkBypass(
     bypassed: readonly Retaining[],
     lease: Lease,
-    resumption: NonNullable<Hold['resumption']>,
+    resumption: Resumption,
     statement: ObservedStatement,
     own: Transaction | undefined,
   ): Promise<void> {
@@ -110,7 +112,7 @@ export class ResumedCalls {
       }
       const isGuess = guesses !== undefined && resumption.unconfirmed.has(end.locks);
       if (mentionsAny(statement.sql, other.written) || (statement.write && other.isGuarded))
-        await this.#awaitEnd(other, lease, statement, own, isGuess);
+        await this.#awaitEnd(other, lease, resumption, statement, own, isGuess);
       if (
         isGuess &&
         guesses.lostUpdatesOf(other.transaction).beforeProvisional(lease.hold, resumption, statement)
@@ -121,9 +123,10 @@ export class ResumedCalls {
     }
   }
 
+  /** The statement changes rows under the resumed lock, so it has a `change` and a lease. */
   #rejectOverwrite({ write, leases, change }: ObservedStatement): void {
-    const entity = write?.entity ?? change?.table ?? '';
-    const { key, store } = write?.leases[0] ?? leases[0] ?? {};
+    const entity = write?.entity ?? (change as RowChange).table;
+    const { key, store } = (write?.leases ?? leases)[0] as Lease;
     this.dependencies.policy.enforce(
       { kind: 'transaction', entity, key, ...OVERWRITES },
       () =>
@@ -145,6 +148,7 @@ export class ResumedCalls {
   async #awaitEnd(
     other: Retaining,
     lease: Lease,
+    resumption: Resumption,
     { sql }: ObservedStatement,
     own: Transaction | undefined,
     isGuess: boolean,
@@ -153,7 +157,7 @@ export class ResumedCalls {
     const { end } = other.transaction;
     const isStrict = !guesses || other.isGuarded || (isGuess && guesses.namesAny(sql, other.written));
     if (end.at === Infinity && (isStrict || !other.isOverdue)) {
-      await this.#waitForEnd(other.transaction, lease.hold, isGuess && isStrict);
+      await this.#waitForEnd(other.transaction, lease.hold, isGuess && isStrict ? resumption : undefined);
       other.isOverdue = end.at === Infinity;
     }
     const hasOlderSnapshot = own !== undefined && (own.snapshotAt ?? Infinity) < end.at;
@@ -168,13 +172,13 @@ export class ResumedCalls {
    * waits as long as it would have waited for the lock. It stops early if a call inside the transaction requests that
    * lock.
    */
-  async #waitForEnd(transaction: Transaction, hold: Hold, isUnrelated: boolean): Promise<void> {
-    const unrelatedWaitMs = isUnrelated ? Math.min(hold.resumption?.waitMs ?? 0, LONGEST_WAIT_MS) : 0;
+  async #waitForEnd(transaction: Transaction, hold: Hold, unrelated: Resumption | undefined): Promise<void> {
+    const unrelatedWaitMs = unrelated ? Math.min(unrelated.waitMs, LONGEST_WAIT_MS) : 0;
     let unsubscribe: (() => void) | undefined;
     const ended = (): Promise<void> =>
       new Promise((resolve) => {
         transaction.end.cleanups.push(resolve);
-        if (isUnrelated) unsubscribe = this.dependencies.guesses?.onDemand(transaction, hold, resolve);
+        if (unrelated) unsubscribe = this.dependencies.guesses?.onDemand(transaction, hold, resolve);
       });
     const waitMs = Math.max(commandTimeoutMs(hold.ttlMs), unrelatedWaitMs);
     // Ignore a timeout: the caller checks whether the transaction is still open.
