@@ -329,6 +329,17 @@ describe('a late repeat of a tick that another release may have run', () => {
     expect([bills, caught]).toEqual([[...CUSTOMERS, ...CUSTOMERS], []]);
   });
 
+  it('does not ask before the job starts, if no record can have expired yet', async () => {
+    await cluster.boot(Billing);
+    await advance(MINUTE);
+    [failing, bills] = [['start'], []];
+    await cluster.restartAt('03-02T05:59:58', Billing);
+    failing = [];
+    const { jobs } = await cluster.restartAt('03-02T09:00', Billing);
+    await settled(jobs.repeat('billing', utc('03-02T06:00')));
+    expect([bills, caught]).toEqual([CUSTOMERS, []]);
+  });
+
   it('asks before the job starts, if its run has left no records', async () => {
     await cluster.boot(Billing);
     await advance(MINUTE);
