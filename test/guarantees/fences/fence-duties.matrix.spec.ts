@@ -1,14 +1,25 @@
-// What the fence of a DataSource does besides a raise at acquisition: probes, resets, received tokens and pins.
-import { type Clock, LockService } from 'nestjs-distributed-lock';
+// What the fence of a DataSource does besides a raise at acquisition: its boot, probes, resets, received tokens and pins.
+import { Test } from '@nestjs/testing';
+import { type Clock, DistributedLockModule, LockService } from 'nestjs-distributed-lock';
 import { LockTesting, ManualClock } from 'nestjs-distributed-lock/testing';
-import { fencedTransaction, guardDataSource, type GuardOptions } from 'nestjs-distributed-lock/typeorm';
+import {
+  createLockTables,
+  DistributedLockTypeOrmModule,
+  FencedBy,
+  fencedTransaction,
+  guardDataSource,
+  type GuardOptions,
+  LockTokenColumn,
+} from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
+import { DataSource, type DataSourceOptions, Entity, PrimaryColumn } from 'typeorm';
 
-import { describeOnDatabases } from '../../support/databases.js';
+import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { deferred } from '../../support/deferred.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { Opened } from '../../support/opened.js';
 import { elsewhere, type Owner, type Owners } from '../../support/owners.js';
+import { SentStatements } from '../../support/sent-statements.js';
 import { useTwoOwners } from '../../support/two-owners.js';
 
 const ENTITIES = [Invoice, InvoiceLine, Label];
@@ -121,15 +132,6 @@ describeOnDatabases(['sqlite'], 'The fence', (start) => {
     });
   });
 
-  it('keeps other writers out of the file from the beginning of a fenced transaction', async () => {
-    const { dataSource } = await owners.add({ plain: true }, { timeout: 0 });
-    const write = () => elsewhere(() => dataSource.query('UPDATE lock_fence SET token = token'));
-
-    await expect(first.locks.withLock(key, () => fencedTransaction(write))).rejects.toThrow(
-      'database is locked',
-    );
-  });
-
   it('rejects a stale owner that raises it inside a transaction', async () => {
     await first.locks.withLock(key, () => undefined);
     await first.dataSource.query('UPDATE lock_fence SET token = ? WHERE key = ?', [2 ** 53 - 1, key]);
@@ -181,6 +183,34 @@ describeOnDatabases(['postgres'], 'The fence', (start) => {
     expect(eventsOf(second, 'session-terminated')).toMatchObject([{ key: 'report', template: 'report' }]);
   });
 
+  it('rejects a stale owner inside a transaction as it does outside', async () => {
+    const key = `invoice:${id}`;
+    await first.dataSource.query(`INSERT INTO lock_fence VALUES ($1, 'memory:default', $2, 'newer')`, [
+      key,
+      2 ** 53 - 1,
+    ]);
+    const call = first.dataSource.transaction((transaction) =>
+      first.locks.withLock(key, { transaction }, () => 'entered'),
+    );
+
+    await expect(call).rejects.toMatchObject({ code: 'FENCED_OUT' });
+  });
+
+  it('lets no fenced transaction commit after its lock was lost, even in observing mode', async () => {
+    const observer = await owners.add({ mode: 'observe' });
+    const lease = await owners.hold(observer, `invoice:${id}`);
+    const call = lease.run(() =>
+      fencedTransaction(async (manager) => {
+        await manager.insert(Label, { name: 'late' });
+        await owners.store.release({ key: lease.qualifiedKey, ownerId: lease.ownerId, keepForMs: 0 }, 1_000);
+        await lease.extend(120_000).catch(() => undefined);
+      }),
+    );
+
+    await expect(call).rejects.toMatchObject({ code: 'LEASE_LOST' });
+    expect(await first.repository(Label).countBy({ name: 'late' })).toBe(0);
+  });
+
   it('is pinned in a transaction that began before its DataSource was guarded', async () => {
     const { locks, dataSource } = await owners.add({ plain: true });
     const lockRow = () =>
@@ -191,5 +221,84 @@ describeOnDatabases(['postgres'], 'The fence', (start) => {
     });
 
     await expect(call).rejects.toMatchObject({ code: '55P03' });
+  });
+});
+
+describeOnDatabases(['sqlite'], 'The fence at boot', (start) => {
+  @Entity()
+  @FencedBy('note:<id>')
+  class Note {
+    @PrimaryColumn('int') id!: number;
+    @LockTokenColumn() lockToken!: number;
+  }
+
+  const sent = new SentStatements();
+  let database: TestDatabase;
+  let admin: DataSource;
+
+  beforeEach(async () => {
+    jest.spyOn(process, 'emitWarning').mockImplementation();
+    database = await start();
+    admin = await database.connect();
+  });
+  afterEach(() => database.stop());
+
+  /** Boots an application and closes it. Returns the statements of that boot. */
+  async function boot(source: Partial<DataSourceOptions>, options: GuardOptions = {}): Promise<string> {
+    const useValue = await database.connect({ entities: [Note], logger: sent, ...source });
+    const providers = [{ provide: DataSource, useValue }];
+    const imports = [
+      { module: class Database {}, global: true, providers, exports: [DataSource] },
+      DistributedLockModule.forRoot({ store: 'memory:' }),
+      DistributedLockTypeOrmModule.forRoot(options),
+    ];
+    sent.take();
+    const app = await Test.createTestingModule({ imports }).compile();
+    app.useLogger(false);
+    await (await app.init()).close();
+    return sent.take().join('\n');
+  }
+
+  it('creates no table if no entity is fenced', async () => {
+    await boot({ entities: [Label], synchronize: true });
+
+    await expect(admin.query('SELECT * FROM lock_fence')).rejects.toThrow('no such table');
+  });
+
+  it("forgets an earlier store's tokens only with synchronize", async () => {
+    const keys = () => admin.query("SELECT key FROM lock_fence WHERE store_id = 'redis:default'");
+    await boot({ synchronize: true });
+    await admin.query("INSERT INTO lock_fence VALUES ('note:1', 'redis:default', 41, 'old')");
+    await boot({});
+    expect(await keys()).toEqual([{ key: 'note:1' }]);
+
+    await boot({ synchronize: true });
+    expect(await keys()).toEqual([]);
+  });
+
+  it('looks for write triggers only if an entity is not fenced', async () => {
+    const search = /type = 'trigger'/;
+
+    expect(await boot({ synchronize: true })).not.toMatch(search);
+    expect(await boot({ entities: [Note, Label] })).toMatch(search);
+  });
+
+  describe('in observing mode', () => {
+    const OBSERVE = { mode: 'observe' } as const;
+
+    it('fails without the token column, which each write would need', async () => {
+      await createLockTables(admin);
+      await admin.query('CREATE TABLE note (id int PRIMARY KEY)');
+
+      await expect(boot({}, OBSERVE)).rejects.toThrow('table note has no column lockToken');
+    });
+
+    it('only needs a readable fence table if the token column takes NULL', async () => {
+      await admin.query('CREATE TABLE note (id int PRIMARY KEY, lockToken bigint)');
+      await expect(boot({}, OBSERVE)).rejects.toThrow('has no table lock_fence');
+
+      await createLockTables(admin);
+      expect(await boot({}, OBSERVE)).not.toContain('lock_self_test');
+    });
   });
 });

@@ -67,6 +67,17 @@ describeOnDatabases(['postgres'], 'The fence of an unchanged row', (start) => {
     expect(await notes()).toBe(0);
   });
 
+  it('adds no advice about privileges to the rejection of a stale owner', async () => {
+    const { owners, owner, key } = fixture;
+    const lease = await owners.hold(owner, key);
+    await owners.takeOver(lease, await owners.add());
+
+    await expect(lease.run(() => deleteNothing(owner.dataSource.manager))).rejects.toMatchObject({
+      code: 'FENCED_OUT',
+      message: expect.not.stringContaining('checked in lock_fence'),
+    });
+  });
+
   describe('in a transaction whose snapshot is older than the lock', () => {
     const afterSnapshot = (by: Owner, work: (manager: EntityManager) => Promise<unknown>) =>
       by.dataSource.transaction('REPEATABLE READ', async (transaction) => {
