@@ -122,19 +122,19 @@ it('a branch whose replay has failed does not stop the call for the work behind 
   expect([await run(pay), await run(pay), ledger]).toEqual([UNFINISHED, 'ok', ['reserve', 'note']]);
 });
 
-describe('a new step that waits for the work of earlier attempts', () => {
+describe('a new step or transaction that waits for the work of earlier attempts', () => {
   it('gets the error that has stopped the attempt in another branch', async () => {
-    const { run, charge, sleep, provider } = timedCall({ strict: '0.5' });
+    const { run, charge, write, sleep, provider, ledger } = timedCall({ strict: '0.5' });
     provider.faults.push('timeout', 'timeout');
     await run((attempt) => Promise.allSettled([charge(attempt), charge(attempt, 'fee', 'fee')]));
     const errors: string[] = [];
     await run((attempt) =>
       Promise.all([
-        charge(attempt, 'mail', 'mail').catch(({ message }: Error) => errors.push(message)),
+        write(attempt, 'book').catch(({ message }: Error) => errors.push(message)),
         sleep(100).then(() => charge(attempt, 'amex')),
       ]),
     );
-    expect([errors, provider.keys.length]).toEqual([[expect.stringContaining('another input')], 2]);
+    expect([errors, ledger]).toEqual([[expect.stringContaining('another input')], []]);
   });
 
   it('blames no deploy if a failed step may have ended the branch with that work', async () => {

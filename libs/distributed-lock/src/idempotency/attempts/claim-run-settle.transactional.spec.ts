@@ -110,7 +110,7 @@ describe('a call that claims inside its transaction', () => {
   });
 
   it('leaves the record to a retry that has claimed it after the rollback', async () => {
-    const { calls, transactions } = setUp();
+    const { calls, store, transactions } = setUp();
     const [rolledBack, retryBegun, paid] = [gate(), gate(), gate<string>()];
     const transact = transactions.claimWithin.bind(transactions);
     jest.spyOn(transactions, 'claimWithin').mockImplementationOnce((...args) =>
@@ -122,10 +122,12 @@ describe('a call that claims inside its transaction', () => {
     const boom = new Error('boom');
     const first = outcomeOf(calls.runOnce('k', INSIDE, () => Promise.reject(boom)));
     await rolledBack.passed;
+    const [settle, sent] = [store.settle.bind(store), [] as string[]];
+    jest.spyOn(store, 'settle').mockImplementation((...args) => (sent.push(args[2].kind), settle(...args)));
     const retry = calls.runOnce('k', INSIDE, () => (retryBegun.open(), paid.passed));
     expect([await first, await calls.inspect('k')]).toMatchObject([boom, { state: 'running' }]);
     paid.open('paid');
-    expect(await retry).toBe('paid');
+    expect([await retry, sent]).toEqual(['paid', ['done']]);
   });
 });
 
