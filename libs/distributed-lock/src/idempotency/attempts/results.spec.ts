@@ -1,4 +1,4 @@
-import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
+import { ManualClock } from '../../../test/lock-bench.js';
 import { after, connectionRefused } from '../../../test/scripted-store.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService, type IdempotencyServiceOptions } from '../idempotency-service.js';
@@ -93,9 +93,9 @@ describe('the response that replaces a result', () => {
     settle.mockImplementation((...args) => after(clock, 600, () => forward(...args)));
     for (let i = 0; i < count; i += 1) void calls.runOnce(`other:${i}`, {}, () => i);
     await clock.advance(0);
-    const putting = outcomeOf(put());
+    const putting = put().catch((failure: Error) => failure.constructor.name);
     await clock.advance(10_000);
-    expect([(await putting)?.constructor.name, await replay()]).toEqual([error, replayed]);
+    expect([await putting, await replay()]).toEqual([error, replayed]);
   });
 
   it('is not sent again while a thousand other writes wait for the store', async () => {

@@ -67,7 +67,7 @@ describe('a transaction beside several databases', () => {
 });
 
 describe('beside MongoDB', () => {
-  it.each([
+  it.each<[string[], number]>([
     [[], 1],
     [['sql'], 0],
     [['sql', 'mongodb'], 1],
