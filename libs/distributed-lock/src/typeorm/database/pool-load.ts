@@ -1,4 +1,4 @@
-// Reads the load of a DataSource's pool of primary connections from its driver, for the fence.
+// Reads the load of a DataSource's pool of primary connections from its driver.
 
 import type { DataSource } from 'typeorm';
 
