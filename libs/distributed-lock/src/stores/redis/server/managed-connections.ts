@@ -152,9 +152,13 @@ export class ManagedClusterConnection implements RedisConnection {
       },
     });
     this.#connecting = new Connecting(this.#cluster, this.address);
-    this.#cluster.on('node error', (error) => {
+    // The ready check needs INFO. ioredis 6 copies `redisOptions`, so the check is turned off in each node's own options.
+    let hasInfo = true;
+    const adapt = ({ options }: Redis): void => void (options.enableReadyCheck &&= hasInfo);
+    this.#cluster.on('+node', adapt).on('node error', (error) => {
       if (!isInfoMissing(error)) return;
-      Object.assign(this.#cluster.options.redisOptions ?? {}, { enableReadyCheck: false });
+      hasInfo = false;
+      this.#cluster.nodes().forEach(adapt);
       this.#cluster.emit('error', error); // ioredis would reconnect without naming the cause
     });
   }
