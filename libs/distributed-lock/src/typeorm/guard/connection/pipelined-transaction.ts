@@ -49,7 +49,7 @@ export class PipelinedTransaction implements SqlSession {
   ) {}
 
   /** The statements that are issued without an `await` between them share a round trip. */
-  query(sql: string, parameters: unknown[] = []): Promise<unknown> {
+  query(sql: string, parameters?: unknown[]): Promise<unknown> {
     const statement: PipelinedStatement = { sql, parameters };
     const { statements, sent } = (this.#collected ??= this.#collect());
     statements.push(statement);

@@ -132,7 +132,7 @@ export class TransactionOwners {
       // lock from the session's mark, so that the next owner does not terminate the session as stale.
       transaction.owners.delete(lease);
       void this.#mark(transaction);
-    } else if (state.kind === 'lease-lost') {
+    } else {
       if (hold.retainedBy?.size) queueMicrotask(() => void hold.releaseIfUnused());
       const needsLock = transaction.leases.has(lease) || hold.retainedBy?.has(transaction.end.locks);
       if (needsLock && ENDS_WORK.includes(state.reason)) void this.#abort(transaction, lease);
