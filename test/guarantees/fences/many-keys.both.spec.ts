@@ -1,7 +1,7 @@
 import { Column, Entity, type EntityManager, PrimaryColumn } from 'typeorm';
 
 import type { Lease } from 'nestjs-distributed-lock';
-import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
+import { FencedBy, LockTokenColumn, readAndFence } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDialect } from '../../support/databases.js';
 import { Owners, type Owner } from '../../support/owners.js';
@@ -25,6 +25,7 @@ const WRITES: Record<string, (manager: EntityManager, id: number) => Promise<unk
   upsert: (manager, id) => manager.upsert(Item, { id, stock: 1 }, ['id']),
   delete: (manager, id) => manager.delete(Item, { id }),
   remove: (manager, id) => manager.remove(manager.create(Item, { id })),
+  readAndFence: (manager, id) => readAndFence(Item, id, { manager }),
 };
 
 describeOnEachDialect('A transaction under many keys', (start, dialect) => {

@@ -56,6 +56,7 @@ describeOnDatabases(['postgres'], 'A call that persists rows', (start) => {
     [owner, successor] = [await owners.add({}, { logger: sent }), await owners.add()];
     ({ manager } = owner.dataSource);
     ({ manager: plain } = (await owners.add({ plain: true })).dataSource);
+    await locked(async () => undefined); // the first lock runs the self-test
   });
   beforeEach(async () => {
     await plain.query('DELETE FROM task; DELETE FROM comment; DELETE FROM report');
@@ -83,6 +84,73 @@ describeOnDatabases(['postgres'], 'A call that persists rows', (start) => {
   it('accepts null as its options', async () => {
     await locked(() => manager.save(Task, { id: 1, hours: 1 }, null as never));
     expect(await hours()).toBe(1);
+  });
+
+  it('rejects an object from before the lock whose change another owner has made too', async () => {
+    const task = await manager.findOneByOrFail(Task, { id: 1 });
+    task.hours += 1;
+    await plain.update(Task, 1, { hours: 1 });
+    await expect(locked(() => manager.save(task))).rejects.toMatchObject({
+      code: 'UNFENCED_WRITE',
+      message: expect.stringContaining('has changed since (hours)'),
+    });
+  });
+
+  it('names its caller in a report, however often another entity was saved by name', async () => {
+    jest.spyOn(process, 'emitWarning').mockImplementation();
+    const { dataSource, events } = await owners.add({ unfencedWrites: 'warn' });
+    for (let i = 0; i < 1_000; i += 1) await dataSource.manager.save('Report', []);
+    const bookHours = () => dataSource.manager.save('Task', { id: 1, hours: 1 });
+    await bookHours();
+    expect(events.filter(({ type }) => type === 'guard-violation')).toMatchObject([
+      { site: expect.stringContaining('bookHours') },
+    ]);
+  });
+
+  it('removes the row of a stale owner in observing mode, and reports that', async () => {
+    jest.spyOn(process, 'emitWarning').mockImplementation();
+    const observer = await owners.add({ mode: 'observe' });
+    const stale = await owners.hold(observer, 'task:1');
+    await (await owners.takeOver(stale, successor)).release();
+    await stale.run(() => observer.dataSource.manager.remove(Task, { id: 1 }));
+    await stale.release();
+    expect(await plain.count(Task)).toBe(0);
+    expect(observer.events.filter(({ type }) => type === 'stale-write-passed')).toHaveLength(1);
+  });
+
+  describe('that is rejected in a transaction', () => {
+    const ignore = () => undefined;
+    const saveWithOtherToken = (inner: EntityManager) =>
+      inner.save(Task, { id: 1, hours: 1 }, { data: { expectedLockToken: 1 } }).catch(ignore);
+
+    it('does not let it commit, although the application catches the error', async () => {
+      const work = async (inner: EntityManager) => {
+        await inner.insert(Report, {});
+        await saveWithOtherToken(inner);
+      };
+      await expect(locked(() => manager.transaction(work))).rejects.toMatchObject({ code: 'FENCED_OUT' });
+      expect(await plain.count(Report)).toBe(0);
+    });
+
+    it('does not let later writes autocommit when a nested transaction cannot begin', async () => {
+      const work = async (inner: EntityManager) => {
+        await saveWithOtherToken(inner);
+        await inner.transaction(async () => undefined).catch(ignore);
+        await inner.insert(Report, {}).catch(ignore);
+      };
+      await expect(locked(() => manager.transaction(work))).rejects.toMatchObject({ code: 'FENCED_OUT' });
+      expect(await plain.count(Report)).toBe(0);
+    });
+
+    it('lets the application roll back after a nested transaction has ended', () =>
+      locked(async () => {
+        const runner = owner.dataSource.createQueryRunner();
+        await runner.startTransaction();
+        await runner.manager.transaction((inner) => inner.insert(Report, {}));
+        await saveWithOtherToken(runner.manager);
+        await runner.rollbackTransaction().finally(() => runner.release());
+        expect(await plain.count(Report)).toBe(0);
+      }));
   });
 
   describe('with cascades', () => {

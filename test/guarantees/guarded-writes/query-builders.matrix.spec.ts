@@ -12,7 +12,7 @@ import {
 } from 'typeorm';
 
 import type { Lease } from 'nestjs-distributed-lock';
-import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
+import { FencedBy, LockTokenColumn, unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnDatabases } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
@@ -67,12 +67,59 @@ describeOnDatabases(['sqlite'], 'A query builder', (start) => {
     await expectRejected({ code: 'FENCED_OUT' }, deleteLines);
   });
 
-  it('of a stale owner is rejected by the NOT NULL of the token column', async () => {
-    const current = await owners.takeOver(lease, successor);
-    const update = () => builder().update(Invoice).set({ paid: 1 }).where({ id }).execute();
-    const cause = { code: 'SQLITE_CONSTRAINT_NOTNULL' };
-    await expectRejected({ code: 'FENCED_OUT', cause }, () => lease.run(update));
-    await current.release();
+  it('passes the values of an entity without a lock to subscribers as they are', async () => {
+    subscribe({
+      listenTo: () => Label,
+      beforeUpdate: ({ entity }) => void Object.assign(entity!, { name: 'b' }),
+    });
+    const values = { name: 'B' };
+    await builder().update(Label).set(values).where({ name: 'b' }).execute();
+    expect(values).toEqual({ name: 'b' });
+  });
+
+  it('inserts inside unfenced() a row whose key has been locked', async () => {
+    await owner.locks.withLock(`invoice:${id}-new`, () => undefined);
+    const insert = () =>
+      builder()
+        .insert()
+        .into(Invoice)
+        .values({ id: `${id}-new` })
+        .execute();
+    await expectRejected({ code: 'UNFENCED_WRITE' }, insert);
+    await unfenced('an import', insert);
+    expect(await stored(`${id}-new`)).toMatchObject({ status: 'READY' });
+  });
+
+  describe('of a stale owner', () => {
+    beforeEach(async () => (await owners.takeOver(lease, successor)).release());
+    const inTransaction = (work: (manager: EntityManager) => Promise<unknown>) =>
+      lease.run(() => owner.dataSource.transaction(work));
+
+    it('is rejected by the NOT NULL of the token column', async () => {
+      const update = () => builder().update(Invoice).set({ paid: 1 }).where({ id }).execute();
+      const cause = { code: 'SQLITE_CONSTRAINT_NOTNULL' };
+      await expectRejected({ code: 'FENCED_OUT', cause }, () => lease.run(update));
+    });
+
+    it('is rejected if it deletes no row', async () => {
+      const remove = () => builder().delete().from(Invoice).where({ id, status: 'NO SUCH' }).execute();
+      await expect(lease.run(remove)).rejects.toMatchObject({ code: 'FENCED_OUT' });
+    });
+
+    it('lets its transaction commit if it updates no row, and nothing else is written', async () => {
+      const update = (manager: EntityManager) =>
+        manager.update(Invoice, { id, status: 'NO SUCH' }, { paid: 1 });
+      expect(await inTransaction(update)).toMatchObject({ affected: 0 });
+    });
+
+    it('does not let its transaction commit if its insert fails for another reason', async () => {
+      const work = async (manager: EntityManager) => {
+        await manager.insert(Label, { name: 'inserted' });
+        const line = { invoice: { id }, text: () => 'no_such_function()' };
+        await expect(manager.insert(InvoiceLine, line)).rejects.toThrow('no such function');
+      };
+      await expectRejected({ code: 'FENCED_OUT' }, () => inTransaction(work));
+    });
   });
 
   it('with andWhere() alone is guarded', async () => {

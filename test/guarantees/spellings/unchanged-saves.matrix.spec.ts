@@ -81,6 +81,7 @@ describeOnDatabases(['postgres'], 'A save() without changes', (start) => {
     ({ manager } = owner.dataSource);
     await saveUnder('coupon:AB', Coupon);
   });
+  afterEach(() => jest.restoreAllMocks());
   afterAll(() => owners.stop());
 
   function beforeQuery(pattern: RegExp, work: (runner: QueryRunner) => unknown): void {
@@ -107,6 +108,31 @@ describeOnDatabases(['postgres'], 'A save() without changes', (start) => {
 
   it('passes under the lock of another entity', async () => {
     expect(await saveUnder('report', Coupon)).toMatchObject(coupon());
+  });
+
+  it('passes if the application supplies the query runner, which the guard then does not know', async () => {
+    const runner = owner.dataSource.createQueryRunner();
+    await owner.locks.withLock('coupon:CD', async () => {
+      jest.spyOn(owner.dataSource, 'createQueryRunner').mockReturnValueOnce(runner);
+      expect(await manager.save(Coupon, coupon())).toMatchObject(coupon());
+    });
+  });
+
+  it('releases the connection of its check', async () => {
+    const runners: QueryRunner[] = [];
+    beforeQuery(/held_key_index/, (runner) => void runners.push(runner));
+    await saveUnder('coupon:CD', Coupon);
+    expect(runners.map(({ isReleased }) => isReleased)).toEqual([true]);
+  });
+
+  it('does not let its transaction commit, although the application catches the rejection', async () => {
+    const work = async (inner: EntityManager) => {
+      await inner.insert(Receipt, {});
+      await inner.save(Coupon, coupon()).catch(() => undefined);
+    };
+    const paying = owner.locks.withLock('coupon:ab', () => manager.transaction(work));
+    await expect(paying).rejects.toMatchObject({ code: 'FENCED_OUT', cause: ANOTHER_SPELLING });
+    expect(await manager.count(Receipt)).toBe(0);
   });
 
   it('fails if its spelling cannot be checked', async () => {
