@@ -7,6 +7,7 @@ import { createLockTables, guardDataSource, lockTokenColumn } from 'nestjs-distr
 import { type DataSource, type EntityManager, EntitySchema, type EntitySubscriberInterface } from 'typeorm';
 
 import { describeBehindPgBouncer, describeOnDatabases, type TestDatabase } from '../../support/databases.js';
+import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import { instrumentPg, overwriteApplicationName } from '../../support/tracing-agent.js';
 
@@ -139,6 +140,53 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
     expect(await stored()).toEqual(NOTHING);
     await book();
     expect(await stored()).toMatchObject({ paid: 1, markers: ['done'] });
+  });
+
+  it('does not take another error of the pin for a newer owner', async () => {
+    const { book, counts } = await start();
+    const blocker = observer.createQueryRunner();
+    const before = async () => {
+      await blocker.startTransaction();
+      await blocker.query('SELECT FROM lock_fence FOR UPDATE');
+    };
+    const cancel = async () => {
+      const sql =
+        "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()";
+      return (await observer.query<unknown[]>(sql)).length > 0;
+    };
+    const booking = book({ before }).catch((cause: unknown) => cause);
+    await until('the pin is cancelled', cancel);
+    const error = await booking;
+    await blocker.rollbackTransaction();
+    await blocker.release();
+    expect(error).toMatchObject({ message: expect.stringContaining('canceling statement') });
+    expect(counts.entered).toBe(0);
+  });
+
+  it('marks its session with more keys than its name has room for', async () => {
+    const { book, locks } = await start();
+    let advisoryLocks: unknown[] = [];
+    const work = async (manager: EntityManager) => {
+      advisoryLocks = await manager.query(
+        "SELECT FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()",
+      );
+    };
+    await book({ work });
+    const withOneKey = advisoryLocks.length;
+    await locks.withLock(['customer:1', 'coupon:1'], () => book({ work }));
+    expect(advisoryLocks).toHaveLength(withOneKey + (isDirect ? 2 : 0));
+  });
+
+  it("sends BEGIN before a statement that a subscriber gives to the driver's client", async () => {
+    const { book, subscribe } = await start();
+    subscribe({
+      afterTransactionStart: async ({ queryRunner }) =>
+        (await queryRunner.connect()).query({ text: "INSERT INTO audit VALUES ('begun')" }),
+    });
+    await expect(book({ work: () => Promise.reject(new Error('declined')) })).rejects.toThrow('declined');
+    expect(await stored()).toEqual(NOTHING);
+    await book();
+    expect(await stored()).toEqual({ paid: 1, markers: ['done'], audit: ['begun'] });
   });
 
   it.each([
