@@ -329,6 +329,17 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
     });
   });
 
+  it('is cancelled together with the other writes of its transaction', async () => {
+    const both: Write = (m, row) =>
+      m.transaction((inner) => Promise.all([update(inner, row), update(inner, row)]));
+    const { written } = await begin(both, SHORT);
+    await reachMaxHold();
+
+    expect(await written).toMatchObject(LOST);
+    await report.commitTransaction();
+    expect(await stored()).toMatchObject({ paid: 0 });
+  });
+
   it('is not sent if its lock ends while it waits for the pool', async () => {
     await report.commitTransaction();
     const small = await add({ poolSize: 1 });

@@ -213,4 +213,14 @@ describeOnDatabases(['postgres'], 'A session that blocks a lock owner', (start) 
       'billing',
     ]);
   });
+
+  it('keeps the application name of its URL in front of its mark', async () => {
+    const url = new URL(owners.database.place);
+    url.searchParams.set('application_name', 'checkout');
+    const { dataSource, locks } = await owners.add({}, { url: url.href });
+    const [row] = await locks.withLock(key, () =>
+      dataSource.transaction((manager) => manager.query('SHOW application_name')),
+    );
+    expect(row.application_name).toMatch(/^checkout lock:/);
+  });
 });
