@@ -380,7 +380,7 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'an owner that loses a payment does not report it as failed',
     file: 'idempotency/attempts/record-endings.ts',
-    instead: "const CRASHED: RecordEnding = { kind: 'lapsed', countsAttempt: true };",
+    instead: "const CRASHED: FailureEnding = { kind: 'lapsed', countsAttempt: true };",
     write: "const CRASHED = { kind: 'freed', countsAttempt: true, keepMs: 86_400_000 };",
     among: { payments: 1, onCrash: 'rerun', faults: { 'machine-stops': 0.1 } },
   },
