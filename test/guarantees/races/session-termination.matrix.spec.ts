@@ -32,7 +32,10 @@ describeOnDatabases(['postgres'], 'The termination of a session', (start) => {
   beforeAll(async () => void (database = await start()));
   afterAll(() => database.stop());
 
-  function terminator({ limitMs = 1 as number | false, beforeTermination = (): unknown => undefined } = {}) {
+  function terminator({
+    limitMs = 1,
+    beforeTermination = () => undefined,
+  }: { limitMs?: number | false; beforeTermination?: () => unknown } = {}) {
     const real = sqlDatabase(database.place);
     const seen = { pools: 0, statements: [] as string[], events: [] as LockEvent[] };
     const openPool: typeof real.openPool = async (size) => {

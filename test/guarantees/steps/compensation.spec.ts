@@ -472,8 +472,8 @@ describe('a stored error of a transaction', () => {
     ['an object without a class', Object.assign(Object.create(null), { code: 'sold-out' })],
   ])('may be %s, and the rerun still refunds', async (_, thrown: unknown) => {
     const { run, charge, provider, ledger } = timedCall();
-    const errors = [thrown];
-    const book = () => (errors.length > 0 ? Promise.reject(errors.pop()) : ledger.push('book'));
+    const errors = [thrown as Error];
+    const book = () => (errors.length > 0 ? Promise.reject(errors.pop()!) : ledger.push('book'));
     const pay = (attempt: Attempt) =>
       attempt.transaction('book', book).then(undefined, async () => {
         await charge(attempt, 'refund', 'refund');

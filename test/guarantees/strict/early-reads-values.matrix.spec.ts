@@ -260,8 +260,7 @@ describeOnDatabases(['postgres'], 'a geometry in an early read', (start) => {
         await (await owners.add({ plain: true })).dataSource.query(POSTGIS);
         const owner = await owners.add({}, { entities: [Place], installExtensions: false });
         const { id, rows, load, other, locked } = await rowOf(owner, Place, 'point(1.23456, 2)');
-        const move = () =>
-          locked(() => rows.update(id, { value: { type: 'Point', coordinates: [3, 4] } as never }));
+        const move = () => locked(() => rows.update(id, { value: { type: 'Point', coordinates: [3, 4] } }));
         await load();
         expect(await move()).toBe('written');
 
@@ -283,7 +282,7 @@ describeOnDatabases(['sqlite'], 'binary JSON in an early read', (start) => {
       async (owners) => {
         const owner = await owners.add();
         const { id, rows, load, other, locked } = await rowOf(owner, Settings, `jsonb('{"daily":5}')`);
-        const change = () => locked(() => rows.update(id, { value: { daily: 6 } as never }));
+        const change = () => locked(() => rows.update(id, { value: { daily: 6 } }));
         await load();
         expect(await change()).toBe('written');
 

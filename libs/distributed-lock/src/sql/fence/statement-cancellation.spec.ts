@@ -13,8 +13,8 @@ const interrupted = () =>
 /** A write under a lost lock on MySQL, which runs until the test or a KILL ends it. */
 function slowWrite({
   shown = "UPDATE bill SET paid = 1 WHERE id = 'a'",
-  reason = LOSS as Error | null,
-} = {}) {
+  reason = LOSS,
+}: { shown?: string; reason?: Error | null } = {}) {
   const response = gate<unknown>();
   const received: string[] = [];
   const server = {
