@@ -4,6 +4,7 @@ import type { Lease } from 'nestjs-distributed-lock';
 import { FencedBy, LockTokenColumn, readAndFence } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDialect } from '../../support/databases.js';
+import { deferred } from '../../support/deferred.js';
 import { Owners, type Owner } from '../../support/owners.js';
 
 @Entity()
@@ -89,6 +90,28 @@ describeOnEachDialect('A transaction under many keys', (start, dialect) => {
         await manager.update(Item, { id: first }, { stock: 1 });
       });
       await expect(writing).rejects.toMatchObject({ code: 'FENCED_OUT' });
+    });
+
+  if (dialect === 'postgres')
+    it('frees the row of a hanging save() when the last of 40 keys is lost', async () => {
+      const others = Array.from({ length: 39 }, (_, i) => `item:${-1 - i}`);
+      const id = 99;
+      await owner.repository(Item).insert({ id, stock: 0 });
+      const many = await owner.locks.acquire([...others, `item:${id}`], { ttlMs: 120_000 });
+      const [isWritten, mayGoOn] = [deferred(), deferred()];
+      owner.dataSource.subscribers.push({ afterUpdate: () => (isWritten.resolve(), mayGoOn.promise) });
+      const saving = many.run(() => owner.repository(Item).save({ id, stock: 1 }, { transaction: true }));
+      await isWritten.promise;
+      many.each.find(({ key }) => key === `item:${id}`)?.lose('max-hold');
+
+      const stored = await successor.dataSource.query('SELECT stock FROM item WHERE id = $1 FOR UPDATE', [
+        id,
+      ]);
+      mayGoOn.resolve();
+      owner.dataSource.subscribers.pop();
+      await expect(saving).rejects.toMatchObject({ code: 'LEASE_LOST' });
+      await many[Symbol.asyncDispose]();
+      expect(stored).toEqual([{ stock: 0 }]);
     });
 
   it('does not commit when a key without a write is lost between two rows', async () => {
