@@ -1,6 +1,6 @@
 // What the fence of a DataSource does besides a raise at acquisition: its boot, probes, resets, received tokens and pins.
 import { Test } from '@nestjs/testing';
-import { type Clock, DistributedLockModule, LockService } from 'nestjs-distributed-lock';
+import { type Clock, DistributedLockModule, type Lease, LockService } from 'nestjs-distributed-lock';
 import { LockTesting, ManualClock } from 'nestjs-distributed-lock/testing';
 import {
   createLockTables,
@@ -12,7 +12,7 @@ import {
   LockTokenColumn,
 } from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
-import { DataSource, type DataSourceOptions, Entity, PrimaryColumn } from 'typeorm';
+import { DataSource, type DataSourceOptions, Entity, type EntityManager, PrimaryColumn } from 'typeorm';
 
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { deferred } from '../../support/deferred.js';
@@ -221,6 +221,47 @@ describeOnDatabases(['postgres'], 'The fence', (start) => {
     });
 
     await expect(call).rejects.toMatchObject({ code: '55P03' });
+  });
+});
+
+describeOnDatabases(['mariadb'], 'A COMMIT in observing mode', (start) => {
+  let owners: Owners, id: string;
+  useTwoOwners(start, (fixture) => ({ owners, id } = fixture));
+
+  // If no row has changed, COMMIT waits for the fence, and is checked again afterwards.
+  describe.each([
+    ['a row', 'READY'],
+    ['no row', 'NO SUCH'],
+  ])('after an update of %s', (_, status) => {
+    async function commitAfter(mishap: (manager: EntityManager, lease: Lease) => unknown) {
+      jest.spyOn(process, 'emitWarning').mockImplementation();
+      const { dataSource, locks, events } = await owners.add({ mode: 'observe' });
+      const call = locks.withLock(`invoice:${id}`, (lease) =>
+        dataSource.transaction(async (manager) => {
+          await manager.update(Invoice, { id, status }, { status: 'SETTLED' });
+          await mishap(manager, lease);
+        }),
+      );
+      const error: unknown = await call.catch((reason: unknown) => reason);
+      const reports = events.flatMap((event) => (event.type === 'guard-violation' ? event.problem : []));
+      return { error, reports };
+    }
+
+    it('is reported once if its lock was lost', async () => {
+      const { reports } = await commitAfter((_manager, lease) => lease.lose('expired'));
+
+      expect(reports.filter((problem) => problem === 'is committed without its lock')).toHaveLength(1);
+    });
+
+    it('passes and is reported once if it follows a deadlock', async () => {
+      const deadlock = "SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213";
+      const { error, reports } = await commitAfter((manager) =>
+        manager.query(deadlock).catch(() => undefined),
+      );
+
+      expect(error).toBeUndefined();
+      expect(reports).toEqual(['continues a transaction that the server has rolled back']);
+    });
   });
 });
 
