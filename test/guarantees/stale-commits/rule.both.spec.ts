@@ -374,6 +374,14 @@ describeOnEachDialect('The fence of a row that a transaction has not changed', (
       expect(await saveBetween([], advised)).toBe(1);
     });
 
+    it('adds no advice to an error that no setting has caused', async () => {
+      const rename = 'ALTER TABLE lock_fence RENAME owner_id TO other';
+      await expect(saveBetween([], [rename])).rejects.toMatchObject({
+        code: '42703',
+        message: 'column "owner_id" does not exist',
+      });
+    });
+
     it('names the fix if it has replaced its expected token by taking that lock', async () => {
       const id = await takeovers.seed('PAID');
       const expectedLockToken = await owner.locks.withLock(`invoice:${id}`, ({ token }) => token);
