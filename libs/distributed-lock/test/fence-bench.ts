@@ -11,8 +11,6 @@ import { removeDatabaseFolder } from './database-folder.js';
 /** All pools share one synchronous connection, so background work has ended after one turn of the event loop. */
 export interface FenceBench {
   readonly database: SqlDatabase;
-  /** The same file, with connections of its own. */
-  readonly file: SqlDatabase;
   readonly session: SqlSession;
   /** Another process: its statements are not recorded. */
   readonly other: SqlSession;
@@ -48,7 +46,6 @@ export async function fenceBench(): Promise<FenceBench> {
   const shared = { acquire: () => Promise.resolve(session), close: () => Promise.resolve() };
   return {
     database: { ...file, openPool: () => Promise.resolve(shared) },
-    file,
     session,
     other,
     take: () => statements.splice(0),
