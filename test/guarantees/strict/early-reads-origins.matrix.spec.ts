@@ -13,13 +13,14 @@ import {
   ManyToOne,
   type ObjectLiteral,
   PrimaryColumn,
+  type SelectQueryBuilder,
   TableInheritance,
 } from 'typeorm';
 import type { QueryResultCache } from 'typeorm/cache/QueryResultCache.js';
 import type { QueryResultCacheOptions } from 'typeorm/cache/QueryResultCacheOptions.js';
 
 import { describeOnDatabases } from '../../support/databases.js';
-import { type Owner, type OwnerOptions, Owners } from '../../support/owners.js';
+import { type Owner, type OwnerOptions, Owners, withOwners } from '../../support/owners.js';
 import { apart, outcomeOf } from './contention.js';
 
 @Entity()
@@ -88,10 +89,57 @@ const WithoutClass = new EntitySchema<ObjectLiteral>({
     balance: { type: 'int', default: 100 },
     lockToken: lockTokenColumn('card:<id>'),
   },
-  relations: { clerks: { type: 'many-to-many', target: 'agent', joinTable: true } },
+  relations: {
+    clerks: { type: 'many-to-many', target: 'agent', joinTable: true },
+    issuer: { type: 'many-to-one', target: 'agent' },
+  },
 });
 
-const OTHERS = [Clerk, Charge, WithAccessor, WithEmbedded, Agent as never, WithoutClass as never];
+@Entity()
+class Office {
+  @PrimaryColumn('int') id!: number;
+}
+
+let convertedIds = 0;
+const counted = { to: (id: number) => id, from: (id: number) => ((convertedIds += 1), id) };
+
+@Entity()
+@FencedBy('card:<id>')
+class Permit {
+  @PrimaryColumn('int', { transformer: counted }) id!: number;
+  @ManyToOne(() => Office, { createForeignKeyConstraints: false }) issuer!: Office | null;
+  @ManyToMany(() => Clerk) @JoinTable() clerks!: Clerk[];
+  @LockTokenColumn() lockToken!: number;
+}
+
+// TypeORM orders decorated classes as they are declared, and schemas as they are listed.
+class Voucher {
+  id!: number;
+  balance!: number;
+}
+class MealVoucher extends Voucher {}
+const columns = {
+  id: { type: 'int', primary: true },
+  balance: { type: 'int', default: 100 },
+  lockToken: lockTokenColumn('card:<id>'),
+} as const;
+const VOUCHER = new EntitySchema<ObjectLiteral>({ name: 'Voucher', target: Voucher, columns }) as never;
+const MEAL_VOUCHER = new EntitySchema<ObjectLiteral>({
+  name: 'MealVoucher',
+  target: MealVoucher,
+  columns,
+}) as never;
+
+const OTHERS = [
+  Clerk,
+  Charge,
+  WithAccessor,
+  WithEmbedded,
+  Office,
+  Permit,
+  Agent as never,
+  WithoutClass as never,
+];
 
 /** A query cache outside the database, as Redis is. Its results never expire. */
 function cacheInMemory(): QueryResultCache {
@@ -114,12 +162,13 @@ describeOnDatabases(['postgres'], 'an early read', (start) => {
 
   beforeAll(async () => {
     jest.spyOn(process, 'emitWarning').mockImplementation();
-    owners = await Owners.on(await start(), [Card, GiftCard, ...OTHERS]);
+    owners = await Owners.on(await start(), [Card, GiftCard, VOUCHER, MEAL_VOUCHER, ...OTHERS]);
     owner = await owners.add({}, { cache: { provider: cacheInMemory } });
     replica = await owners.add({ readOnly: true });
     ({ manager } = owner.dataSource);
     await manager.insert(Clerk, [{ id: 1 }, { id: 2, deletedAt: new Date() }]);
     await manager.insert(Agent, { id: 1 });
+    await manager.insert(Office, { id: 1 });
   });
   beforeEach(async () => {
     await insert(GiftCard, (id += 2));
@@ -167,6 +216,84 @@ describeOnDatabases(['postgres'], 'an early read', (start) => {
     expect(reports(by)).toHaveLength(1);
   });
 
+  it.each([
+    ['before', [MEAL_VOUCHER, VOUCHER]],
+    ['after', [VOUCHER, MEAL_VOUCHER]],
+  ])('of a subclass whose schema is listed %s that of its base class is checked', async (_, entities) => {
+    const by = await owners.add({ strict: '0.6' }, { entities });
+    const vouchers = by.repository(MealVoucher);
+    await insert(MealVoucher, id);
+    const { balance } = await vouchers.findOneByOrFail({ id });
+    await apart(() => locked(() => vouchers.decrement({ id }, 'balance', 30), by));
+
+    expect(await locked(() => vouchers.update(id, { balance: balance - 10 }), by)).toBe('UNFENCED_WRITE');
+  });
+
+  it('without the primary key cannot be compared, and its rejection names no changed column', async () => {
+    const card = await manager
+      .createQueryBuilder(GiftCard, 'card')
+      .select('card.balance')
+      .where({ id })
+      .getOneOrFail();
+    Object.assign(card, { id, balance: card.balance - 10 });
+
+    await expect(owner.locks.withLock(`card:${id}`, () => manager.save(card))).rejects.toThrow(
+      'so save() could undo what others have written since',
+    );
+  });
+
+  describe('converts no further ids', () => {
+    async function furtherConversions(relations: object): Promise<number> {
+      const conversionsOf = async ({ repository }: Owner) => {
+        convertedIds = 0;
+        await repository(Permit).find({ where: { id }, relations });
+        return convertedIds;
+      };
+      return (await conversionsOf(owner)) - (await conversionsOf(await owners.add({ plain: true })));
+    }
+
+    it('if its join has found the parent', async () => {
+      await locked(() => manager.insert(Permit, { id, issuer: { id: 1 } }));
+
+      expect(await furtherConversions({ issuer: true })).toBe(0);
+    });
+
+    it('for the join of a list', async () => {
+      await insert(Permit, id);
+
+      expect(await furtherConversions({ issuer: true, clerks: true })).toBe(
+        await furtherConversions({ issuer: true }),
+      );
+    });
+  });
+
+  describe('whose join leaves a relation null', () => {
+    const join = (alias = 'permit') =>
+      manager.createQueryBuilder(Permit, alias).leftJoinAndSelect(`${alias}.issuer`, 'issuer').where({ id });
+
+    describe.each<[string, number | null, () => SelectQueryBuilder<Permit>]>([
+      ['the parent is gone', 99, join],
+      ['the parent is gone, under a long alias', 99, () => join('p'.repeat(62))],
+      [
+        'there is no parent, and the foreign key is not selected',
+        null,
+        () => join().select(['permit.id', 'issuer']),
+      ],
+    ])('because %s', (_, issuerId, query) => {
+      it.each([
+        ['unchanged', issuerId, 'written'],
+        ['changed', 2, 'UNFENCED_WRITE'],
+      ])('knows that the foreign key is %s', async (_state, storedId, outcome) => {
+        const issuer = (parentId: number | null) => ({ issuer: parentId === null ? null : { id: parentId } });
+        await locked(() => manager.insert(Permit, { id, ...issuer(issuerId) }));
+        expect(await query().getOne()).toMatchObject({ issuer: null });
+        await apart(() => locked(() => manager.update(Permit, id, issuer(storedId))));
+
+        expect(await locked(() => manager.update(Permit, id, issuer(3)))).toBe(outcome);
+      });
+    });
+  });
+
   it('knows the foreign keys of a nested join, although some rows have no parent', async () => {
     await locked(() => manager.update(Card, id, { clerk: { id: 2 } }));
     await manager.insert(Charge, [{ id }, { id: id + 1, card: { id } }]);
@@ -194,6 +321,13 @@ describeOnDatabases(['postgres'], 'an early read', (start) => {
       expect(await locked(() => manager.save(entity, { id, balance: 90, ...related }))).toBe(
         'UNFENCED_WRITE',
       );
+    });
+
+    it('passes if it has loaded only the parent of its row', async () => {
+      await insert(WithoutClass, id);
+      await manager.findOneOrFail(WithoutClass, { where: { id }, relations: { issuer: true } });
+
+      expect(await locked(() => manager.save(WithoutClass, { id, balance: 90, clerks }))).toBe('written');
     });
 
     it('passes if an entity without a class was loaded without them', async () => {
@@ -250,6 +384,16 @@ describeOnDatabases(['postgres'], 'an early read', (start) => {
       );
     });
 
+    it('is not reported for a write with the token of another process', async () => {
+      const write = async (expectedLockToken: number) => {
+        const { balance } = await reader().findOneByOrFail(GiftCard, { id });
+        await manager.save(GiftCard, { id, balance: balance - 10 }, { data: { expectedLockToken } });
+      };
+      await owner.locks.withLock(`card:${id}`, ({ token }) => apart(() => write(token)));
+
+      expect([await balance(), reports()]).toEqual([90, []]);
+    });
+
     it('is not changed by an edit in place of its JSON', async () => {
       const card = await reader().findOneByOrFail(GiftCard, { id });
       card.limits.daily += 1;
@@ -257,4 +401,25 @@ describeOnDatabases(['postgres'], 'an early read', (start) => {
       expect(await locked(() => manager.save(card))).toBe('written');
     });
   });
+});
+
+describeOnDatabases(['sqlite'], 'a read under a lock', (start) => {
+  it('is not early, although its serializable transaction has read before the lock', () =>
+    withOwners(
+      start,
+      async (owners) => {
+        const { dataSource, locks } = await owners.add({ readBeforeLock: 'refuse' });
+        await unfenced('the row is there already', () => dataSource.manager.insert(GiftCard, { id: 1 }));
+        await dataSource.transaction('SERIALIZABLE', async (transaction) => {
+          await transaction.count(Clerk);
+          await locks.withLock('card:1', { transaction }, async () => {
+            const card = await transaction.findOneByOrFail(GiftCard, { id: 1 });
+            await transaction.save(Object.assign(card, { balance: 90 }));
+          });
+        });
+
+        expect(await dataSource.manager.find(GiftCard)).toMatchObject([{ balance: 90 }]);
+      },
+      [Card, GiftCard, Clerk],
+    ));
 });

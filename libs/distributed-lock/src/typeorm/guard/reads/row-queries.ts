@@ -14,8 +14,8 @@ import {
 import { loadedValue } from '../hooks/accessors.js';
 import type { LoadedRows, ReadBuilder } from '../hooks/typeorm-hooks.js';
 import {
-  filteredForeignKeys,
   ignoreLoadHooks,
+  joinedForeignKeys,
   linksOf,
   mayHaveRelatedRows,
   type SnapshotWithValues,
@@ -48,6 +48,8 @@ interface RowQueriesOptions {
 export class RowQueries {
   /** How many subscribers the DataSource had when they were last searched for `afterLoad()`. */
   #subscriberCount = -1;
+  /** The queries, by call site, that have loaded a row with a null relation. */
+  readonly #withNullRelation = new WeakSet<object>();
 
   constructor(private readonly options: RowQueriesOptions) {}
 
@@ -58,13 +60,12 @@ export class RowQueries {
   track(entity: string, builder: ReadBuilder, query: () => Promise<LoadedRows>): Promise<LoadedRows> {
     if (!this.options.areCompared) return trackQuery(entity, query);
     this.#watchLoadHooks();
-    // A join condition can leave a relation null although its foreign key is set. The snapshot then needs the foreign
-    // key from the raw rows. TypeORM also adds a condition to a join with a soft-deletable entity.
-    if (!builder.expressionMap.joinAttributes.some(({ condition }) => condition))
-      return trackQuery(entity, query);
+    // A join can leave a relation null although its foreign key is set. The snapshot then needs the foreign key from
+    // the raw rows.
+    if (builder.expressionMap.joinAttributes.length === 0) return trackQuery(entity, query);
     return trackQuery(entity, async () => {
       const rows = await query();
-      this.#restoreForeignKeys(builder, rows);
+      if (this.#withNullRelation.has(currentQuerySite() as object)) this.#restoreForeignKeys(builder, rows);
       return rows;
     });
   }
@@ -78,6 +79,8 @@ export class RowQueries {
     const { reading, isReplayed, isSuperseded, isOfBaseClass } = read;
     if (!rowId) return void readings.set(row, { reading, values: NO_VALUES });
     const values = columns.map((column) => loadedValue(column, row));
+    if (reading.site && values.some((value, index) => value === null && columns[index]?.isVirtual))
+      this.#withNullRelation.add(reading.site);
     const snapshot: RowSnapshot = {
       reading,
       entity,
@@ -109,11 +112,11 @@ export class RowQueries {
   }
 
   /**
-   * Corrects the recorded values of this query's rows. Where a join condition has left a relation null, it fills in the
-   * real foreign key from the raw result.
+   * Corrects the recorded values of this query's rows. Where a join has left a relation null, it fills in the real
+   * foreign key from the raw result.
    */
   #restoreForeignKeys(builder: ReadBuilder, { raw }: LoadedRows): void {
-    const keys = filteredForeignKeys(this.options.dataSource, this.options.entities, builder, raw);
+    const keys = joinedForeignKeys(this.options.dataSource, this.options.entities, builder, raw);
     for (const { entity, row, column, value } of keys) {
       const index = entity.metadata.columns.indexOf(column);
       for (const { reading, values } of readsOf(this.options.idOf(entity, row) ?? '').all)
