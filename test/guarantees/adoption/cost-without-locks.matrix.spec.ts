@@ -112,6 +112,20 @@ describeOnDatabases(['postgres'], 'outside a lock', (start) => {
     });
   });
 
+  it('a fenced read creates no further promises if early reads are compared', async () => {
+    const comparing = await owners.add({}, { logger: sent });
+
+    expect(await promisesOf(() => fencedRead(comparing))).toBe(await promisesOf(fencedRead));
+  });
+
+  it('reload() of an active record gets no further wrapper from a further DataSource', async () => {
+    const reload = () => Reflect.get(Invoice.prototype, 'reload');
+    const wrapped = reload();
+    await owners.add();
+
+    expect(reload()).toBe(wrapped);
+  });
+
   it('a report restarts stack capture only for its own place, and for one budget', async () => {
     async function saveStaleRow(): Promise<unknown> {
       const invoice = await fencedRead();

@@ -195,6 +195,79 @@ describeOnDatabases(['postgres'], 'a value in an early read', (start) => {
     });
   });
 
+  it.each([
+    ['20', 'written'],
+    ['21', 'UNFENCED_WRITE'],
+  ])('that was inserted as the number 20, and is the decimal %s now, ends as %s', async (stored, outcome) => {
+    const rows = owner.repository(DECIMAL);
+    const row = await rows.save(rows.create({ value: 20 }));
+    const { id } = row;
+    const locked = (work: () => Promise<unknown>) => outcomeOf(owner.locks.withLock(`row:${id}`, work));
+    await apart(() => locked(() => rows.update(id, { value: stored })));
+
+    expect(await locked(() => rows.save(Object.assign(row, { note: 'new' })))).toBe(outcome);
+  });
+
+  const DATE = withColumn({ type: 'timestamptz' });
+
+  it('shows the change of an edited date, although the application prints dates as days', async () => {
+    const { rows, load, other, locked } = await rowOf(owner, DATE, "'2021-01-01 10:00:00Z'");
+    const asDay = jest.spyOn(Date.prototype, 'toJSON').mockImplementation(function (this: Date) {
+      return this.toISOString().slice(0, 10);
+    });
+    try {
+      const old = await load();
+      (old.value as Date).setUTCDate(2);
+      await other('value', "'2021-01-01 11:00:00Z'");
+
+      expect(await locked(() => rows.save(old))).toBe('UNFENCED_WRITE');
+    } finally {
+      asDay.mockRestore();
+    }
+  });
+
+  describe('that would be costly to serialize', () => {
+    let serialized = 0;
+    const toJSON = () => (serialized += 1);
+    const FILE = transformed((text) => Object.assign(Buffer.from(text), { toJSON }), String);
+    const DOCUMENT = transformed(
+      (text) => ({ text, toJSON }),
+      (value) => value.text,
+    );
+    const warning = async () => {
+      const by = await owners.add({ readBeforeLock: 'warn' });
+      by.dataSource.subscribers.push({ afterLoad: () => undefined });
+      return by;
+    };
+    beforeEach(() => (serialized = 0));
+
+    it('is not serialized if it is a buffer', async () => {
+      const { rows, load, locked } = await rowOf(owner, FILE, "'a'");
+      const old = await load();
+
+      expect(await locked(() => rows.save(Object.assign(old, { note: 'new' })))).toBe('written');
+      expect(serialized).toBe(0);
+    });
+
+    it("is serialized at its load, but not with readBeforeLock: 'warn'", async () => {
+      await (await rowOf(await warning(), DOCUMENT, "'a'")).load();
+      expect(serialized).toBe(0);
+
+      await (await rowOf(owner, DOCUMENT, "'a'")).load();
+      expect(serialized).toBe(1);
+    });
+
+    it("is serialized at its insert, but not with readBeforeLock: 'warn'", async () => {
+      const insert = ({ repository }: Owner) =>
+        repository(DOCUMENT).insert({ value: { text: 'a', toJSON } as never });
+      await insert(await warning());
+      expect(serialized).toBe(0);
+
+      await insert(owner);
+      expect(serialized).toBe(1);
+    });
+  });
+
   const READ_ONLY = transformed((text) => new Label(text), refuse);
 
   it.each<[string, Use]>([
@@ -211,6 +284,7 @@ describeOnDatabases(['postgres'], 'a value in an early read', (start) => {
     ['NULL', INT, '5', null, '0'],
     ['zero', INT, '5', 0, 'NULL'],
     ['a string', TEXT, "'a'", 'b', "'c'"],
+    ['a string with several dots', TEXT, "'1.0.0'", '1.2.3', "'1.2.4'"],
     ['a string as an integer', INT, '5', '7', '8'],
     ['a number as a decimal', DECIMAL, '5', 20, '20.01'],
     ['a decimal without its zeros', DECIMAL, '5', '20', '200'],

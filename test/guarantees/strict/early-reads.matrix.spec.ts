@@ -26,6 +26,7 @@ import {
 
 import { describeOnDatabases } from '../../support/databases.js';
 import { elsewhere, Owners } from '../../support/owners.js';
+import { SentStatements } from '../../support/sent-statements.js';
 import { inRequest, outcomeOf } from './contention.js';
 
 class Money {
@@ -258,6 +259,26 @@ describeOnDatabases(
         });
 
         expect((await stored())?.total.cents).toBe(0);
+      });
+
+      it('passes in a later lock that sets another column than the first', async () => {
+        const { id, purchases, locked, load, stored } = await shop({}, strict);
+        await load();
+        await locked(() => purchases.update(id, { status: 'PAID' }));
+        await locked(() => purchases.update(id, { note: 'mailed' }));
+
+        expect(await stored()).toMatchObject({ status: 'PAID', note: 'mailed' });
+      });
+
+      it('is rejected in a later lock, although a first one has incremented another column', async () => {
+        const { id, purchases, locked, load, other } = await shop({}, strict);
+        const { note } = await load();
+        await locked(() => purchases.increment({ id }, 'total', 1));
+        await other(() => purchases.update(id, { note: 'theirs' }));
+
+        await expect(locked(() => purchases.update(id, { note: `${note}+` }))).rejects.toMatchObject(
+          changed('note'),
+        );
       });
 
       it('passes if SQL computes the changed column', async () => {
@@ -576,6 +597,34 @@ describeOnDatabases(
         expect(reports).toEqual([]);
         await expect(write()).rejects.toMatchObject(changed('note'));
       });
+    });
+
+    it("passes with readBeforeLock: 'refuse' once a locked step has loaded and written the row", async () => {
+      const { id, purchases, reports, locked, load, stored } = await shop({ readBeforeLock: 'refuse' });
+      await inRequest(async () => {
+        await load();
+        await locked(() => load().then(() => purchases.update(id, { status: 'PAYING' })));
+        await locked(() => purchases.update(id, { status: 'PAID' }));
+      });
+
+      expect(await stored()).toMatchObject({ status: 'PAID' });
+      expect(reports).toEqual([]);
+    });
+
+    it("sends no SELECT with readBeforeLock: 'warn'", async () => {
+      const sent = new SentStatements();
+      const { locks, repository } = await owners.add({ readBeforeLock: 'warn' }, { logger: sent });
+      const purchases = repository(Purchase);
+      const { id } = await plain.manager.save(Purchase, {});
+      await purchases.findOneByOrFail({ id });
+      sent.take();
+      await locks.withLock(`purchase:${id}`, () =>
+        purchases.update({ id, status: 'OPEN' }, { status: 'PAID', note: 'card' }),
+      );
+
+      expect(sent.take().flatMap((sql) => /^(\w+) (?:.* FROM )?.purchase. /.exec(sql)?.[1] ?? [])).toEqual([
+        'UPDATE',
+      ]);
     });
 
     it("is reported with readBeforeLock: 'warn' if a compare-and-set writes a copy", async () => {
