@@ -20,10 +20,9 @@ export class GuardParameters implements ValueWriter {
 
   constructor(private readonly dialect: Dialect) {}
 
-  /** MySQL compares bytes whatever the collation is. PostgreSQL infers the type from the other operand. */
+  /** MySQL compares bytes whatever the collation is. The other databases compare it with text, so they need no cast. */
   text(value: string): string {
     this.placeholders += 1;
-    if (this.dialect === 'sqlite') return `CAST(${this.#add(value)} AS text)`;
     return this.#add(this.dialect === 'mysql' ? Buffer.from(value) : value);
   }
 
