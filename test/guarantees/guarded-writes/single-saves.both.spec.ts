@@ -223,6 +223,11 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
       expect(await owner.locks.withLock('bill:other', () => locked(() => pay()))).toEqual(USUAL);
     });
 
+    it('inside a transaction that began before the lock, and that it does not use', async () => {
+      const verbs = await owner.dataSource.transaction(() => locked(() => pay()));
+      expect(verbs).toEqual(USUAL);
+    });
+
     it('for a new instance', async () => {
       id = `new-${id}`;
       const verbs = await locked(() => verbsOf(() => save(owner.repository(Bill).create({ id, paid: 1 }))));
