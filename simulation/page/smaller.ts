@@ -14,7 +14,7 @@ import { pathFilter } from '../load-world.js';
  * jobs, the dashboard and metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|holders|inspector|recent-activity|reporter|reports|several-keys|outage-wait|is-error|open-store|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|transaction-tracker|ambient-transactions|namespace-watch|wait-queue|slot-search|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|inspector|recent-activity|reporter|reports|several-keys|outage-wait|is-error|open-store|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|transaction-tracker|ambient-transactions|namespace-watch|wait-queue|slot-search|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
