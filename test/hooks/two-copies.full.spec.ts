@@ -2,6 +2,9 @@ import { join } from 'node:path';
 
 import { LAST_RELEASE, REPOSITORY, sourcesOf } from '../compatibility/releases.js';
 
+/** The hooks that the last release does not have. */
+const NEW_HOOKS = ['getAllMethodNames'];
+
 /** Boots an application that needs each hook in Nest's classes, except the one for message handlers. */
 async function bootCopyIn(root: string): Promise<void> {
   const { Controller } = await import('@nestjs/common');
@@ -30,10 +33,12 @@ describe(`This version and ${LAST_RELEASE} in one process`, () => {
     const methods = () => NEST_PATCHES.map(({ object, name }) => object[name]);
 
     await bootCopyIn(roots[0]!);
+    const added = first === 'older' ? NEW_HOOKS : [];
     const unhooked = NEST_PATCHES.filter(({ object, name, method }) => object[name] === method);
-    expect(unhooked.map(({ name }) => name)).toEqual(['createContext']);
+    expect(unhooked.map(({ name }) => name)).toEqual(['createContext', ...added]);
     const before = methods();
     await bootCopyIn(roots[1]!);
-    expect(methods()).toEqual(before);
+    const changed = NEST_PATCHES.filter(({ object, name }, index) => object[name] !== before[index]);
+    expect(changed.map(({ name }) => name)).toEqual(added);
   });
 });
