@@ -6,8 +6,9 @@ describeWithTypeOrm03(
   '../guarantees/transactions/transactions.both',
   '../guarantees/transactions/transactions-fenced.both',
   '../guarantees/transactions/transactions-isolation',
-  '../guarantees/transactions/transaction-libraries.matrix',
   '../guarantees/transactions/untracked/untracked',
+  // After the untracked ones, because typeorm-transactional changes the class Repository for the whole file.
+  '../guarantees/transactions/transaction-libraries.matrix',
   '../guarantees/stale-commits/generated.both',
   '../guarantees/stale-commits/rule.both',
 );
