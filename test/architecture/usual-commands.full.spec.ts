@@ -16,6 +16,7 @@ beforeAll(() => {
     'package.json',
     'tsconfig.json',
     'scripts',
+    'test/branch-coverage',
     'test/support',
     'test/packages',
   ])
