@@ -84,7 +84,7 @@ module.exports = {
       name: 'the-transaction-model-stands-on-the-core',
       comment: 'The main entry point loads it, so it imports no SQL, no ORM and no adapter.',
       severity: 'error',
-      from: { path: `${SRC}/transaction/` },
+      from: { path: `${SRC}/transaction/`, pathNot: SPEC },
       to: { pathNot: `${SRC}/(core|transaction)/`, dependencyTypesNot: ['core'] },
     },
     {

@@ -5,4 +5,4 @@ export { KeySpace } from '../src/core/index.js';
 export { entryAfter, markerDatabasesOf } from '../src/idempotency/index.js';
 export { identify } from '../src/idempotency/records/record-identity.js';
 export { idempotencyOf } from '../src/nest/index.js';
-export { mockDatabase } from '../src/testing/mock-database.js';
+export { mockDatabase, mockRecordTransactions } from '../src/testing/mock-database.js';

@@ -1,8 +1,8 @@
 import { gate, ManualClock, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { connectionRefused } from '../../../test/scripted-store.js';
+import { mockRecordTransactions } from '../../../test/step-internals.js';
 import { LockConfigInvalidError, type OuterTransaction } from '../../core/index.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
-import { mockRecordTransactions } from '../../testing/mock-database.js';
 import { IdempotencyService } from '../idempotency-service.js';
 import type { Attempt } from '../options/idempotency-options.js';
 

@@ -1,6 +1,6 @@
 import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
+import { mockDatabase } from '../../../test/step-internals.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
-import { mockDatabase } from '../../testing/mock-database.js';
 import type { Attempt } from '../options/idempotency-options.js';
 
 it('replays the error of a transaction where DOMException is missing, as in the sandbox of an old Jest', async () => {

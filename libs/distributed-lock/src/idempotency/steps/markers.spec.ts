@@ -1,9 +1,9 @@
 import { ManualClock, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { connectionRefused } from '../../../test/scripted-store.js';
 import { warningsIn } from '../../../test/spied-warnings.js';
+import { mockDatabase } from '../../../test/step-internals.js';
 import { LockConfigInvalidError, LockService } from '../../core/index.js';
 import { memoryIdempotencyStore, memoryStore } from '../../stores/memory/index.js';
-import { mockDatabase } from '../../testing/mock-database.js';
 import { IdempotencyService, type IdempotencyServiceOptions } from '../idempotency-service.js';
 import type { Attempt } from '../options/idempotency-options.js';
 import { markerDatabasesOf, type MarkerDatabase } from './markers.js';
