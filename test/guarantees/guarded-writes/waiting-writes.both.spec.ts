@@ -1,5 +1,5 @@
 // A guarded write that waits for a row does not outlast its lock: it would block the next owner, and commit later.
-import { setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate, setTimeout as sleep } from 'node:timers/promises';
 
 import type { EntityManager, QueryRunner } from 'typeorm';
 
@@ -339,6 +339,27 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
     await report.commitTransaction();
     expect(await stored()).toMatchObject({ paid: 0 });
   });
+
+  // PostgreSQL fails them at once, and `Promise.all()` may report that before the cancellation is confirmed.
+  if (dialect === 'postgres')
+    it('gives its error to the statements that wait behind it in its transaction', async () => {
+      const results: Promise<unknown>[] = [];
+      const { written } = await begin(
+        (m, row) =>
+          m.transaction(async (inner) => {
+            results.push(settled(update(inner, row)));
+            await untilSessionsWait(dialect, outsider.dataSource, 1);
+            results.push(settled(update(inner, row)), settled(inner.countBy(Bill, { id: row })));
+            await setImmediate();
+            await clock.advance(SHORT.maxHoldMs);
+            await Promise.all(results);
+          }),
+        SHORT,
+      );
+
+      expect(await written).toMatchObject(LOST);
+      expect(await Promise.all(results)).toMatchObject([LOST, LOST, LOST]);
+    });
 
   it('is not sent if its lock ends while it waits for the pool', async () => {
     await report.commitTransaction();
