@@ -4,7 +4,7 @@
 import { captureContext } from './captured-context.js';
 import { type Clock, MAX_NODE_DELAY_MS, systemClock, type Timer } from './clock.js';
 import { AsyncResource } from './platform.js';
-import { TransientSet } from './transient-collections.js';
+import { type Place, TransientList } from './transient-collections.js';
 
 export type Scheduler = Pick<Clock, 'schedule'>;
 
@@ -34,6 +34,7 @@ const IN_BACKGROUND: Scheduler = { schedule: (delayMs, run) => new Deadline(dela
 /** One entry of the shared timer. Like a Node timer, its callback runs in the async context in which it was set. */
 class Deadline extends AsyncResource implements Timer {
   readonly atMs: number;
+  readonly place: Place<Deadline>;
 
   constructor(
     delayMs: number,
@@ -42,7 +43,7 @@ class Deadline extends AsyncResource implements Timer {
   ) {
     super('Deadline', { requireManualDestroy: true });
     this.atMs = nowMs() + delayMs;
-    shared.add(this);
+    this.place = shared.add(this);
   }
 
   cancel(): void {
@@ -51,7 +52,7 @@ class Deadline extends AsyncResource implements Timer {
 
   /** Whether this deadline keeps the process alive. Test runners call it when they look for open handles. */
   hasRef(): boolean {
-    return this.keepsAlive && shared.has(this);
+    return this.keepsAlive && this.place.member !== undefined;
   }
 }
 
@@ -60,7 +61,7 @@ class Deadline extends AsyncResource implements Timer {
  * each command. So the timer sometimes fires with nothing due.
  */
 class SharedTimer {
-  readonly #deadlines = new TransientSet<Deadline>();
+  readonly #deadlines = new TransientList<Deadline>();
   /**
    * An async context that belongs to no call, in which the timer is set. The timer outlives the call that sets it, and
    * would otherwise keep that call's async context in memory.
@@ -70,19 +71,16 @@ class SharedTimer {
   #armedForMs = Infinity;
   #keepingAlive = 0;
 
-  add(deadline: Deadline): void {
-    this.#deadlines.add(deadline);
+  add(deadline: Deadline): Place<Deadline> {
+    const place = this.#deadlines.add(deadline);
     if (deadline.keepsAlive && this.#keepingAlive++ === 0) this.#timeout?.ref?.();
     if (deadline.atMs < this.#armedForMs) this.#arm(deadline.atMs);
-  }
-
-  has(deadline: Deadline): boolean {
-    return this.#deadlines.has(deadline);
+    return place;
   }
 
   /** Returns false if the deadline has already fired or been cancelled. */
   remove(deadline: Deadline): boolean {
-    if (!this.#deadlines.delete(deadline)) return false;
+    if (!this.#deadlines.delete(deadline.place)) return false;
     if (deadline.keepsAlive && --this.#keepingAlive === 0) this.#timeout?.unref?.();
     deadline.emitDestroy();
     return true;

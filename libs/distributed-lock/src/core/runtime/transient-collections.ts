@@ -1,4 +1,4 @@
-// A set and a map for long-lived owners whose entries last only as long as a call. Use them in place of `Set` and `Map`
+// Collections for long-lived owners whose entries last only as long as a call. Use them in place of `Set` and `Map`
 // wherever every call adds and deletes an entry.
 //
 // When V8 resizes a `Set` or `Map`, the discarded table still points to its entries. If that table is in old space, it
@@ -13,52 +13,44 @@ class Link<T> {
   constructor(public member: T | undefined) {}
 }
 
-/**
- * A set in insertion order whose deleted members can be garbage-collected early. With a `Set`, V8's old hash table
- * still points to them after a resize.
- */
-export class TransientSet<T extends object> implements Iterable<T> {
+/** The place of a member in a {@link TransientList}. `member` is undefined once it has been deleted. */
+export interface Place<T> {
+  readonly member: T | undefined;
+}
+
+/** For an owner that can keep the place of each member. That saves the hash table of a {@link TransientSet}. */
+export class TransientList<T extends object> implements Iterable<T> {
   /** The sentinel node, which has no member. The first link follows it, and the last link precedes it. */
   readonly #head = new Link<T>(undefined);
-  readonly #links = new WeakMap<T, Link<T>>();
   #size = 0;
 
   get size(): number {
     return this.#size;
   }
 
-  has(member: T): boolean {
-    return this.#links.has(member);
+  get oldest(): T | undefined {
+    return this.#head.next.member;
   }
 
-  add(member: T): this {
-    if (this.has(member)) return this;
+  add(member: T): Place<T> {
     const link = new Link(member);
     link.previous = this.#head.previous;
     link.next = this.#head;
     link.previous.next = link.next.previous = link;
-    this.#links.set(member, link);
     this.#size += 1;
-    return this;
+    return link;
   }
 
-  delete(member: T): boolean {
-    const link = this.#links.get(member);
-    if (!link) return false;
+  /** Returns false if the member was deleted before. */
+  delete(place: Place<T>): boolean {
+    const link = place as Link<T>;
+    if (!link.member) return false;
     link.previous.next = link.next;
     link.next.previous = link.previous;
     link.previous = link.next = link;
     link.member = undefined;
-    this.#links.delete(member);
     this.#size -= 1;
     return true;
-  }
-
-  /** Deletes and returns the oldest member. */
-  shift(): T | undefined {
-    const { member } = this.#head.next;
-    if (member) this.delete(member);
-    return member;
   }
 
   /** Skips members that are deleted during the iteration. Unlike a `Set`, it does not visit those that are added during it. */
@@ -66,6 +58,46 @@ export class TransientSet<T extends object> implements Iterable<T> {
     const links: Link<T>[] = [];
     for (let link = this.#head.next; link !== this.#head; link = link.next) links.push(link);
     for (const { member } of links) if (member) yield member;
+  }
+}
+
+/**
+ * A set in insertion order whose deleted members can be garbage-collected early. With a `Set`, V8's old hash table
+ * still points to them after a resize.
+ */
+export class TransientSet<T extends object> implements Iterable<T> {
+  readonly #list = new TransientList<T>();
+  readonly #places = new WeakMap<T, Place<T>>();
+
+  get size(): number {
+    return this.#list.size;
+  }
+
+  has(member: T): boolean {
+    return this.#places.has(member);
+  }
+
+  add(member: T): this {
+    if (!this.has(member)) this.#places.set(member, this.#list.add(member));
+    return this;
+  }
+
+  delete(member: T): boolean {
+    const place = this.#places.get(member);
+    if (!place) return false;
+    this.#places.delete(member);
+    return this.#list.delete(place);
+  }
+
+  /** Deletes and returns the oldest member. */
+  shift(): T | undefined {
+    const { oldest } = this.#list;
+    if (oldest) this.delete(oldest);
+    return oldest;
+  }
+
+  [Symbol.iterator](): Iterator<T, undefined> {
+    return this.#list[Symbol.iterator]();
   }
 }
 

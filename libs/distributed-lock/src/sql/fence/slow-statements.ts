@@ -1,12 +1,12 @@
 // Repeats a check while a statement is slow. `StaleSessions` uses it to look for the sessions that block a statement.
 
-import { captureContext, TransientSet, whenSettled } from '../../core/index.js';
+import { captureContext, TransientList, whenSettled } from '../../core/index.js';
 
 /** The check that is repeated for a slow statement. `isRunning` returns false once the statement has ended. */
 type Check = (isRunning: () => boolean) => Promise<void>;
 
 interface Watched {
-  readonly check: Check;
+  readonly check: () => Promise<void>;
   /** Timer ticks until the statement's next check. Infinity while a check runs. */
   ticksLeft: number;
 }
@@ -15,7 +15,7 @@ const TICKS = 4;
 
 /** Repeats a check for each statement that takes about `intervalMs` or longer. Few do, so all share one timer. */
 export class SlowStatements {
-  readonly #running = new TransientSet<Watched>();
+  readonly #running = new TransientList<Watched>();
   /**
    * Used to start the shared timer outside any call's async context, which the timer would otherwise keep alive after
    * the call has ended.
@@ -27,9 +27,9 @@ export class SlowStatements {
 
   /** Runs `check` at each interval until `statement` settles, also after a check has failed. Await the result instead. */
   watch<T>(statement: Promise<T>, check: Check): Promise<T> {
-    const watched = { check, ticksLeft: TICKS };
-    const end = (): void => void this.#running.delete(watched);
-    this.#running.add(watched);
+    const isRunning = (): boolean => place.member !== undefined;
+    const place = this.#running.add({ check: () => check(isRunning), ticksLeft: TICKS });
+    const end = (): void => void this.#running.delete(place);
     this.#timer ??= this.#outsideCalls.runInAsyncScope(() =>
       setTimeout(() => this.#tick(), this.intervalMs / TICKS).unref(),
     );
@@ -43,7 +43,7 @@ export class SlowStatements {
       if (--watched.ticksLeft > 0) continue;
       watched.ticksLeft = Infinity;
       const rearm = (): void => void (watched.ticksLeft = TICKS);
-      watched.check(() => this.#running.has(watched)).then(rearm, rearm);
+      watched.check().then(rearm, rearm);
     }
   }
 }
