@@ -272,12 +272,23 @@ export type LeaseExpired = (session: PinnedSession, name: string, grant: string)
 /** The locks that one connection holds, and the leases that need each of them. They end with the connection. */
 class HeldLocks {
   readonly #users = new Map<string, Map<string, NodeJS.Timeout>>();
+  /** The others came with a renewal, and may still belong to this process's previous connection. */
+  readonly #acquired = new Set<string>();
 
   /** @param onExpired called for a lease that was not renewed, because its session lock must not outlive it */
   constructor(private readonly onExpired: (name: string, grant: string) => void) {}
 
   has(name: string): boolean {
     return this.#users.has(name);
+  }
+
+  /** True if the server has granted the lock to this connection, which has not released it since. */
+  isAcquired(name: string): boolean {
+    return this.#acquired.has(name);
+  }
+
+  noteAcquired(name: string): void {
+    this.#acquired.add(name);
   }
 
   /**
@@ -297,12 +308,15 @@ class HeldLocks {
     if (!grants?.has(grant)) return false;
     clearTimeout(grants.get(grant));
     grants.delete(grant);
-    return grants.size === 0 && this.#users.delete(name);
+    if (grants.size > 0) return false;
+    this.#acquired.delete(name);
+    return this.#users.delete(name);
   }
 
   clear(): void {
     for (const grants of this.#users.values()) for (const timer of grants.values()) clearTimeout(timer);
     this.#users.clear();
+    this.#acquired.clear();
   }
 }
 

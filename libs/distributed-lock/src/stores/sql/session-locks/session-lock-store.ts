@@ -129,13 +129,15 @@ export class SessionLockStore implements LockStore {
     const names = claims.map(({ key }) => this.#locks.nameOf(key));
     const renew = async (session: PinnedSession): Promise<RenewalResponses> => {
       const ofRows = await this.#renewals.renew(session, stored);
+      // The connection has just responded, so it still has the session locks that it has acquired.
+      const needsLock = names.map((name, i) => ofRows[i] === 'renewed' && !session.held.isAcquired(name));
       const locked = await this.#locks.keep(
         session,
-        names.filter((_, i) => ofRows[i] === 'renewed'),
+        names.filter((_, i) => needsLock[i]),
       );
       // A lease without its session lock no longer gives this store's guarantee, so it counts as lost.
       const responses = ofRows.map((ofRow, i) =>
-        ofRow === 'renewed' && !locked.has(names[i] as string) ? 'lost' : ofRow,
+        needsLock[i] && !locked.has(names[i] as string) ? 'lost' : ofRow,
       );
       await this.#settle(session, stored, names, responses);
       return responses;
@@ -180,6 +182,7 @@ export class SessionLockStore implements LockStore {
       throw error;
     });
     if (response.kind === 'busy') await this.#unlock(session, name);
+    else session.held.noteAcquired(name);
     return response;
   }
 
