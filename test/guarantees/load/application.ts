@@ -1,4 +1,4 @@
-import { monitorEventLoopDelay } from 'node:perf_hooks';
+import { type IntervalHistogram, monitorEventLoopDelay } from 'node:perf_hooks';
 
 import type { Type } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
@@ -31,9 +31,9 @@ export async function boot<T>(opened: Opened, Service: Type<T>, options: Distrib
  * fails, so this tells a stalled machine from a fault of the library.
  */
 export function logLongestPause(): void {
-  const delays = monitorEventLoopDelay();
+  let delays: IntervalHistogram;
   beforeEach(() => {
-    delays.reset();
+    delays = monitorEventLoopDelay();
     delays.enable();
   });
   afterEach(() => {
