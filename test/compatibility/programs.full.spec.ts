@@ -28,6 +28,7 @@ const NEEDS_UPGRADE: Record<Release, readonly string[]> = {
   '1.3': [],
   '1.4': [],
   '1.5': [],
+  '1.6': [],
 };
 
 const programOf = (release: Release) => join(import.meta.dirname, release, 'program.ts');

@@ -23,6 +23,7 @@ export const COMMITS = {
   '1.3': '81cc5582',
   '1.4': '802a6507',
   '1.5': '595458cb',
+  '1.6': '300b380d',
 };
 export type Release = keyof typeof COMMITS;
 export const RELEASES = Object.keys(COMMITS) as Release[];

@@ -41,10 +41,10 @@ describe('the stories of jobs', () => {
   const previous: Record<string, LoadedRelease> = {};
 
   it.each([
-    ['1.5', 0],
-    ['1.5', 25],
-    ['1.4', 50],
-    ['1.4', 75],
+    ['1.6', 0],
+    ['1.6', 25],
+    ['1.5', 50],
+    ['1.5', 75],
   ] as const)('keep all invariants beside replicas of %s (from story %i)', async (version, offset) => {
     const old = (previous[version] ??= await loadRelease(time, { root: sourcesOf(version) }));
     const { broken, completedCalls } = await exploreTicks(
