@@ -131,11 +131,11 @@ const SERVERS = {
       'no client of MySQL was found: install it, or install micromamba, with which npm run test:matrix fetches it from conda-forge',
   },
   mongodb: {
-    programs: ['mongod'],
+    programs: ['mongod', 'mongos'],
     packages: ['mongodb=8.3.7'],
     fromCondaForge: true,
     advice:
-      'no mongod was found: install MongoDB, or install micromamba, with which npm run test:full fetches it from conda-forge',
+      'no mongod and mongos were found: install MongoDB, or install micromamba, with which npm run test:full fetches it from conda-forge',
   },
   etcd: {
     programs: ['etcd'],
