@@ -6,7 +6,7 @@ import { cacheFolder } from './cache-folder.mjs';
 /**
  * Chromium is no server, and is found and fetched like one.
  *
- * @typedef {'redis' | 'valkey' | 'netty' | 'postgres' | 'mariadb' | 'mysql' | 'mysql-client' | 'mongodb' | 'etcd' | 'zookeeper' | 'consul' | 'rabbitmq' | 'chromium' | 'prometheus' | 'pgbouncer' | 'nats' | 'kcat' | 'nginx'} ServerKind
+ * @typedef {'redis' | 'valkey' | 'netty' | 'postgres' | 'mariadb' | 'mysql' | 'mysql-client' | 'mongodb' | 'etcd' | 'zookeeper' | 'consul' | 'rabbitmq' | 'chromium' | 'prometheus' | 'pgbouncer' | 'nats' | 'kcat' | 'nginx' | 'pgpool' | 'galera'} ServerKind
  */
 
 /**
@@ -40,6 +40,8 @@ export const SERVER_KINDS = [
   'nats',
   'kcat',
   'nginx',
+  'pgpool',
+  'galera',
 ];
 
 /**
@@ -202,6 +204,17 @@ const SERVERS = {
     packages: ['pgbouncer'],
     formula: 'pgbouncer',
     advice: 'no pgbouncer was found: install it (Debian, Ubuntu: apt-get install pgbouncer)',
+  },
+  pgpool: {
+    programs: ['pgpool'],
+    packages: ['pgpool2'],
+    advice: 'no pgpool was found: install Pgpool-II (Debian, Ubuntu: apt-get install pgpool2)',
+  },
+  galera: {
+    programs: ['mariadbd'],
+    beside: '../lib/galera/libgalera_smm.so',
+    packages: ['mariadb-server-core', 'galera-4'],
+    advice: 'no MariaDB with Galera was found: install both (Debian, Ubuntu: apt-get install mariadb-server)',
   },
 };
 
