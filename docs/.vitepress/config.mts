@@ -224,6 +224,7 @@ export default defineConfig({
           page('Limits of jobs', '/reference/job-limits'),
           page('Limits of payments', '/reference/payment-limits'),
           page('Limits of hosting', '/reference/hosting-limits'),
+          page('Clusters and read replicas', '/reference/clusters'),
           page('Redis clients and topologies', '/reference/redis'),
           page('Shutdown of transports and queues', '/reference/shutdown'),
           page('Custom stores and adapters', '/reference/extending'),
