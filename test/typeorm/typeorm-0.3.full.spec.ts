@@ -10,6 +10,7 @@ describeWithTypeOrm03(
   '../guarantees/idempotency/transactional-beside.both',
   '../guarantees/guarded-writes/ordinary-calls.both',
   '../guarantees/guarded-writes/triggers.both',
+  '../guarantees/strict/joined-reads',
   'wrappers.both',
   'module.both',
 );
