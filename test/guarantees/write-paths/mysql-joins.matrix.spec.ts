@@ -13,6 +13,7 @@ const REFERENCES: readonly { text: (table: string, alias: string) => string; isT
   { text: (table, alias) => `${table} ${alias}`, isTable: true },
   { text: (table, alias) => `\`${table}\` AS \`${alias}\``, isTable: true },
   { text: (table, alias) => `(${table} ${alias})`, isTable: true },
+  { text: (table, alias) => `${table} = ${alias}`, isTable: true },
   { text: (table, alias) => `${table} ${alias} USE INDEX FOR ORDER BY (PRIMARY)`, isTable: true },
   { text: (table, alias) => `(SELECT * FROM ${table} WHERE id = 1) ${alias}`, isTable: false },
   { text: (table, alias) => `(SELECT * FROM ${table} t0 ORDER BY id LIMIT 1) AS ${alias}`, isTable: false },
@@ -55,7 +56,7 @@ const deletes = fc
   })
   .filter(Boolean);
 
-describeOnDatabases(['mariadb', 'mysql'], 'The reader of writes', (start) => {
+describeOnDatabases(['mariadb', 'mysql'], 'The reader of writes', (start, _, kind) => {
   let database: TestDatabase;
   let admin: DataSource;
   beforeAll(async () => {
@@ -71,6 +72,7 @@ describeOnDatabases(['mariadb', 'mysql'], 'The reader of writes', (start) => {
 
   it('names exactly the tables in which a DELETE of a join deletes', async () => {
     const agrees = fc.asyncProperty(deletes, async (sql) => {
+      fc.pre(kind === 'mariadb' || !/ = t\d/.test(sql)); // only MariaDB has this form of an alias
       for (const table of TABLES) await admin.query(`REPLACE INTO ${table} VALUES (1, 1, 1)`);
       await admin.query(sql);
       const emptied: string[] = [];

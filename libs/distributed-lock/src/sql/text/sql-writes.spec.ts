@@ -87,6 +87,8 @@ const onMysql: Readonly<Record<string, readonly string[]>> = {
     'DELETE invoice',
   ],
   'DELETE i FROM line l JOIN line m ON m.limit JOIN invoice PARTITION (p0) i': ['DELETE i', 'DELETE invoice'],
+  'DELETE i FROM line l JOIN invoice = i': ['DELETE i', 'DELETE invoice'],
+  'DELETE l FROM line l JOIN note n ON (invoice = l.id)': ['DELETE l', 'DELETE line'],
   'DELETE HISTORY FROM invoice': ['DELETE history', 'DELETE invoice'],
   'SELECT p.update, p.delete FROM permission p JOIN invoice i ON i.id = p.id': [],
   'DELETE i FROM invoice AS i JOIN line USING (id) WHERE 1': ['DELETE i', 'DELETE invoice'],
