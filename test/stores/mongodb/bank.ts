@@ -79,6 +79,13 @@ export async function openBank(
   };
 }
 
+/** Records the names of the commands that the bank sends from now on. */
+export function commandsOf({ client }: Bank) {
+  const names: string[] = [];
+  client.on('commandStarted', ({ commandName }) => names.push(commandName));
+  return { names, count: (name: string) => names.filter((one) => one === name).length };
+}
+
 function accountsOf(client: MongoClient) {
   return client.db().collection<{ _id: string; balance: number }>('accounts');
 }

@@ -4,6 +4,7 @@ export { describeWithServers } from './describe-with-servers.js';
 export { startEtcd, startEtcdCluster, type EtcdServer } from './etcd-server.js';
 export { startKafkaMock } from './kafka-mock.js';
 export { startMariaDb } from './mariadb-server.js';
+export { startMongoCluster, type MongoCluster, type Router } from './mongodb-cluster.js';
 export { startMongoDb, startMongoReplicaSet, type MongoReplicaSet } from './mongodb-server.js';
 export { startMySql } from './mysql-server.js';
 export { describeOnMySqlKin, mySqlKin } from './mysql-kin.js';

@@ -20,11 +20,11 @@ export interface MongoReplicaSet {
   stop(): Promise<void>;
 }
 
-const SETTINGS = [
+/** For `mongod` and `mongos`. */
+export const COMMON_SETTINGS = [
   '--bind_ip=127.0.0.1',
   '--nounixsocket',
   '--quiet',
-  '--wiredTigerCacheSizeGB=0.25',
   '--setParameter=diagnosticDataCollectionEnabled=false',
   '--setParameter=enableTestCommands=1',
 ];
@@ -37,13 +37,21 @@ export function startMongoDb(args: readonly string[] = [], sharedKey = ''): Prom
     prepare: ({ folder }) => writeFile(join(folder, 'key'), sharedKey, { mode: 0o600 }),
     command: ({ folder, port }) => ({
       program: 'mongod',
-      args: [`--dbpath=${folder}`, `--port=${port}`, ...SETTINGS, ...args],
+      args: [
+        `--dbpath=${folder}`,
+        `--port=${port}`,
+        '--wiredTigerCacheSizeGB=0.25',
+        ...COMMON_SETTINGS,
+        ...args,
+      ],
     }),
-    checkReady: async (host, port) => {
-      const socket = connect(port, host);
-      await once(socket, 'connect').finally(() => socket.destroy());
-    },
+    checkReady: acceptsConnections,
   });
+}
+
+export async function acceptsConnections(host: string, port: number): Promise<void> {
+  const socket = connect(port, host);
+  await once(socket, 'connect').finally(() => socket.destroy());
 }
 
 /** Resolves once the set has a primary. One member is enough for transactions. */
@@ -83,7 +91,8 @@ async function primaryOf(members: readonly TestServer[]): Promise<TestServer> {
   throw new Error('The replica set has no primary.');
 }
 
-async function send(
+/** Runs a command on this server, with a client of its own. */
+export async function send(
   { host, port }: TestServer,
   command: Document,
   login = '',

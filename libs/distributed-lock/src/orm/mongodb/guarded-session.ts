@@ -5,6 +5,7 @@ import { LockConfigInvalidError, OutsideTransactionError } from '../../core/inde
 import {
   BOOT_TIMEOUT_MS,
   type DriverSession,
+  type Fields,
   isMongoose,
   type MongoConnection,
   type MongoServer,
@@ -48,6 +49,8 @@ export function guardedSession(
     endSession: () => Promise.resolve(),
     // A late write would change the number with which an unconfirmed commit is repeated.
     incrementTransactionNumber: () => undefined,
+    // Behind a load balancer, the driver would give the connection back after a conflict, while other commands wait for it.
+    unpin: (options?: Fields) => void (session.loadBalanced || session.unpin(options)),
   };
   const guarded: DriverSession = new Proxy(session, {
     get: (target, name): unknown => Reflect.get(Object.hasOwn(overrides, name) ? overrides : target, name),
