@@ -1,4 +1,7 @@
+import { AsyncResource } from 'node:async_hooks';
+
 import type { ClientSession } from 'mongodb';
+import { mongodbStore } from 'nestjs-distributed-lock/mongodb';
 
 import { deferred } from '../../support/deferred.js';
 import { eventually } from '../../support/eventually.js';
@@ -18,6 +21,8 @@ describeWithServers(['mongodb'], 'MongoDB behind a load balancer', () => {
   let [id, serial] = ['', 0];
 
   const newAccount = () => other.create(`z${(serial += 1)}`);
+  const sessions = () => other.client.db().collection('lock_session');
+  const listedSessions = () => sessions().countDocuments();
   const readFor = (ms: number, { accounts }: Bank, session: ClientSession) =>
     accounts.findOne({ _id: id, $where: `sleep(${ms}) || true` }, { session });
 
@@ -55,6 +60,7 @@ describeWithServers(['mongodb'], 'MongoDB behind a load balancer', () => {
   beforeEach(async () => {
     balancer = opened.server(await startRouterProxies(cluster, 'a load balancer'));
     id = await newAccount();
+    await sessions().deleteMany();
   });
 
   describe.each(['the driver', 'Mongoose'] as const)('with %s and a pool of one', (layer) => {
@@ -130,5 +136,99 @@ describeWithServers(['mongodb'], 'MongoDB behind a load balancer', () => {
       await expectCleanPool(bank);
       expect([await other.balanceOf(id), bank.commands.count('killSessions')]).toEqual([1, 0]);
     });
+
+    it('books parallel calls with markers, and leaves no session listed', async () => {
+      const ids = [id, await newAccount(), await newAccount()];
+      const book = (one: string) =>
+        bank.pay(one, ({ transaction }) =>
+          transaction('book', (session: ClientSession) => bank.add(one, 1, session)),
+        );
+      await Promise.all(ids.map(book));
+      expect(await Promise.all(ids.map(other.balanceOf))).toEqual([1, 1, 1]);
+      expect([bank.commands.count('commitTransaction'), await listedSessions()]).toEqual([3, 0]);
+      await expectCleanPool(bank);
+    });
+
+    it.each([
+      ['commits', () => Promise.resolve(), 1],
+      ['rolls back', () => Promise.reject(new Error('declined')), 0],
+    ])('%s while another of its commands waits for the connection', async (_, end, balance) => {
+      const look = AsyncResource.bind(() => mongodbStore({ database: bank.client }).look!('free', NEVER_MS));
+      let waiting: Promise<unknown> | undefined;
+      const call = bank.transact(id, async (session) => {
+        await bank.add(id, 1, session);
+        const queued = new Promise((resolve) => bank.client.once('connectionCheckOutStarted', resolve));
+        waiting = look();
+        await queued.then(end);
+      });
+      await call.catch(String);
+      expect([await other.balanceOf(id), await listedSessions()]).toEqual([balance, 0]);
+      expect([await waiting, await cluster.openTransactions()]).toEqual([null, 0]);
+    });
+
+    it.each(['before', 'during'])(
+      'names the successor that took the lock %s the transaction',
+      async (when) => {
+        const succeed = AsyncResource.bind(() =>
+          other.expire(id).then(() => other.locks.withLock(`account:${id}`, ({ token }) => token)),
+        );
+        let newestToken = 0;
+        const call = bank.locks.withLock(`account:${id}`, async () => {
+          if (when === 'before') newestToken = await succeed();
+          await bank.db.transaction(async (session) => {
+            await bank.add(id, 100, session);
+            newestToken = await succeed();
+          });
+        });
+        await expect(call).rejects.toMatchObject({ code: 'FENCED_OUT' });
+        const rejection = bank.events.find(({ type }) => type === 'stale-write-refused');
+        expect(JSON.stringify(rejection)).toContain(String(newestToken));
+        expect(await other.balanceOf(id)).toBe(0);
+      },
+    );
+
+    it('keeps its connection after it has rejected late commands', async () => {
+      let kept!: ClientSession;
+      const call = bank.transact(id, (session) => ((kept = session), Promise.reject(new Error('declined'))));
+      await expect(call).rejects.toThrow('declined');
+      const insert = { namespace: 'app.accounts', name: 'insertOne', document: {} } as const;
+      const late = [
+        () => bank.load(id, kept),
+        () => bank.accounts.aggregate([], { session: kept }).toArray(),
+        () => bank.client.bulkWrite([insert], { session: kept }),
+      ];
+      for (const send of late) {
+        await expect(send()).rejects.toThrow('was not sent');
+        await expectCleanPool(bank);
+      }
+    });
+  });
+
+  it('reads a list that is larger than one reply beside other commands, with a pool of one', async () => {
+    const board = mongodbStore({ database: (await open(1)).client.db('large') }).board!;
+    for (const id of 'abc') await board.post({ id, text: id.repeat(6e6), keepForMs: 600_000 }, 60_000);
+    const [notes] = await Promise.all([
+      board.read(30_000),
+      ...[...'xyz'].map((id) => board.post({ id, text: id, keepForMs: 600_000 }, 30_000)),
+    ]);
+    expect(notes.filter(({ text }) => text.length === 6e6)).toHaveLength(3);
+  });
+
+  it('commits twice as many transactions as its pool has connections, each at the first attempt', async () => {
+    const bank = await open(4);
+    const ids = await Promise.all(Array.from({ length: 8 }, newAccount));
+    const leases = await Promise.all(ids.map((one) => bank.locks.acquire(`account:${one}`)));
+    opened.atEnd(() => Promise.all(leases.map((lease) => lease.release())));
+    const [entered, isFull] = [new Set<string>(), deferred()];
+    const book = async (one: string, session: ClientSession) => {
+      await bank.add(one, 1, session);
+      if (entered.add(one).size === 4) isFull.resolve();
+      await isFull.promise;
+    };
+    await Promise.all(
+      ids.map((one, i) => bank.db.transaction((session) => book(one, session), { leases: [leases[i]!] })),
+    );
+    expect(await Promise.all(ids.map(other.balanceOf))).toEqual(ids.map(() => 1));
+    expect([bank.commands.count('abortTransaction'), await listedSessions()]).toEqual([0, 0]);
   });
 });

@@ -29,15 +29,23 @@ export function guardedSession(
         'The session of a fenced transaction cannot begin, commit or abort. Return to commit, and throw to roll back.',
       ),
     );
+  const checkCommand = (): void => {
+    try {
+      scope.guard(beforeCommand);
+    } catch (error) {
+      fail(error);
+    }
+  };
   const overrides = {
     /** The driver reads it whenever it builds a command, with no `await` before it decides whether that is in the transaction. */
     get serverSession() {
-      try {
-        scope.guard(beforeCommand);
-      } catch (error) {
-        fail(error);
-      }
+      checkCommand();
       return session.serverSession;
+    },
+    /** The driver reads it before it takes a connection. Behind a load balancer, a rejected `find` would keep that for ever. */
+    get isPinned() {
+      if (scope.isClosed && session.loadBalanced && !session.isPinned) checkCommand();
+      return session.isPinned;
     },
     get hasEnded() {
       return scope.state === 'committed';
