@@ -25,7 +25,7 @@ import {
   startMongoReplicaSet,
   startStopping,
 } from '../../support/servers/index.js';
-import { type Bank, LAYERS, openBank } from './bank.js';
+import { type Bank, commandsOf, LAYERS, openBank } from './bank.js';
 import type { Order } from './frozen-process.js';
 import { watchWarnings } from './warnings.js';
 
@@ -325,6 +325,19 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
     await other.deposit(id, 1);
     await expect(other.transact(id, () => Promise.reject(new Error('no')))).rejects.toThrow('no');
     expect(await other.client.db().collection('lock_session').countDocuments({ 'owners.key': key })).toBe(0);
+  });
+
+  it('costs a fixed list of commands, and no killSessions after an error of the work', async () => {
+    const bank = await openBank(set.url);
+    opened.atEnd(() => bank.close());
+    await bank.locks.withLock(key, async () => {
+      const { names } = commandsOf(bank);
+      await bank.db.transaction(() => undefined);
+      await failureOf(bank.db.transaction(() => Promise.reject(new Error('declined'))));
+      expect(names).toEqual(
+        ['commitTransaction', 'abortTransaction'].flatMap((end) => ['update', 'update', end, 'delete']),
+      );
+    });
   });
 
   it('checks every key of a lock on several keys', async () => {

@@ -47,11 +47,6 @@ describeWithServers(['mongodb'], 'MongoDB behind a load balancer', () => {
     await cluster.shard('accounts', 'm');
     other = await openBank(cluster.url);
     for (const bystander of BYSTANDERS) await other.create(bystander);
-    // A router's first transaction on a collection may fail, because it has not loaded its chunks.
-    for (const { server } of cluster.routers) {
-      const bank = await openBank(server.url);
-      await bank.accounts.countDocuments().finally(() => bank.close());
-    }
   });
   afterAll(async () => {
     await other.close();

@@ -6,7 +6,14 @@ import { inRotation } from '../../support/rotation.js';
  * transactions and steps. In CI, the slower specs that depend on the driver take turns.
  */
 export function describeWithDriver(set: string): void {
-  const slower = inRotation(['steps.matrix', 'timeouts.full', 'fence.full', 'recipe.full']);
+  const slower = inRotation([
+    'steps.matrix',
+    'timeouts.full',
+    'fence.full',
+    'recipe.full',
+    'load-balancer.full',
+    'dead-router.full',
+  ]);
   const specs = ['plugin/fenced-by.matrix', 'plugin/compiled-models.matrix', ...slower];
   describeWithVersions([set], () => include(...specs.map((spec) => `stores/mongodb/${spec}`)));
 }

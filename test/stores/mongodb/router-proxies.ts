@@ -59,7 +59,7 @@ export async function startRouterProxies({ routers }: MongoCluster, route: Route
 
   function nextRouter(): Router {
     const running = routers.filter((router) => router.server.pid && !dead.has(router));
-    return running[(turn += 1) % running.length]!;
+    return running[(turn += 1) % running.length] ?? routers[0]!;
   }
 
   const listeners: Server[] = isBalanced

@@ -24,6 +24,8 @@ export interface MongoCluster {
   admin(command: Document): Promise<Document>;
   /** Shards a collection of `app` by `_id`, and puts the ids from `boundary` on, in sort order, on the second shard. */
   shard(collection: string, boundary: unknown): Promise<void>;
+  /** Starts a router that was killed. */
+  restart(router: Router): Promise<void>;
   /** Moves the chunk that has this `_id`. */
   move(collection: string, _id: unknown, to: Shard): Promise<void>;
   /** Counts the transactions that the shards keep open for clients. */
@@ -47,6 +49,11 @@ export async function startMongoCluster(): Promise<MongoCluster> {
     const admin = (command: Document): Promise<Document> => send(routers[0]!.server, command);
     const move = async (collection: string, _id: unknown, to: Shard): Promise<void> =>
       void (await admin({ moveChunk: `app.${collection}`, find: { _id }, to, _waitForDelete: true }));
+    const sharded: string[] = [];
+    // With outdated chunks, the first transaction of a router or shard can fail with `StaleConfig`.
+    const loadChunks = async ({ server }: Router): Promise<void> => {
+      for (const count of sharded) await send(server, { count }, '', 'app');
+    };
     await admin({ transitionFromDedicatedConfigServer: 1 });
     await admin({ addShard: `second/${addressOf(shards[1]!)}`, name: 'second' });
     await admin({ enableSharding: 'app', primaryShard: 'config' });
@@ -58,6 +65,12 @@ export async function startMongoCluster(): Promise<MongoCluster> {
         await admin({ shardCollection: `app.${collection}`, key: { _id: 1 } });
         await admin({ split: `app.${collection}`, middle: { _id: boundary } });
         await move(collection, boundary, 'second');
+        sharded.push(collection);
+        await Promise.all(routers.map(loadChunks));
+      },
+      async restart(router) {
+        await router.server.start();
+        await loadChunks(router);
       },
       openTransactions: async () => (await Promise.all(shards.map(openTransactionsOn))).flat().length,
     };

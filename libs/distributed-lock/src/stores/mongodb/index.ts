@@ -7,4 +7,4 @@ export { BOOT_TIMEOUT_MS, COMMANDS_AT_ONCE, MAJORITY, MongoServer } from './serv
 export type { MarkerOwner, SessionEntry } from './session-list.js';
 export { mongodbIdempotencyStore, mongodbStore, type MongodbStoreOptions } from './stores.js';
 export { storesInMongo } from './stores-at-url.js';
-export { abort, commit, kill } from './transaction-commands.js';
+export { abort, commit, kill, watchRouter } from './transaction-commands.js';
