@@ -30,10 +30,11 @@ export function startMariaDb(): Promise<TestServer> {
 /** As {@link startMariaDb}, with more server arguments. */
 export function startMariaDbWith(
   more: (folder: string, owner?: Identity) => readonly string[],
+  kind: 'mariadb' | 'galera' = 'mariadb',
 ): Promise<TestServer> {
   const identity = unprivileged('mysql');
   return startServer({
-    kind: 'mariadb',
+    kind,
     identity,
     url: (host, port) => `mysql://root@${host}:${port}/${DATABASE}`,
     prepare: (place) => createSystemTables(place, identity),

@@ -126,6 +126,7 @@ export class AdapterFence extends DatabaseFence {
         const [row] = (await session.query('SELECT pg_backend_pid() AS pid')) as { pid: number }[];
         this.#limits.behindPooler = isBehindPooler(session.connection, row?.pid);
       }
+      await this.warnOfOldReads({ session, scope: 'GLOBAL' });
       return identify(session, database, FENCE_TABLE);
     });
   }

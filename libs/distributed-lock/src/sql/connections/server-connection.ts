@@ -9,6 +9,7 @@ const CLOSE_TIMEOUT_MS = 500;
 interface Stream {
   readonly writable?: boolean;
   readonly destroyed?: boolean;
+  readonly localPort?: number;
   destroy(error?: Error): void;
   once(event: 'finish', listener: () => void): unknown;
   /** A tunnel that the application supplies as `extra.stream` may lack it. */

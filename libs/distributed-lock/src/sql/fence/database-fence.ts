@@ -19,6 +19,8 @@ import {
   NumberRule,
   RESET_ADVICE,
   type WaitLimit,
+  warn,
+  warnOnce,
 } from '../../core/index.js';
 import {
   type FenceRow,
@@ -35,6 +37,7 @@ import { evictHolder } from './eviction.js';
 import { FenceRaises } from './fence-raises.js';
 import { FenceRows } from './fence-rows.js';
 import { fenceTable, fenceTableSql } from './fence-table.js';
+import { oldReadRisks, type RiskSearch } from './old-read-risks.js';
 import type { ReadPoolLoad } from './raise-gathering.js';
 import { SignatureRows } from './signature-rows.js';
 import { STALE_GRACE_MS, type StaleSessions } from './stale-sessions.js';
@@ -110,6 +113,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   readonly #acceptance: TokenAcceptance;
   readonly #options: DatabaseFenceOptions<Entity>;
   #isPrepared = false;
+  #hasWarnedOfOldReads = false;
 
   constructor(options: DatabaseFenceOptions<Entity>) {
     this.#options = options;
@@ -260,6 +264,19 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   async close(): Promise<void> {
     await this.own.close();
     await this.#options.staleSessions.close();
+  }
+
+  /** Warns if an owner may read old rows in this database. Never rejects. */
+  protected async warnOfOldReads(search: Omit<RiskSearch, 'newConnections'>): Promise<void> {
+    if (this.#hasWarnedOfOldReads) return;
+    const isTenant = this.#options.tenantKeys.tenant !== undefined;
+    // A tenant's first call waits for this check, and each further tenant tries another connection anyway.
+    const newConnections = isTenant ? 'never' : 'if-likely';
+    for (const risk of await oldReadRisks(this.database, { ...search, newConnections })) {
+      this.#hasWarnedOfOldReads = true;
+      if (isTenant) warnOnce('READS_MAY_BE_OLD', risk);
+      else warn('READS_MAY_BE_OLD', risk);
+    }
   }
 
   protected async raiseNow(lease: Lease, timeoutMs: number): Promise<void> {

@@ -3,6 +3,7 @@ export { FenceRows } from './fence-rows.js';
 export { FENCE_TABLE, fenceTable, fenceTableSql } from './fence-table.js';
 export { DatabaseFence, FENCE_POOL_SIZE_RULE, type ProtectedData } from './database-fence.js';
 export { IDLE_LIMIT_RULE, idleLimitFor, maxIdleMs, runPinned, USUAL_IDLE_LIMIT_MS } from './pinning.js';
+export { oldReadRisks, type RiskSearch } from './old-read-risks.js';
 export type { PoolLoad } from './raise-gathering.js';
 export {
   advisoryMarks,

@@ -1,0 +1,110 @@
+// The README's `book()` behind a real Pgpool-II. Its standby lags for as long as a test pauses the replay.
+
+import type { DataSource } from 'typeorm';
+
+import { until } from '../../support/eventually.js';
+import { Opened } from '../../support/opened.js';
+import {
+  describeWithServers,
+  type PgpoolSettings,
+  startPgpool,
+  startPostgres,
+  type TestServer,
+} from '../../support/servers/index.js';
+import { databaseAt } from '../../support/store-places.js';
+import { adapterWarnings, boot, bootWarnings, doctor, migrate, openLoan, totalsOf } from './loans.js';
+
+/** With equal weights, chance decides whether a connection reads from the standby. With these, each one does. */
+const READS_ON_STANDBY = { backend_weight0: 0 };
+const BOOTS = 20;
+const ADVICE = expect.stringMatching(/leads to several servers.* set load_balance_mode = off\./);
+
+describeWithServers(['postgres', 'pgpool'], 'Behind Pgpool-II with a lagging standby', () => {
+  const opened = new Opened();
+  let primary: TestServer;
+  let standby: TestServer;
+  let admin: DataSource;
+  let replay: DataSource;
+  let loans = 0;
+
+  beforeAll(async () => {
+    primary = await startPostgres();
+    admin = await migrate(primary.url);
+    standby = await startPostgres({ standbyOf: primary.port });
+    replay = await databaseAt(standby.url, { poolSize: 1 }).initialize();
+  });
+  afterEach(() => catchUp());
+  afterAll(async () => {
+    await Promise.all([admin.destroy(), replay.destroy()]);
+    await Promise.all([standby.stop(), primary.stop()]);
+  });
+
+  async function pgpool(settings: PgpoolSettings, backends = [primary, standby]): Promise<string> {
+    return opened.server(await startPgpool(backends, settings)).url;
+  }
+
+  async function catchUp(): Promise<void> {
+    await replay.query('SELECT pg_wal_replay_resume()');
+    const [{ lsn }] = await admin.query<[{ lsn: string }]>('SELECT pg_current_wal_lsn() AS lsn');
+    const sql = 'SELECT 1 WHERE pg_last_wal_replay_lsn() >= $1';
+    await until(
+      'the standby has caught up',
+      async () => (await replay.query<unknown[]>(sql, [lsn])).length > 0,
+    );
+  }
+
+  async function pauseReplay(): Promise<void> {
+    await catchUp();
+    await replay.query('SELECT pg_wal_replay_pause()');
+    const sql = "SELECT 1 WHERE pg_get_wal_replay_pause_state() = 'paused'";
+    await until('the replay has paused', async () => (await replay.query<unknown[]>(sql)).length > 0);
+  }
+
+  /** The standby has this loan, and none of its later versions. */
+  async function laggingLoan(): Promise<string> {
+    const id = `loan-${++loans}`;
+    await openLoan(admin, id);
+    await pauseReplay();
+    return id;
+  }
+
+  it("loses a confirmed payment under strict: '1.0'", async () => {
+    const app = await boot(opened, await pgpool(READS_ON_STANDBY), { strict: '1.0' });
+    const id = await laggingLoan();
+    await app.book(id, 'first', 1);
+    await app.book(id, 'second', 10);
+    expect(await totalsOf(admin, id)).toEqual({ paid: 10, booked: 11 });
+  });
+
+  it.each([
+    ['load_balance_mode', 'off'],
+    ['database_redirect_preference_list', 'postgres:primary'],
+  ])('fails no call and is silent with %s = %s', async (name, value) => {
+    const url = await pgpool({ ...READS_ON_STANDBY, [name]: value });
+    const apps = [await boot(opened, url), await boot(opened, url)];
+    const id = await laggingLoan();
+    const book = (app: (typeof apps)[number], replica: number) =>
+      Array.from({ length: 5 }, (_, payment) => app.book(id, `${replica}-${payment}`, 1));
+    await Promise.all(apps.flatMap(book));
+    expect(await totalsOf(admin, id)).toEqual({ paid: 10, booked: 10 });
+    expect(apps.flatMap(({ warnings }) => warnings)).toEqual([]);
+    expect(await adapterWarnings(opened, url)).toEqual([]);
+    expect(await doctor(url)).toEqual({ code: 0, notes: [] });
+  });
+
+  it('warns at each kind of boot, and doctor has a note', async () => {
+    const url = await pgpool(READS_ON_STANDBY);
+    for (const strict of [false, '1.0', undefined] as const)
+      expect(await bootWarnings(opened, url, { strict })).toEqual([ADVICE]);
+    expect(await adapterWarnings(opened, url)).toEqual([ADVICE]);
+    expect(await doctor(url)).toEqual({ code: 0, notes: [ADVICE] });
+  });
+
+  // The dice of Pgpool-II cannot be seeded. A boot misses the standby once in 2,000 times, so two misses are allowed.
+  it.each(['first', 'last'])('warns with equal weights, if the primary is its %s server', async (place) => {
+    const url = await pgpool({}, place === 'first' ? [primary, standby] : [standby, primary]);
+    let misses = 0;
+    for (let boots = 0; boots < BOOTS; boots++) if ((await bootWarnings(opened, url)).length === 0) misses++;
+    expect(misses).toBeLessThanOrEqual(2);
+  });
+});
