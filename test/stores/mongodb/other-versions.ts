@@ -13,6 +13,7 @@ export function describeWithDriver(set: string): void {
     'recipe.full',
     'load-balancer.full',
     'dead-router.full',
+    'secondary-reads.full',
   ]);
   const specs = ['plugin/fenced-by.matrix', 'plugin/compiled-models.matrix', ...slower];
   describeWithVersions([set], () => include(...specs.map((spec) => `stores/mongodb/${spec}`)));

@@ -1,0 +1,99 @@
+import mongoose, { type ClientSession, type SchemaOptions } from 'mongoose';
+import { memoryStore } from 'nestjs-distributed-lock';
+import { fencedBy, FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
+
+import { eventually } from '../../support/eventually.js';
+import { Opened } from '../../support/opened.js';
+import {
+  describeWithServers,
+  type MongoReplicaSet,
+  startMongoReplicaSet,
+} from '../../support/servers/index.js';
+import { send } from '../../support/servers/mongodb-server.js';
+import { openBank } from './bank.js';
+import { watchWarnings } from './warnings.js';
+
+const CODE = 'MONGODB_READS_SECONDARY';
+
+describeWithServers(['mongodb'], 'a secondary of MongoDB that lags', () => {
+  const opened = new Opened();
+  let set: MongoReplicaSet;
+  let serial = 0;
+
+  /** Makes three deposits that read without the session, and returns the balance. */
+  async function depositThrice(parameters: string, options: object): Promise<unknown> {
+    const odm = new mongoose.Mongoose({ autoCreate: false, autoIndex: false });
+    const connection = await odm.createConnection(set.url + parameters).asPromise();
+    opened.atEnd(() => connection.close());
+    const schema = new odm.Schema({ _id: String, balance: Number }, options as Pick<SchemaOptions, 'read'>);
+    const id = String((serial += 1));
+    const accounts = connection.model(`Account${id}`, schema.plugin(fencedBy('account:<id>')), 'accounts');
+    const locks = opened.service(memoryStore());
+    const db = new FencedMongoDatabase<ClientSession>({
+      database: connection,
+      keys: ['account:<id>'],
+      locks,
+    });
+    await db.open();
+    for (let i = 0; i < 3; i += 1)
+      await locks.withLock(`account:${id}`, async () => {
+        const account = await accounts.findById(id).orFail();
+        await db.transaction((session) => account.set({ balance: account.balance! + 1 }).save({ session }));
+      });
+    return (await accounts.findById(id).read('primary').orFail()).balance;
+  }
+
+  beforeAll(async () => {
+    set = await startMongoReplicaSet({ size: 2 });
+    const primary = await set.primary();
+    const secondary = set.members.find((member) => member !== primary)!;
+    // Without a vote, it does not delay a write that waits for a majority.
+    await eventually(async () => {
+      const { config } = await set.admin({ replSetGetConfig: 1 });
+      Object.assign(config.members[set.members.indexOf(secondary)], { votes: 0, priority: 0 });
+      await set.admin({ replSetReconfig: { ...config, version: config.version + 1 } });
+    });
+    const documents = Array.from({ length: 20 }, (_, i) => ({ _id: String(i), balance: 0 }));
+    await send(primary, { insert: 'accounts', documents, writeConcern: { w: 2 } }, '', 'app');
+    const pause = { configureFailPoint: 'rsSyncApplyStop', mode: 'alwaysOn' };
+    const { count } = await send(secondary, pause);
+    await send(secondary, {
+      waitForFailPoint: 'rsSyncApplyStop',
+      timesEntered: count + 1,
+      maxTimeMS: 60_000,
+    });
+  });
+  afterAll(() => set.stop());
+
+  it.each([
+    ['the connection', '&readPreference=secondary', {}, /connection of .*Remove its option readPreference,/],
+    ['the schema', '', { read: 'secondary' }, /schema of Account\d+ .*Remove its option read,/],
+    ['the schema, by an alias', '', { read: 's' }, /read preference \\"secondary\\"/],
+    ['the schema, with tags', '', { read: ['secondary', [{}]] }, /read preference \\"secondary\\"/],
+  ])('loses deposits with a warning if %s reads from it', async (_, parameters, options, text) => {
+    const warnings = watchWarnings(opened);
+    expect(await depositThrice(parameters, options)).toBe(1);
+    expect(warnings()).toContain(CODE);
+    expect(warnings()).toMatch(text);
+  });
+
+  it.each([
+    ['after the advice', '', {}],
+    ['with a connection that prefers the primary', '&readPreference=primaryPreferred', {}],
+    ['with a schema that reads from the primary', '', { read: 'primary' }],
+  ])('loses nothing and causes no warning %s', async (_, parameters, options) => {
+    const warnings = watchWarnings(opened);
+    expect(await depositThrice(parameters, options)).toBe(3);
+    expect(warnings()).not.toContain(CODE);
+  });
+
+  it.each(['secondaryPreferred', 'nearest'] as const)(
+    'makes the boot warn of a client with %s',
+    async (mode) => {
+      const warnings = watchWarnings(opened);
+      const bank = await openBank(set.url, 'the driver', undefined, { readPreference: mode });
+      opened.atEnd(() => bank.close());
+      expect(warnings()).toMatch(new RegExp(`FencedMongoDatabase has the read preference ..${mode}`));
+    },
+  );
+});
