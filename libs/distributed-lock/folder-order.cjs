@@ -63,6 +63,7 @@ module.exports = {
     'resume',
     'fence',
     'reads',
+    'old-reads',
     'writes',
   ],
 };

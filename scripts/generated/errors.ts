@@ -19,7 +19,8 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'committed.',
   FENCED_OUT:
     'A stale write or token was rejected: the lock has a newer owner, or the row has another lock or was loaded under an earlier one. ' +
-    'Take the lock again, and load the row again before you write.',
+    'Take the lock again, and load the row again before you write. If the message names an [old read](limits.md#old-reads), ' +
+    'send your reads to the primary.',
   IDEMPOTENCY_LEASE_LOST:
     'This attempt lost its claim on the record, for example in a pause longer than `leaseMs`. Another attempt may ' +
     'be running. Retry with the same key. If no result is stored, the work may run again.',

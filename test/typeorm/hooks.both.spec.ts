@@ -109,6 +109,15 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
     expect(warningsIn(warnings, 'TYPEORM_HOOK_MISSING')).toEqual([expect.stringContaining(guarantee)]);
   });
 
+  it("fails the first lock only under strict: '1.7' if TypeORM sends its SELECTs in another way", async () => {
+    rename(SelectQueryBuilder, 'loadRawResults', ['executeEntitiesAndRawResults']);
+
+    expect(await warningsOfFirstLock(await owners.add({ strict: '1.0' }))).toEqual([]);
+    await expect(warningsOfFirstLock(await owners.add({ strict: '1.7' }))).rejects.toThrow(
+      /did not call select\(\).loadRawResults.*whether a read under a lock was old/,
+    );
+  });
+
   it('names the lost guarantee if it cannot recognise the builder of a relation', async () => {
     const { prototype } = RelationQueryBuilder;
     const member = Object.getOwnPropertyDescriptor(prototype, 'addAndRemove')!;

@@ -147,13 +147,18 @@ function violationItem([json, total]: readonly [string, number]): JSX.Element {
   );
 }
 
+function causeOf(writes: DashboardView['lateWrites']): string {
+  const resumed = 'resumed after their lease had expired';
+  return writes.some(({ reason }) => reason === 'old-read') ? `had read an old row, or ${resumed}` : resumed;
+}
+
 function StaleWrites({ view: { lateWrites, refused, unguarded } }: { view: DashboardView }): JSX.Element {
   const [limit, setLimit] = useState(3);
   return (
     <Section title="Stale writes rejected" total={refused.total}>
       <p class="small">
         {refused.total > 0
-          ? 'These holders resumed after their lease had expired. Their writes were rejected.'
+          ? `These holders ${causeOf(lateWrites)}. Their writes were rejected.`
           : 'No stale writes in the last 24 hours.'}
       </p>
       {lateWrites.length > 0 && (

@@ -51,13 +51,17 @@ export function latenessMs({ heldMs, takenOverAfterMs }: ShownStaleWrite): numbe
   return Math.max(0, heldMs - takenOverAfterMs);
 }
 
-export function describeStaleWrite({ late, entity, successor }: ShownStaleWrite): string {
+export function describeStaleWrite({ late, entity, successor, reason }: ShownStaleWrite): string {
+  if (reason === 'old-read')
+    return `${processName(late)} tried to save ${entity} after an old read of its row`;
   const after = successor ? `${processName(successor.name)} had taken over` : 'its lease had expired';
   return `${processName(late)} tried to save ${entity} after ${after}`;
 }
 
 /** The old holder, its successor, and the rejected write. Only the old holder's bar is to scale. */
 export function Timeline({ write }: { write: ShownStaleWrite }): JSX.Element {
+  // After an old read, no lease has ended, so there is nothing to draw.
+  if (write.reason === 'old-read') return <p class="small">{describeStaleWrite(write)}.</p>;
   const [takeover, rejection] = [42, 88]; // percent of the width
   const lateMs = latenessMs(write);
   const held = (rejection - takeover) * (lateMs ? (write.takenOverAfterMs ?? 0) / lateMs : 1);

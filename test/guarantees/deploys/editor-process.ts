@@ -17,7 +17,7 @@ import { DistributedLockModule, Locked } from 'nestjs-distributed-lock';
 export interface Settings {
   readonly name: string;
   /** A `strict` set selects our lock. */
-  readonly lock: 'hand-made' | '0.8' | '1.0';
+  readonly lock: 'hand-made' | '0.8' | '1.7';
   readonly store: string;
   readonly httpPort: number;
   readonly microservice: MicroserviceOptions | undefined;

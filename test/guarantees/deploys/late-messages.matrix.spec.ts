@@ -1,4 +1,4 @@
-// When Nest closes its transports under `finishOnShutdown` and `strict: '1.0'`. messages.full.spec.ts counts the losses.
+// When Nest closes its transports under `finishOnShutdown` and `strict: '1.7'`. messages.full.spec.ts counts the losses.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -119,7 +119,7 @@ afterEach(async () => {
 });
 
 async function boot(options: DistributedLockOptions = {}, transport?: MicroserviceOptions) {
-  const given = { store: 'memory:', strict: '1.0', finishOnShutdown: true, ...options } as const;
+  const given = { store: 'memory:', strict: '1.7', finishOnShutdown: true, ...options } as const;
   @Module({
     imports: [DistributedLockModule.forRoot({ shutdownGraceMs: GRACE_MS, ...given })],
     providers: [Documents, Gateway],
@@ -160,7 +160,7 @@ async function boot(options: DistributedLockOptions = {}, transport?: Microservi
   };
 }
 
-describe("a drain with finishOnShutdown and strict: '1.0'", () => {
+describe("a drain with finishOnShutdown and strict: '1.7'", () => {
   it.each(['WebSocket', 'request', 'event'] as const)(
     'serves a late message, and then lets Nest close its transports beside a running job (%s)',
     async (kind) => {
@@ -318,16 +318,16 @@ describe('a rejected message', () => {
     await sleep(A_WHILE_MS);
     expect(socket.connected).toBe(true);
     expect(warningsIn(warned, 'MESSAGE_REJECTED_AT_SHUTDOWN')).toEqual([
-      expect.stringContaining("strict: '1.0'"),
+      expect.stringContaining("strict: '1.7'"),
     ]);
   });
 
-  it("logs the option without finishOnShutdown, which strict: '1.0' does not turn on", async () => {
+  it("logs the option without finishOnShutdown, which strict: '1.7' does not turn on", async () => {
     const failed = jest.spyOn(Logger.prototype, 'error').mockImplementation();
     const { send, drain } = await boot({ finishOnShutdown: false });
     await drain();
     expect(await send('a')).toMatchObject(REJECTED);
     const logged = [...failed.mock.calls, ...warned.mock.calls].map(([text]) => String(text));
-    expect(logged).toContainEqual(expect.stringContaining("finishOnShutdown: true and strict: '1.0'"));
+    expect(logged).toContainEqual(expect.stringContaining("finishOnShutdown: true and strict: '1.7'"));
   });
 });

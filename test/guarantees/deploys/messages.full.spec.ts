@@ -11,7 +11,7 @@ describeWithServers(['redis', 'nats', 'rabbitmq'], 'a deploy under messages, bes
     'loses no more than a hand-made lock, plus the messages in flight (%s)',
     async (_, transport) => {
       const handMade = await deployEditor([RUNNER, EDITOR], 'hand-made', transport);
-      const ours = await deployEditor([RUNNER, EDITOR], '1.0', transport);
+      const ours = await deployEditor([RUNNER, EDITOR], '1.7', transport);
       expect(handMade.lost).toBeLessThan(handMade.sent / 4);
       expect(ours.lost).toBeLessThanOrEqual(handMade.lost + IN_FLIGHT);
       expect(ours.ending).toEqual(CLEAN_ENDING);

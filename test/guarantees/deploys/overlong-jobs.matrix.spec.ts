@@ -85,7 +85,7 @@ describeWithServers(['redis', 'postgres'], 'a queue job that outlasts the grace 
       }
     }
     const connection = { url: redis.url };
-    const given = { store: 'memory:', namespace: name, strict: '1.0', finishOnShutdown: true } as const;
+    const given = { store: 'memory:', namespace: name, strict: '1.7', finishOnShutdown: true } as const;
     const hooks = { onApplicationShutdown: () => (hooksRun.open(), hook?.()) };
     @Module({
       imports: [

@@ -1,4 +1,4 @@
-// Replicas with the two newest sets run side by side while a program switches from one to the other.
+// Replicas with different sets run side by side while a program switches from one to the other.
 
 import { Module } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
@@ -13,6 +13,8 @@ describeWithServers(['redis'], 'replicas with different sets', () => {
   it.each([
     ['0.8', '1.0'],
     ['1.0', '0.8'],
+    ['1.0', '1.7'],
+    ['1.7', '1.0'],
   ] as const)('exclude each other, and replay the records of %s under %s', async (...sets) => {
     const store = opened.server(await startRedis()).url;
     let runs = 0;

@@ -38,7 +38,7 @@ describe('the option strict', () => {
     'fails the boot with the value %p, and names the newest set',
     async (strict) => {
       await expect(apps.boot({ imports: [apps.root({ strict: strict as never })] })).rejects.toThrow(
-        "Write strict: '1.0'",
+        "Write strict: '1.7'",
       );
     },
   );
@@ -214,7 +214,7 @@ describe('the audit', () => {
     class Root {}
     const { text, isFine } = await reportOn(Root);
 
-    expect(text).toMatch(/strict: '1.0' is not set. It would reject:\n {2}\[KEY_PLACEHOLDER_MISSED\]/);
+    expect(text).toMatch(/strict: '1.7' is not set. It would reject:\n {2}\[KEY_PLACEHOLDER_MISSED\]/);
     expect(isFine).toBe(true);
   });
 });

@@ -27,7 +27,7 @@ import { MessageConsumers } from './transports/message-consumers.js';
  */
 const MIN_FINAL_GRACE_MS = 1_000;
 const FINISH_ADVICE =
-  "If nobody retries this call, as with an event listener or a message, set finishOnShutdown: true and strict: '1.0' " +
+  "If nobody retries this call, as with an event listener or a message, set finishOnShutdown: true and strict: '1.7' " +
   'in DistributedLockModule.forRoot().';
 
 interface Application {

@@ -18,6 +18,8 @@ export interface StaleWrite {
   readonly heldMs: number | null;
   /** The new owner. Null if there is none, or it is unknown. */
   readonly successor: { readonly name: string; readonly token: number } | null;
+  /** `old-read`: the writer still had its lock, but had read an old version of the row. */
+  readonly reason?: 'old-read' | undefined;
   readonly agoMs: number;
 }
 
@@ -149,9 +151,9 @@ export class ActivityLog {
       case 'gave-up':
         return this.noteWait(event.key, event.waitedMs);
       case 'stale-write-refused': {
-        const { key, entity, token, late, heldMs, successor } = event;
+        const { key, entity, token, late, heldMs, successor, reason } = event;
         this.#rejectedWrites.add(entity, 1);
-        return this.#add(this.#staleWrites, { key, entity, token, late, heldMs, successor });
+        return this.#add(this.#staleWrites, { key, entity, token, late, heldMs, successor, reason });
       }
       case 'released-by-hand': {
         const { key, token, holder, reason } = event;

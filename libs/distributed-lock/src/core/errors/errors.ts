@@ -292,8 +292,8 @@ export class LeaseUncertainError extends LockError {
 }
 
 /**
- * The database rejected a statement, because a newer owner has had the lock. The statement changed nothing.
- * Read the data again before you continue.
+ * The database rejected a statement, because a newer owner has had the lock, or because a read under the lock has returned
+ * an old row. The statement changed nothing. Read the data again before you continue.
  *
  * @example
  * await invoices.save(invoice); // throws it if another process has taken over the lock

@@ -138,6 +138,8 @@ export type LockEventDetails =
       readonly heldMs: number | null;
       /** The new owner. Null if there was none, or the database did not respond. */
       readonly successor: { readonly name: string; readonly token: number } | null;
+      /** `old-read`: the writer still had its lock, but had read an old version of the row. It has no successor. */
+      readonly reason?: 'old-read';
     }
   /** A write broke a rule of the guard and was not rejected, for example in observing mode. */
   | {

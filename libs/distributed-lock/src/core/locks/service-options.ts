@@ -19,7 +19,7 @@ export interface LockServiceOptions extends KeySpaceOptions {
   /** The stores by name. `default` is used when a call names none. */
   readonly stores: Readonly<Record<string, LockStore>>;
   /**
-   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'1.0'` in a new application.
+   * Rejects the common mistakes that can lose data, instead of warning of them. Set `'1.7'` in a new application.
    *
    * Each value names a fixed list of checks, and includes those of the lower values. docs/reference/strict.md lists the
    * checks. An explicit option, such as `readBeforeLock: 'warn'`, overrides the check of the same mistake. Default:
@@ -30,7 +30,7 @@ export interface LockServiceOptions extends KeySpaceOptions {
    * `'ignore'` turns off `TRANSACTION_UNTRACKED` for all locked and idempotent calls, for example in tests that run in
    * one transaction. That check reports a call inside a transaction whose COMMIT this library cannot see, so that a
    * lock would be released too early. Outside tests, set `outerTransaction` on a single `@Locked` or `@Idempotent`
-   * instead. Default: a warning. With `strict: '1.0'`, the call can fail instead, before its work starts.
+   * instead. Default: a warning. With `strict: '1.7'`, the call can fail instead, before its work starts.
    */
   readonly outerTransaction?: 'ignore' | undefined;
   /**

@@ -25,7 +25,7 @@ export interface LockDefaults {
   /**
    * How long a call waits for an unavailable store before it throws `STORE_UNAVAILABLE`. Time in an outage counts
    * against this option instead of `waitMs`, so a skipping call waits for the store, but not for a holder. It never
-   * shortens a wait. Default 0, or 20 000 with `strict: '1.0'`.
+   * shortens a wait. Default 0, or 20 000 with `strict: '1.7'`.
    *
    * In the module's `defaults`, it also applies to idempotent calls. A held lock still expires after `ttlMs`.
    *

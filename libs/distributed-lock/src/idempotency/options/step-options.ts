@@ -58,7 +58,7 @@ export interface StepOptions<T> {
    * to `Infinity` for an effect that may repeat, such as a mail.
    *
    * After this time, `onUnknown: 'rerun'` acts as `'reject'`, because the provider would not recognise the duplicate.
-   * Default 23 hours. With `strict: '1.0'`, a step with `'rerun'` must set this option, or it fails with
+   * Default 23 hours. With `strict: '1.7'`, a step with `'rerun'` must set this option, or it fails with
    * `LOCK_CONFIG_INVALID` before it is sent.
    */
   readonly keyTtlMs?: number;

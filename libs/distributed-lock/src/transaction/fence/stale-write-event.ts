@@ -8,6 +8,7 @@ interface StaleWrite extends Pick<Lease, 'key' | 'template' | 'store' | 'token'>
   /** Null for a received token. */
   readonly ownerId: string | null;
   readonly heldMs: number | null;
+  readonly reason?: 'old-read';
 }
 
 /** @param newest the current owner of the key, if that is known */

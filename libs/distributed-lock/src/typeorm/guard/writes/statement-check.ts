@@ -56,6 +56,8 @@ export class StatementCheck {
   stampsBefore(statement: Statement): readonly Step[] {
     const { mentionsFencedTable, writes, hasGuard } = this.#factsOf(statement);
     const call = currentWriteCall();
+    // In `unfenced()`, even a SELECT may call a function that writes.
+    if (this.shared.oldReads && statement.isUnfenced) this.shared.oldReads.noteUnguarded(statement);
     // The checks of a save() precede its write to any table, so that a call which they reject has written nothing.
     const isOwn = call?.hasChecks && (writes.length > 0 || currentPersistCall()?.runner === statement.runner);
     const checks = isOwn && statement.writes.length > 0 ? call.takeChecks() : undefined;
@@ -76,7 +78,9 @@ export class StatementCheck {
     if (stamps.length > 0) return stamps;
     const isExempt = statement.isUnfenced || (writes.length === 1 && built?.exempt === true);
     const advice = builderAdviceFor(statement, current !== undefined || hasGuard);
-    return [...probes, ...writes.flatMap((write) => this.#withoutGuard(write, isExempt, advice))];
+    const steps = writes.flatMap((write) => this.#withoutGuard(write, isExempt, advice));
+    if (!isExempt) this.shared.oldReads?.noteUnguarded(statement);
+    return [...probes, ...steps];
   }
 
   /** False if the statement certainly needs no guard, stamp or probe. */

@@ -1,0 +1,180 @@
+// Adds the token of each fenced row to the queries that run under its lock, and hides it from their results. The token
+// shows which owner's version of the row a query has seen. `OldReads` compares it with the version that a write finds.
+
+import type { DataSource, EntityMetadata, ObjectLiteral } from 'typeorm';
+
+import {
+  contextLeases,
+  isCustomized,
+  type Lease,
+  matchKey,
+  nextSequenceNumber,
+  whenSettled,
+} from '../../../core/index.js';
+import type { Dialect } from '../../../sql/index.js';
+import { type FencedEntity, tokenStorageOf } from '../../fence/index.js';
+import type { LoadedVersion } from '../calls/request-reads.js';
+import { CURRENT_SCHEMA } from '../expression/guard-expression.js';
+import { ContextSlot } from '../hooks/context-slot.js';
+import { rowIdOf } from '../hooks/row-identity.js';
+import type {
+  BuiltQuery,
+  LoadedRows,
+  RawRows,
+  ReadBuilder,
+  SelectInterceptor,
+} from '../hooks/typeorm-hooks.js';
+import { rawNameOf } from '../reads/snapshots.js';
+
+/** A table of a query whose version is selected under the private name `rawName`. */
+interface Source {
+  readonly alias: string;
+  readonly entity: FencedEntity;
+  readonly rawName: string;
+}
+
+/** By {@link RowVersions.idOf}. */
+type Versions = Map<string | undefined, LoadedVersion>;
+
+/** Each operand of these must have the same columns. */
+const SET_OPERATOR = /\b(?:UNION|INTERSECT|EXCEPT)\b/i;
+
+interface RunningQuery {
+  /** A clone of its builder has the same object. The queries of subscribers and of relations have others. */
+  readonly mainAlias: ReadBuilder['expressionMap']['mainAlias'];
+  readonly versions: Versions;
+  /** Set while TypeORM sends the SELECT whose rows become its entities. */
+  sending?: { readonly builder: ReadBuilder; readonly sources: readonly Source[] } | undefined;
+}
+
+const running = new ContextSlot<RunningQuery>();
+
+export class RowVersions implements SelectInterceptor {
+  /** Keeps the equal rows of different DataSources apart. */
+  readonly #source = nextSequenceNumber();
+
+  constructor(
+    private readonly dataSource: DataSource,
+    private readonly dialect: Exclude<Dialect, 'sqlite'>,
+    private readonly entityOf: (metadata: EntityMetadata) => FencedEntity | undefined,
+  ) {}
+
+  /** Runs a query that loads entities. While it runs under a lock, {@link of} knows their versions. */
+  during(
+    { expressionMap: { mainAlias } }: ReadBuilder,
+    query: () => Promise<LoadedRows>,
+  ): Promise<LoadedRows> {
+    if (contextLeases().length === 0) return query();
+    const versions: Versions = new Map();
+    // A pooled connection may keep this async context.
+    return whenSettled(running.run({ mainAlias, versions }, query), () => versions.clear());
+  }
+
+  /** The version of a row that the running query has loaded. */
+  of(entity: FencedEntity, row: object): LoadedVersion | undefined {
+    const versions = running.getStore()?.versions;
+    return versions?.size ? versions.get(this.idOf(entity, row)) : undefined;
+  }
+
+  idOf(entity: FencedEntity, row: object): string | undefined {
+    const id = rowIdOf(entity, row);
+    return id && `${this.#source} ${id}`;
+  }
+
+  /** The rows keep no trace of the added columns. */
+  send(builder: ReadBuilder, send: () => Promise<RawRows>): Promise<RawRows> {
+    const query = running.getStore();
+    if (!query || query.mainAlias !== builder.expressionMap.mainAlias) return send();
+    const sources = acceptsColumns(builder) ? this.#sourcesOf(builder) : [];
+    if (sources.length === 0) return send();
+    query.sending = { builder, sources };
+    return send().then((rows) => {
+      query.sending = undefined;
+      for (const source of sources) this.#take(source, rows, query.versions);
+      return rows;
+    });
+  }
+
+  /** The builder has the added columns only for this moment, because the application may use it for other queries. */
+  build(builder: ReadBuilder, build: () => BuiltQuery): BuiltQuery {
+    const sending = running.getStore()?.sending;
+    if (sending?.builder !== builder) return build();
+    const { expressionMap } = builder;
+    const added: typeof expressionMap.selects = sending.sources.map((source) => ({
+      selection: this.#versionIn(source),
+      aliasName: source.rawName,
+    }));
+    expressionMap.selects = [...expressionMap.selects, ...added];
+    try {
+      return build();
+    } finally {
+      expressionMap.selects = expressionMap.selects.filter((one) => !added.includes(one));
+    }
+  }
+
+  #sourcesOf({ expressionMap: { mainAlias, joinAttributes, selects } }: ReadBuilder): readonly Source[] {
+    // `mapAsEntity` gives a subquery the metadata of a table.
+    const aliases = [mainAlias, ...joinAttributes.flatMap((join) => (join.mapAsEntity ? [] : join.alias))];
+    return aliases.flatMap((alias, index) => {
+      const entity = alias?.hasMetadata && !alias.subQuery ? this.entityOf(alias.metadata) : undefined;
+      if (!alias || !entity || !contextLeases().some((lease) => mayProtect(lease, entity))) return [];
+      const { tablePath, columns } = entity.metadata;
+      if ((alias.tablePath ?? tablePath) !== tablePath || tokenStorageOf(entity)?.hidesVersions) return [];
+      const isLoaded = selects.some(
+        ({ selection }) =>
+          selection === alias.name ||
+          columns.some(({ propertyPath }) => selection === `${alias.name}.${propertyPath}`),
+      );
+      // A wrapper that converts the names of columns, as to camelCase, leaves this one as it is.
+      return isLoaded ? { alias: alias.name, entity, rawName: `lockversion${index}` } : [];
+    });
+  }
+
+  /** The token and the schema, with a space between them. It is NULL if an outer join has found no row. */
+  #versionIn({ alias, entity }: Source): string {
+    const { driver } = this.dataSource;
+    const token = `${driver.escape(alias)}.${driver.escape(entity.tokenColumn.databaseName)}`;
+    const schema = CURRENT_SCHEMA[this.dialect];
+    return this.dialect === 'mysql' ? `CONCAT(${token}, ' ', ${schema})` : `${token} || ' ' || ${schema}`;
+  }
+
+  /** Moves the versions of one table from the raw rows to `versions`. */
+  #take({ alias, entity, rawName }: Source, rows: RawRows, versions: Versions): void {
+    const { driver } = this.dataSource;
+    const primaryKey = entity.metadata.primaryColumns.map(
+      (column) => [column, rawNameOf(driver, `${alias}_${column.databaseName}`)] as const,
+    );
+    for (const raw of rows) {
+      const text: unknown = raw[rawName];
+      Reflect.deleteProperty(raw, rawName);
+      // An id's transformer does not expect a missing value.
+      if (typeof text !== 'string' || primaryKey.some(([, name]) => raw[name] == null)) continue;
+      const row: ObjectLiteral = {};
+      for (const [column, name] of primaryKey)
+        column.setEntityValue(row, driver.prepareHydratedValue(raw[name], column));
+      const [id, token] = [this.idOf(entity, row), parseInt(text, 10)];
+      // Two rows share an id if it is a time, and theirs differ by less than a millisecond.
+      if (id && token > (versions.get(id)?.token ?? -1))
+        versions.set(id, { of: id, token, schema: text.slice(text.indexOf(' ') + 1) });
+    }
+  }
+}
+
+/** After its release, a lock no longer keeps the query out of TypeORM's cache, which would store the added column. */
+function mayProtect({ key, state }: Lease, { template }: FencedEntity): boolean {
+  return state.kind !== 'released' && matchKey(template, key) !== null;
+}
+
+/**
+ * False if another column could change the result of the query, or make it invalid. A common table expression or a
+ * replaced `getQuery()` may also read another source than the entity's table.
+ */
+function acceptsColumns(builder: ReadBuilder): boolean {
+  const { selectDistinct, groupBys, havings, commonTableExpressions, wheres } = builder.expressionMap;
+  return (
+    !selectDistinct &&
+    groupBys.length + havings.length + commonTableExpressions.length === 0 &&
+    !wheres.some(({ condition }) => typeof condition === 'string' && SET_OPERATOR.test(condition)) &&
+    !isCustomized(builder, 'getQuery')
+  );
+}
