@@ -63,7 +63,7 @@ async function measureLayer(layer, effort) {
 /** @param {number} count @param {string} layer @param {string} url */
 export async function contender(count, layer, url) {
   const current = new AsyncLocalStorage();
-  const options = { namespace: 'bench', strict: '1.0', tenant: () => current.getStore() };
+  const options = { namespace: 'bench', strict: '1.7', tenant: () => current.getStore() };
   const locks = new LockService({ ...options, stores: { default: memoryStore() } });
   const calls = new IdempotencyService({ ...options, store: memoryIdempotencyStore(), locks });
   const { open, total } = await LAYERS[layer](url, locks);

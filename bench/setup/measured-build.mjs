@@ -9,8 +9,14 @@ export const load = createRequire(
   join(process.env.BENCH_LIBRARY ?? join(import.meta.dirname, '../..'), 'package.json'),
 );
 
-/** The README of 0.10 has the newest `strict` of its time. */
+/** The README of an earlier release has the newest `strict` of its time. */
 export const OPTIONS = {
   ...README_OPTIONS,
-  ...(load('./package.json').version.startsWith('0.') && { strict: '0.8' }),
+  ...(process.env.BENCH_LIBRARY && strictOf(load('./package.json').version)),
 };
+
+/** @param {string} version @returns {{ strict?: string }} */
+function strictOf(version) {
+  if (version.startsWith('0.')) return { strict: '0.8' };
+  return /^1\.[0-6]\./.test(version) ? { strict: '1.0' } : {};
+}

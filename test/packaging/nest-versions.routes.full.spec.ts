@@ -103,7 +103,7 @@ describeWithServers(['redis', 'nats', 'rabbitmq'], 'an existing API', () => {
       async (_, transport) => {
         const { lost, ending } = await deployEditor(
           [compile(EDITOR, join(project, 'editor.cjs'))],
-          '1.0',
+          '1.7',
           transport,
         );
         expect(lost).toBeLessThanOrEqual(2 * IN_FLIGHT);

@@ -162,7 +162,7 @@ const MODULES = `
   DistributedLockModule.forRoot({
     store: process.env.REDIS_URL,
     namespace: 'shop',
-    strict: '1.0',
+    strict: '1.7',
     idempotency: { store: process.env.DATABASE_URL },
   }),
   DistributedLockTypeOrmModule.forRoot(),`;

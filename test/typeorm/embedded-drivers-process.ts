@@ -48,9 +48,9 @@ async function run(imports: DynamicModule[]): Promise<void> {
   await dataSource.destroy();
 }
 
-const locks = () => DistributedLockModule.forRoot({ store: 'memory:', namespace: 'test', strict: '1.0' });
+const locks = () => DistributedLockModule.forRoot({ store: 'memory:', namespace: 'test', strict: '1.7' });
 await run([locks(), DistributedLockTypeOrmModule.forRoot()]);
 const { LockTesting } = await import('nestjs-distributed-lock/testing');
-LockTesting.setup({ strict: '1.0', afterEach: () => undefined });
+LockTesting.setup({ strict: '1.7', afterEach: () => undefined });
 await run([]);
 await LockTesting.uninstall();

@@ -45,9 +45,9 @@ describe('AppModule', () => {
   });
 
   it.each([
-    [{}, { strict: '1.0', namespace: 'billing' }],
+    [{}, { strict: '1.7', namespace: 'billing' }],
     [{ LOCK_NAMESPACE: 'billing-staging' }, { namespace: 'billing-staging' }],
-    [{ RECORD_STORE: 'postgres://db.invalid/billing' }, { strict: '1.0' }],
+    [{ RECORD_STORE: 'postgres://db.invalid/billing' }, { strict: '1.7' }],
     [{ RECORD_STORE: 'rediss://cache.invalid' }, { strict: '0.5' }],
     [{ RECORD_STORE: 'memory:' }, { strict: '0.5' }],
   ])('reads the lock options from %j', (environment, options) => {

@@ -34,7 +34,7 @@ export async function startBilling(status: Invoice['status'], config: Partial<Ap
         ...SCHEMA,
         migrationsRun: true,
       }),
-      LockTesting.module({ strict: '1.0' }),
+      LockTesting.module({ strict: '1.7' }),
       DistributedLockTypeOrmModule.forRoot(),
       BillingModule,
     ],

@@ -68,7 +68,7 @@ describeOnDatabases(
           DistributedLockModule.forRoot({
             store: database.place,
             namespace: 'shop',
-            strict: '1.0',
+            strict: '1.7',
             finishOnShutdown: true,
             ...options,
           }),

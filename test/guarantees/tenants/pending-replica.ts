@@ -23,7 +23,7 @@ export async function createReplica(manual: Manual, bank: object) {
       DistributedLockModule.forRoot({
         store: url,
         namespace: 'shop',
-        strict: '1.0',
+        strict: '1.7',
         defaults: { waitMs: 60_000 },
         ...manual.options,
       }),

@@ -33,7 +33,7 @@ export async function startReplica(
       ];
   @Module({
     imports: [
-      DistributedLockModule.forRoot({ store: url, namespace: 'shop', strict: '1.0', ...options }),
+      DistributedLockModule.forRoot({ store: url, namespace: 'shop', strict: '1.7', ...options }),
       ...dataLayer,
     ],
     providers: [BillingService, { provide: PaymentGateway, useValue: { charge } }],

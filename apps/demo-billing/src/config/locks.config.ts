@@ -14,7 +14,7 @@ export const locksConfig = registerAs('locks', (): DistributedLockOptions => {
   const inDatabase = storesIn(databaseUrl());
   const records = envText('RECORD_STORE');
   return {
-    strict: '1.0',
+    strict: '1.7',
     store: envText('LOCK_STORE') ?? inDatabase.locks,
     idempotency: {
       store: records ?? inDatabase.records,
