@@ -14,8 +14,9 @@ import { databases, type TestDatabase, testDatabase } from '../../support/databa
 import { Opened } from '../../support/opened.js';
 import { runCommand } from '../../support/processes/command-line.js';
 import { launch, locate } from '../../support/servers/binaries.mjs';
-import { describeWithServers, startRedis } from '../../support/servers/index.js';
+import { describeOnMySqlKin, describeWithServers, startRedis } from '../../support/servers/index.js';
 import { startPostgresPair } from '../../support/servers/postgres-standby.js';
+import { databaseAt } from '../../support/store-places.js';
 import { NEWEST_STRICT } from '../../support/strict.js';
 import { KeyedProvider } from '../payments/keyed-provider.js';
 import { exportsOf } from '../payments/recipe-files.js';
@@ -243,5 +244,23 @@ describeWithServers(['postgres', 'redis'], 'After the database has lost commits'
       await query(restored, /SELECT setval[^`]+/.exec(STEPS!)![0]);
       expect(await payNewInvoice(restored)).toMatchObject({ chargeId: 'ch2' });
     });
+  });
+});
+
+describeOnMySqlKin('After a restore of', ({ start }) => {
+  const opened = new Opened();
+
+  it('gives a new invoice an id past the lost ones, also after a restart', async () => {
+    const server = opened.server(await start());
+    const query = async (sql: string) => {
+      const db = await databaseAt(server.url).initialize();
+      return db.query<{ insertId: number }>(sql).finally(() => db.destroy());
+    };
+    await query('CREATE TABLE invoice (id int AUTO_INCREMENT PRIMARY KEY)');
+    await query('INSERT INTO invoice VALUES (7)');
+    await query(/ALTER TABLE[^`]+/.exec(STEPS!)![0].replace(/N$/, '1000007'));
+    await server.kill();
+    await server.start();
+    expect(await query('INSERT INTO invoice VALUES ()')).toMatchObject({ insertId: 1_000_007 });
   });
 });
