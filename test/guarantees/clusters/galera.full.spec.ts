@@ -11,7 +11,17 @@ import {
   startProxy,
 } from '../../support/servers/index.js';
 import { databaseAt } from '../../support/store-places.js';
-import { adapterWarnings, boot, bootWarnings, doctor, Loan, migrate, openLoan, totalsOf } from './loans.js';
+import {
+  adapterWarnings,
+  boot,
+  bootWarnings,
+  doctor,
+  Loan,
+  migrate,
+  OLD_READ,
+  openLoan,
+  totalsOf,
+} from './loans.js';
 
 const ONE_NODE = expect.stringMatching(/has wsrep_on = ON\..* to one node of Galera/);
 const SYNC_WAIT = expect.stringMatching(/has wsrep_sync_wait = 0\..* Set wsrep_sync_wait = 1\.$/);
@@ -95,9 +105,18 @@ describeWithServers(['galera'], 'On Galera with a lagging node', () => {
     expect(await totalsOf(first, id)).toEqual({ paid: 10, booked: 11 });
   });
 
+  it("rejects that payment under strict: '1.7', and its retry books once", async () => {
+    const { id, book } = await bookAfterOldRead();
+    await expect(book()).rejects.toMatchObject(OLD_READ);
+    expect(await totalsOf(first, id)).toEqual({ paid: 1, booked: 1 });
+    await book();
+    await book();
+    expect(await totalsOf(first, id)).toEqual({ paid: 11, booked: 11 });
+  });
+
   it('lets the read wait for the lagging node with wsrep_sync_wait = 1', async () => {
     await setSyncWait(1);
-    const { id, book } = await bookAfterOldRead('1.0');
+    const { id, book } = await bookAfterOldRead();
     const sql = "SELECT 1 FROM information_schema.processlist WHERE info LIKE 'SELECT `Instalment`%'";
     const isWaiting = async () => (await second.query<unknown[]>(sql)).length > 0;
     await Promise.all([book(), until('the read waits', isWaiting).then(catchUp)]);

@@ -30,6 +30,11 @@ interface ReadmeCode {
 export const { Loan, Instalment, LoansService } = compileReadme();
 const ENTITIES = [Loan, Instalment];
 
+export const OLD_READ = {
+  code: 'FENCED_OUT',
+  message: expect.stringMatching(/an old read.* send all reads under a lock to the primary/) as unknown,
+};
+
 function compileReadme(): ReadmeCode {
   const code = ts.transpile(LOANS, {
     module: ts.ModuleKind.CommonJS,
