@@ -2,6 +2,8 @@
 
 import type { DataSource } from 'typeorm';
 
+import type { LockEvent } from 'nestjs-distributed-lock';
+
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import {
@@ -12,11 +14,22 @@ import {
   type TestServer,
 } from '../../support/servers/index.js';
 import { databaseAt } from '../../support/store-places.js';
-import { adapterWarnings, boot, bootWarnings, doctor, migrate, openLoan, totalsOf } from './loans.js';
+import {
+  adapterWarnings,
+  boot,
+  bootWarnings,
+  doctor,
+  Loan,
+  migrate,
+  OLD_READ,
+  openLoan,
+  totalsOf,
+} from './loans.js';
 
 /** With equal weights, chance decides whether a connection reads from the standby. With these, each one does. */
 const READS_ON_STANDBY = { backend_weight0: 0 };
 const BOOTS = 20;
+const PAYMENTS = 20;
 const ADVICE = expect.stringMatching(/leads to several servers.* set load_balance_mode = off\./);
 
 describeWithServers(['postgres', 'pgpool'], 'Behind Pgpool-II with a lagging standby', () => {
@@ -74,6 +87,58 @@ describeWithServers(['postgres', 'pgpool'], 'Behind Pgpool-II with a lagging sta
     await app.book(id, 'first', 1);
     await app.book(id, 'second', 10);
     expect(await totalsOf(admin, id)).toEqual({ paid: 10, booked: 11 });
+  });
+
+  it("rejects that payment under strict: '1.7', and its retry books once", async () => {
+    const app = await boot(opened, await pgpool(READS_ON_STANDBY));
+    const id = await laggingLoan();
+    await app.book(id, 'first', 1);
+    await expect(app.book(id, 'second', 10)).rejects.toMatchObject(OLD_READ);
+    expect(await totalsOf(admin, id)).toEqual({ paid: 1, booked: 1 });
+    await catchUp();
+    await app.book(id, 'second', 10);
+    await app.book(id, 'second', 10);
+    expect(await totalsOf(admin, id)).toEqual({ paid: 11, booked: 11 });
+  });
+
+  it('loses no confirmed payment of two replicas with equal weights, while the lag comes and goes', async () => {
+    const url = await pgpool({});
+    const apps = [await boot(opened, url), await boot(opened, url)];
+    const id = await laggingLoan();
+    const unconfirmed = new Set(Array.from({ length: PAYMENTS }, (_, payment) => payment));
+    const book = (payment: number) =>
+      apps[payment % 2]!.book(id, `payment-${payment}`, 1).then(() => unconfirmed.delete(payment));
+    // The first write of each round follows a current read.
+    for (let round = 0; round < PAYMENTS && unconfirmed.size > 0; round++) {
+      const outcomes = await Promise.allSettled([...unconfirmed].slice(0, 4).map(book));
+      const errors = outcomes
+        .filter((one) => one.status === 'rejected')
+        .map(({ reason }) => reason as unknown);
+      expect(errors).toMatchObject(errors.map(() => OLD_READ));
+      const confirmed = PAYMENTS - unconfirmed.size;
+      expect(await totalsOf(admin, id)).toEqual({ paid: confirmed, booked: confirmed });
+      await pauseReplay();
+    }
+    expect(unconfirmed.size).toBe(0);
+  });
+
+  it.each([
+    ['no fence', false],
+    ['an earlier fence', true],
+  ])('names an old read if an unchanged save() finds %s on the standby', async (_, wasLocked) => {
+    const app = await boot(opened, await pgpool(READS_ON_STANDBY), { strict: '1.0' });
+    const id = await laggingLoan();
+    if (wasLocked) await app.book(id, 'first', 1).then(pauseReplay);
+    const events: LockEvent[] = [];
+    app.locks.events.subscribe((event) => events.push(event));
+    const { manager } = app.dataSource;
+    const saving = app.locks.withLock(`loan:${id}`, async () =>
+      manager.save(await manager.findOneByOrFail(Loan, { id })),
+    );
+    await expect(saving).rejects.toMatchObject(OLD_READ);
+    expect(events.filter(({ type }) => type === 'stale-write-refused')).toMatchObject([
+      { reason: 'old-read', successor: null },
+    ]);
   });
 
   it.each([
