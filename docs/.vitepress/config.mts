@@ -226,6 +226,7 @@ export default defineConfig({
           page('Limits of hosting', '/reference/hosting-limits'),
           page('Clusters and read replicas', '/reference/clusters'),
           page('Redis clients and topologies', '/reference/redis'),
+          page('MongoDB topologies and rare cases', '/reference/mongodb'),
           page('Shutdown of transports and queues', '/reference/shutdown'),
           page('Custom stores and adapters', '/reference/extending'),
           page('Benchmarks', '/reference/benchmarks'),
