@@ -12,6 +12,7 @@ export const ALWAYS = [
   'test/orm/contract.full.spec.ts',
   'test/orm/differential.full.spec.ts',
   'test/orm/forgotten-tx.full.spec.ts',
+  'test/orm/prisma-programs',
   'test/orm/transaction-rules.full.spec.ts',
   'test/orm/write-trigger',
   'test/packaging/nest-versions.full.spec.ts',
