@@ -176,6 +176,34 @@ it('a refund waits for a transaction that the method has called, but that has no
   expect([await run(pay), ledger]).toEqual(['sold out', ['hotel after 1 charge']]);
 });
 
+describe.each(['0.5', '0.7'] as const)('under strict %s, a transaction that cancels a trip', (strict) => {
+  const FIRST_PAYMENTS = { 'a charge': 'visa', 'a declined card and a charge': 'bad' };
+
+  describe.each(Object.entries(FIRST_PAYMENTS))('after %s', (_, card) => {
+    it.each([[['hotel']], [['hotel', 'car']]])('is not followed by the bookings %j', async (bookings) => {
+      const { run, charge, write, sleep, ledger } = timedCall({ strict });
+      const read = failing();
+      const stage = { isSoldOut: true };
+      const book = ({ transaction }: Attempt, name: string) =>
+        transaction(name, () => (stage.isSoldOut ? sleep(100).then(soldOut) : ledger.push(name)));
+      const pay = async (attempt: Attempt) => {
+        await charge(attempt, card, 'card').catch(() => charge(attempt));
+        const flight = attempt.transaction('flight', soldOut);
+        await Promise.all([flight, ...bookings.map((name) => book(attempt, name))]).catch(async (error) => {
+          await write(attempt, 'cancel');
+          read();
+          await charge(attempt, 'refund', 'refund');
+          throw new UndoneError(error);
+        });
+      };
+
+      expect(await run(pay)).toBe(UNFINISHED);
+      stage.isSoldOut = false;
+      expect([await run(pay), ledger]).toEqual(['sold out', ['cancel']]);
+    });
+  });
+});
+
 describe('a step beside a transaction that stays open', () => {
   const WAIT_MS = 15_000;
   const CAUSES: Record<string, (attempt: Attempt) => Promise<unknown>> = {
@@ -532,6 +560,19 @@ describe('a stored error of a transaction', () => {
     it('lets each of several transactions run again', async () => {
       const { run, pay, ledger } = await afterFailedBookings();
       expect([await run(pay), ledger.toSorted()]).toEqual(['ok', ['flight', 'hotel']]);
+    });
+
+    it('does not hold back a new transaction in front of that step', async () => {
+      const { run, book, charge, write, sleep, ledger } = await afterFailedBookings('0.5');
+      const notify = async (attempt: Attempt) => {
+        await sleep(100);
+        await charge(attempt, 'bad', 'voucher').catch(() => write(attempt, 'note'));
+        await charge(attempt, 'mail', 'mail');
+      };
+      const outcome = await run((attempt) =>
+        Promise.all([book(attempt, 'flight'), book(attempt, 'hotel'), notify(attempt)]),
+      );
+      expect([outcome, ledger.toSorted()]).toEqual(['ok', ['flight', 'hotel', 'note']]);
     });
 
     it('does not delay a rerun that has failed in another branch', async () => {

@@ -93,6 +93,11 @@ export class CaughtErrors {
     throw copy;
   }
 
+  /** True if {@link replay} may make this transaction wait for other branches of the method. */
+  mayHoldBack(name: string): boolean {
+    return this.#storedFor(name)?.mayBeParallel === true;
+  }
+
   /** Removes the stored error of a transaction, before that transaction runs again. */
   forget(name: string): void {
     const { journal } = this.progress;

@@ -31,7 +31,9 @@ export class Run {
   /** The names of the steps and transactions that are running or have succeeded. */
   readonly used: Names = { step: new Set(), transaction: new Set() };
   /** The transactions that the method has called, and that have not ended. */
-  readonly runningTransactions = new Set<string>();
+  readonly runningTransactions = new Map<string, Promise<unknown>>();
+  /** The transactions that were running at the latest refusal or failed transaction. Undefined before the first. */
+  runningAtFailure: ReadonlyMap<string, Promise<unknown>> | undefined;
   /** The steps whose request is running, each with the object that identifies that request in the async context. */
   readonly requesting = new Map<string, { over: boolean }>();
   /** The steps that have thrown a refusal. */
@@ -101,7 +103,6 @@ export class Run {
     else {
       this.failedTransaction = undefined;
       this.failures.delete(name);
-      this.runningTransactions.add(name);
     }
     const end = (): void => {
       this.pending.delete(result);
@@ -117,13 +118,16 @@ export class Run {
       (error: unknown) => {
         end();
         this.used[kind].delete(name);
-        if (kind === 'transaction') this.failures.set(name, (this.failedTransaction = { name, error }));
-        else this.stepErrors.add(error);
+        if (kind === 'transaction') {
+          this.failures.set(name, (this.failedTransaction = { name, error }));
+          this.runningAtFailure = new Map(this.runningTransactions);
+        } else this.stepErrors.add(error);
         if (this.refusal?.error !== error) this.refusal = undefined;
         this.#changed();
       },
     );
     this.pending.add(result);
+    if (kind === 'transaction') this.runningTransactions.set(name, result);
     this.#changed();
     return result;
   }
@@ -164,6 +168,7 @@ export class Run {
     this.refused.set(refusal.step, refusal);
     this.interrupted.delete(refusal.step);
     this.refusal = refusal;
+    this.runningAtFailure = new Map(this.runningTransactions);
   }
 
   /**

@@ -37,6 +37,7 @@ interface Invocation {
    * was called, and those that were still running. Empty if no transaction had failed and no step had been refused.
    */
   readonly follows: readonly string[];
+  readonly runningAtFailure: Run['runningAtFailure'];
 }
 
 export class Steps implements AttemptSteps {
@@ -282,8 +283,9 @@ export class Steps implements AttemptSteps {
     run.hasBranches ||= run.pending.size > enclosing.length;
     for (const outer of enclosing)
       journal.setStep(outer, withInner(journal.steps.get(outer) as SavedStep, operation));
-    const follows = run.mayBeCompensating ? [...run.failures.keys(), ...run.runningTransactions] : [];
-    return run.track(operation, () => begin({ run, operation, enclosing, follows }));
+    const follows = run.mayBeCompensating ? [...run.failures.keys(), ...run.runningTransactions.keys()] : [];
+    const { runningAtFailure } = run;
+    return run.track(operation, () => begin({ run, operation, enclosing, follows, runningAtFailure }));
   }
 
   #problemWith([kind, name]: Operation, work: unknown): string | undefined {
@@ -329,14 +331,19 @@ export class Steps implements AttemptSteps {
    * so that their errors are stored in the journal with it. Otherwise a rerun would commit one of them after the
    * refund.
    */
-  async #awaitErrors({ run, operation, enclosing, follows }: Invocation): Promise<void> {
+  async #awaitErrors({ run, operation, enclosing, follows, runningAtFailure }: Invocation): Promise<void> {
     const isAnyOpen = (): boolean => follows.some((name) => run.runningTransactions.has(name));
     const hasOpenTransaction = isAnyOpen();
     await run.letErrorsLeave();
     await this.#path.beforeNew(run, operation, enclosing);
     if (!hasOpenTransaction) return;
-    if (operation[0] === 'transaction') await this.#transactions.untilIdle();
-    else {
+    if (operation[0] === 'transaction') {
+      // `untilIdle()` misses a transaction that was called before the failure, and still waits for its turn. One that is
+      // held back may be waiting for what follows this one, and its error is stored already.
+      const earlier = [...(runningAtFailure ?? [])].filter(([name]) => !this.#errors.mayHoldBack(name));
+      await Promise.allSettled(earlier.map(([, ended]) => ended));
+      await this.#transactions.untilIdle();
+    } else {
       // Wait for the running transactions. `untilIdle()` is not enough, because it misses transactions that have not
       // been allowed to begin yet. A transaction may itself be awaiting this step, so the wait has a timeout.
       while (isAnyOpen())
