@@ -1,18 +1,20 @@
 import type { CoverageRecord } from '../../branch-coverage/recorder.cjs';
 import { type LibraryFile, libraryFiles, records } from '../../branch-coverage/records.js';
 import type { Selection } from './runner.js';
-import { FOLDERS } from './switches.cjs';
+import { hasSwitches } from './source-ifs.cjs';
 
 export interface Candidate {
   /** `FILE:LINE:COLUMN` */
   readonly name: string;
   readonly code: string;
+  /** Changes with the source of the file. */
+  readonly version: string;
   /** The tests in which the condition was true, with the most promising spec first. No other test can miss the branch. */
   readonly selections: readonly Selection[];
 }
 
 /** One run of a spec, and the branches of one source file that it took. */
-interface Visit extends Omit<Selection, 'titles'> {
+interface Visit extends Omit<Selection, 'tests'> {
   readonly tests: CoverageRecord['tests'];
   readonly arms: CoverageRecord['taken'][string];
 }
@@ -22,7 +24,7 @@ const START_MS = 2000;
 
 /** Each `if` that has a switch, with its tests from the records of `npm run test:coverage`. */
 export async function candidates(): Promise<Candidate[]> {
-  const files = libraryFiles().filter(({ file }) => FOLDERS.test(file));
+  const files = libraryFiles().filter(({ file }) => hasSwitches(file));
   const visits = new Map(files.map(({ coverage }) => [coverage.path, [] as Visit[]]));
   for await (const { spec, suite, tests, taken } of records()) {
     if (!spec || !suite || tests.length === 0) continue;
@@ -42,17 +44,13 @@ function candidatesIn({ file, source, coverage }: LibraryFile, visits: readonly 
         const tests = (arms[`${branch}.0`] ?? []).map((index) => visit.tests[index]);
         if (tests.length === 0) return [];
         const ms = tests.reduce((sum, test) => sum + test.ms, START_MS);
-        return {
-          spec,
-          suite,
-          titles: tests.map(({ title }) => title),
-          promise: focusOf(visit) / Math.sqrt(ms),
-        };
+        return { selection: { spec, suite, tests }, promise: focusOf(visit) / Math.sqrt(ms) };
       });
       return {
         name: `${file}:${loc.start.line}:${loc.start.column + 1}`,
         code: lines[loc.start.line - 1].trim(),
-        selections: selections.sort((a, b) => b.promise - a.promise),
+        version: coverage.path,
+        selections: selections.sort((a, b) => b.promise - a.promise).map(({ selection }) => selection),
       };
     });
 }

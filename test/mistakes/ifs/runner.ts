@@ -5,17 +5,19 @@ import { join } from 'node:path';
 export interface Selection {
   readonly spec: string;
   readonly suite: string;
-  readonly titles: readonly string[];
+  /** `ms` is the duration in the records. */
+  readonly tests: readonly { readonly title: string; readonly ms: number }[];
 }
 
-interface Outcome {
+export interface Outcome {
   readonly hasPassed: boolean;
   /** Missing if the file failed as a whole, or the process crashed or hung. */
   readonly failedTitle?: string;
 }
 
-/** A disabled check may loop without end. */
-const LIMIT_MS = 120_000;
+const LOAD_LIMIT_MS = 120_000;
+/** A disabled check may loop without end. A loaded spec gets this time, and a multiple of the usual time of its tests. */
+const HOOKS_LIMIT_MS = 25_000;
 const MAX_HEAP_BYTES = 1.5 * 1024 ** 3;
 
 /** Runs tests in a child process, and replaces that when it has ended or grown too large. */
@@ -28,7 +30,9 @@ export class Runner {
       stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
     }));
     return new Promise((resolve) => {
-      const timer = setTimeout(() => worker.kill('SIGKILL'), LIMIT_MS);
+      const kill = () => worker.kill('SIGKILL');
+      const limitMs = selection.tests.reduce((sum, { ms }) => sum + 5 * ms, HOOKS_LIMIT_MS);
+      let timer = setTimeout(kill, LOAD_LIMIT_MS);
       const end = (outcome: Outcome, isUsable: boolean) => {
         clearTimeout(timer);
         worker.removeAllListeners('exit').removeAllListeners('message');
@@ -36,9 +40,11 @@ export class Runner {
         resolve(outcome);
       };
       worker.once('exit', () => end({ hasPassed: false }, false));
-      worker.once('message', (outcome: Outcome & { heapBytes: number }) =>
-        end(outcome, outcome.heapBytes < MAX_HEAP_BYTES),
-      );
+      worker.on('message', (message: 'loaded' | (Outcome & { heapBytes: number })) => {
+        if (message !== 'loaded') return end(message, message.heapBytes < MAX_HEAP_BYTES);
+        clearTimeout(timer);
+        timer = setTimeout(kill, limitMs);
+      });
       worker.send({ ...selection, disabled });
     });
   }

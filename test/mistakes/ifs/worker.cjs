@@ -13,10 +13,10 @@ const CONFIG = JSON.stringify({
 });
 
 process.on('disconnect', () => process.exit());
-process.on('message', async ({ spec, suite, titles, disabled = '' }) => {
+process.on('message', async ({ spec, suite, tests, disabled = '' }) => {
   Object.assign(process.env, {
     TEST_SUITE: suite,
-    TEST_TITLES: JSON.stringify(titles),
+    SELECTED_TESTS: JSON.stringify(tests),
     DISABLED_IF: disabled,
   });
   const flags = { config: CONFIG, runInBand: true, runTestsByPath: true, _: [spec], $0: 'jest' };

@@ -1,0 +1,54 @@
+// The folders whose `if`s are disabled, and the `if`s of one file.
+const ts = require('typescript');
+
+const FOLDERS = [
+  'idempotency/attempts/',
+  'idempotency/claims/',
+  'idempotency/recovery/',
+  'idempotency/steps/',
+  'sql/fence/',
+  'typeorm/guard/expression/',
+  'typeorm/guard/fence/',
+  'typeorm/guard/reads/',
+  'typeorm/guard/transactions/',
+  'typeorm/guard/writes/',
+];
+
+/**
+ * @typedef {object} SourceIf
+ * @property {string} name `FILE:LINE:COLUMN`
+ * @property {string} code the whole statement, on one line
+ * @property {[start: number, end: number]} condition its offsets in the source
+ */
+
+/** @param {string} file below the library's `src` */
+function hasSwitches(file) {
+  return FOLDERS.some((folder) => file.startsWith(folder));
+}
+
+/**
+ * @param {string} file below the library's `src`
+ * @param {string} source
+ * @returns {SourceIf[]}
+ */
+function ifsIn(file, source) {
+  const tree = ts.createSourceFile(file, source, ts.ScriptTarget.Latest);
+  /** @type {SourceIf[]} */
+  const found = [];
+  /** @param {ts.Node} node */
+  const visit = (node) => {
+    if (ts.isIfStatement(node)) {
+      const { line, character } = tree.getLineAndCharacterOfPosition(node.getStart(tree));
+      found.push({
+        name: `${file}:${line + 1}:${character + 1}`,
+        code: node.getText(tree).replace(/\s+/g, ' '),
+        condition: [node.expression.pos, node.expression.end],
+      });
+    }
+    ts.forEachChild(node, visit);
+  };
+  visit(tree);
+  return found;
+}
+
+module.exports = { hasSwitches, ifsIn };
