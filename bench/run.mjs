@@ -29,9 +29,9 @@ const SIDE_BY_SIDE = RELEASES.flatMap((release) =>
 );
 /**
  * The others run only if they are named: the comparisons with a release, the delay that batches fencing tokens, a
- * tenfold payload, the memory of a million idempotent requests, and idle tenants.
+ * tenfold payload, the memory of a million idempotent requests, idle tenants, and the newest `strict` set.
  */
-const MEASUREMENTS = [...PUBLISHED, ...SIDE_BY_SIDE, 'gathering', 'payload', 'memory', 'tenants'];
+const MEASUREMENTS = [...PUBLISHED, ...SIDE_BY_SIDE, 'gathering', 'payload', 'memory', 'tenants', 'strict'];
 /** With `--write`, this many further runs may replace disturbed ones. */
 const SPARE_RUNS = 2;
 /** Converts the deprecated `--warm-up-ms`. It is about the rate of a route. */

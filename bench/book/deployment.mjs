@@ -33,6 +33,8 @@ export async function deploy(name, { postgres, redis, network }) {
   return {
     name,
     pid: replica.pid,
+    /** @returns {Promise<number>} the CPU time of the application alone */
+    nodeMs: () => replica.call('cpuMs'),
     /** @param {number} clients @param {number} count @returns {Promise<void>} */
     async send(clients, count) {
       const total = payments.sent() + count;

@@ -29,16 +29,8 @@ const timedOut = () => new HttpException('The loan is locked', 423);
 
 /** @type {Record<string, (context: { redisUrl: string, Loan: Function }) => Lock | Promise<Lock>>} */
 export const LOCKS = {
-  async library({ redisUrl, Loan }) {
-    const { DistributedLockTypeOrmModule, FencedBy, LockTokenColumn } =
-      await import('nestjs-distributed-lock/typeorm');
-    if (!fencedEntities.has(Loan)) {
-      fencedEntities.add(Loan);
-      LockTokenColumn()(Loan.prototype, 'lockToken');
-      FencedBy('loan:<id>')(Loan);
-    }
-    return libraryLock(redisUrl, 'bank', [DistributedLockTypeOrmModule.forRoot()]);
-  },
+  library: (context) => fencedLock(context, 'bank'),
+  older_set: (context) => fencedLock(context, 'older', { strict: '1.0' }),
   unfenced: ({ redisUrl }) => libraryLock(redisUrl, 'unfenced', []),
   hand_made({ redisUrl }) {
     const { NodeIdempotencyInterceptor, NodeIdempotencyModule } = requirePeer('@node-idempotency/nestjs');
@@ -65,12 +57,24 @@ export const LOCKS = {
   }),
 };
 
-/** @param {string} store @param {string} namespace @param {unknown[]} imports @returns {Promise<Lock>} */
-async function libraryLock(store, namespace, imports) {
+/** @param {{ redisUrl: string, Loan: Function }} context @param {string} namespace @param {object} [options] @returns {Promise<Lock>} */
+async function fencedLock({ redisUrl, Loan }, namespace, options) {
+  const { DistributedLockTypeOrmModule, FencedBy, LockTokenColumn } =
+    await import('nestjs-distributed-lock/typeorm');
+  if (!fencedEntities.has(Loan)) {
+    fencedEntities.add(Loan);
+    LockTokenColumn()(Loan.prototype, 'lockToken');
+    FencedBy('loan:<id>')(Loan);
+  }
+  return libraryLock(redisUrl, namespace, [DistributedLockTypeOrmModule.forRoot()], options);
+}
+
+/** @param {string} store @param {string} namespace @param {unknown[]} imports @param {object} [options] @returns {Promise<Lock>} */
+async function libraryLock(store, namespace, imports, options) {
   // Imported here, so that the baselines are measured without it.
   const { DistributedLockModule, Idempotent, Locked } = await import('nestjs-distributed-lock');
   return {
-    imports: [DistributedLockModule.forRoot({ store, namespace, ...README_OPTIONS }), ...imports],
+    imports: [DistributedLockModule.forRoot({ store, namespace, ...README_OPTIONS, ...options }), ...imports],
     decorators: [Idempotent('instalment:<loanId>:<paymentId>'), Locked('loan:<loanId>')],
     around: (manager, _loanId, work) => work(manager),
   };
