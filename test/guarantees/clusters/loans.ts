@@ -2,7 +2,7 @@
 
 import { createRequire } from 'node:module';
 
-import { Module, type Type } from '@nestjs/common';
+import { Logger, Module, type Type } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { TypeOrmModule } from '@nestjs/typeorm';
 import { createPool } from 'mysql2/promise';
@@ -14,7 +14,7 @@ import { DistributedLockModule, LockService, memoryStore, type StrictVersion } f
 import { FencedDatabase, mysql2Adapter, pgAdapter } from 'nestjs-distributed-lock/orm';
 import { createLockTables, DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 
-import { onWarning } from '../../../libs/distributed-lock/src/core/index.js';
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import type { Opened } from '../../support/opened.js';
 import { runCommand } from '../../support/processes/command-line.js';
 import { LOANS } from '../../support/readme.js';
@@ -142,10 +142,12 @@ export async function doctor(url: string) {
   };
 }
 
+/** After the first boot of a Nest application, all warnings of this process go to Nest's logger. */
 async function withWarnings<T>(work: () => Promise<T>): Promise<[T, string[]]> {
-  const warnings: string[] = [];
-  const stop = onWarning(({ code, message, fix }) => {
-    if (code === 'READS_MAY_BE_OLD') warnings.push(`[${code}] ${message} ${fix}`);
-  });
-  return [await work().finally(stop), warnings];
+  const spy = jest.spyOn(Logger.prototype, 'warn');
+  try {
+    return [await work(), warningsIn(spy, 'READS_MAY_BE_OLD')];
+  } finally {
+    spy.mockRestore();
+  }
 }
