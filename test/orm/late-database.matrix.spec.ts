@@ -1,13 +1,22 @@
 /* Boots applications whose fenced database is unavailable at first. */
 import { type DynamicModule, Logger, type Provider } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
+import { PrismaPg } from '@prisma/adapter-pg';
 import { MongoClient } from 'mongodb';
 import { DistributedLockModule, LockService } from 'nestjs-distributed-lock';
 import { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
-import { FencedDatabase, type TransactionAdapter } from 'nestjs-distributed-lock/orm';
+import {
+  FencedDatabase,
+  pgAdapter,
+  prismaAdapter,
+  sequelizeAdapter,
+  type TransactionAdapter,
+} from 'nestjs-distributed-lock/orm';
 import { sqlDatabase, type SqlSource } from 'nestjs-distributed-lock/sql';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 import { DistributedLockTypeOrmModule, FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
+import pg from 'pg';
+import { Sequelize } from 'sequelize';
 import { DataSource, Entity, PrimaryColumn } from 'typeorm';
 
 import { type DatabaseKind, describeOnDatabases, type TestDatabase } from '../support/databases.js';
@@ -18,7 +27,8 @@ import type { TcpProxy } from '../support/servers/tcp-proxy.js';
 import { databaseAt } from '../support/store-places.js';
 import { NEWEST_STRICT } from '../support/strict.js';
 import { urlOf } from './bank.js';
-import { driver, librariesOn, type Library, runsOn } from './libraries.js';
+import { type Client, driver, kyselyOnPostgresJs, librariesOn, type Library, runsOn } from './libraries.js';
+import { generatedPrismaClient } from './prisma-client.js';
 
 interface Database {
   open(): Promise<void>;
@@ -26,6 +36,7 @@ interface Database {
   transaction<T>(work: () => T): Promise<T>;
 }
 
+type Connect = (url: string) => Promise<Pick<Client, 'adapter' | 'close'>>;
 type Create = (locks: LockService) => Database;
 
 @Entity()
@@ -37,6 +48,32 @@ class Invoice {
 
 const KINDS: DatabaseKind[] = ['postgres', 'mariadb', 'mysql'];
 const KEYS = ['account:<id>'];
+/** Pools with a short limit for their login. */
+const IMPATIENT: Record<'postgres' | 'mysql', Record<string, Connect>> = {
+  postgres: {
+    pg: async (connectionString) => {
+      const pool = new pg.Pool({ connectionString, connectionTimeoutMillis: 300 });
+      return { adapter: pgAdapter(pool), close: () => pool.end() };
+    },
+    'postgres.js': (url) => kyselyOnPostgresJs(`${url}?connect_timeout=1`, 'postgres', 1),
+    Prisma: async (connectionString) => {
+      const { PrismaClient } = await import(generatedPrismaClient('postgresql'));
+      const client = new PrismaClient({
+        adapter: new PrismaPg({ connectionString }),
+        transactionOptions: { maxWait: 300 },
+      });
+      return { adapter: prismaAdapter(client), close: () => client.$disconnect() };
+    },
+  },
+  mysql: {
+    mysql2: (url) => driver(`${url}?connectTimeout=300`, 'mysql', 1),
+    mariadb: async (url) => {
+      const options = { logging: false, dialectOptions: { connectTimeout: 300 } } as const;
+      const sequelize = new Sequelize(url.replace('mysql:', 'mariadb:'), options);
+      return { adapter: sequelizeAdapter(sequelize), close: () => sequelize.close() };
+    },
+  },
+};
 const cleanUps: (() => unknown)[] = [];
 let waits: string[];
 
@@ -147,6 +184,20 @@ describeOnDatabases(KINDS, 'the boot with a fenced database', (start, _dialect, 
     expect(waits[0]).not.toMatch(/TLS|unexpectedly/);
   });
 
+  it.each(Object.entries(IMPATIENT[kind === 'postgres' ? 'postgres' : 'mysql']))(
+    "calls it a timeout if only the adapter's login gets no response, with %s",
+    async (_name, connect) => {
+      const { proxy, url } = await proxyTo(direct);
+      proxy.freeze();
+      const { adapter, close } = await connect(url);
+      cleanUps.push(() => proxy.stop().then(close));
+      await expect(bootAndPay(fenced(adapter, withTables(direct)), lockModule(0))).rejects.toMatchObject({
+        code: 'STORE_UNAVAILABLE',
+        message: expect.stringContaining('The login timed out'),
+      });
+    },
+  );
+
   it("waits for a tenant's database that is opened at boot", async () => {
     const { proxy, adapter, source } = await unavailable();
     const tenants = openingAtBoot((locks) => fenced(adapter, source, 'acme')(locks).open());
@@ -191,11 +242,15 @@ describeOnDatabases(KINDS, 'the boot with a fenced database', (start, _dialect, 
   });
 
   it('fails at once with a wrong login or a missing table', async () => {
-    const wrong = Object.assign(new URL(direct), { username: 'nobody', password: 'wrong' }).href;
+    // The PostgreSQL of the tests asks for no password.
+    const login = kind === 'postgres' ? { username: 'nobody' } : { password: 'wrong' };
+    const wrong = Object.assign(new URL(direct), login).href;
     const empty = await start();
     cleanUps.push(() => empty.stop());
     await expect(bootAndPay(fenced(await adapterAt(direct), wrong))).rejects.toThrow('rejected the login');
-    await expect(bootAndPay(fenced(await adapterAt(wrong), withTables(direct)))).rejects.toThrow('nobody');
+    await expect(bootAndPay(fenced(await adapterAt(wrong), withTables(direct)))).rejects.toMatchObject({
+      code: 'LOCK_CONFIG_INVALID',
+    });
     await expect(bootAndPay(fenced(await adapterAt(urlOf(empty)), urlOf(empty)))).rejects.toThrow(
       'The fence table "lock_fence" cannot be used',
     );

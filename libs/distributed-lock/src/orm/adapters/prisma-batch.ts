@@ -89,6 +89,11 @@ export class PrismaBatch {
     return results;
   }
 
+  /** In place of {@link run}. No operation has had its turn, so nothing is sent. */
+  cancel(error: unknown): void {
+    void this.#undo(error);
+  }
+
   async #runStep(operations: readonly Operation[], results: Promise<unknown>): Promise<void> {
     for (const { turn } of operations) turn.raise();
     const succeeded = Promise.all(operations.map(async ({ result }) => result));
