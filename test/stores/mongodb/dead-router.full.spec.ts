@@ -25,6 +25,10 @@ const AFTER_FAILURE: readonly string[] = ['the abort', 'the release'];
 const DEATHS = COMMANDS.flatMap(([name, command]) =>
   (['request', 'reply'] as const).map((lost) => ({ name, command, lost })),
 );
+/** So the driver learns of a death only from a command, and of a restart not at all. */
+const RARE_HEARTBEATS = '&serverMonitoringMode=poll&heartbeatFrequencyMS=600000';
+
+const tryAgain = () => Promise.reject(new Error('Try again'));
 
 describeWithServers(['mongodb'], 'a router of MongoDB', () => {
   const opened = new Opened();
@@ -67,7 +71,7 @@ describeWithServers(['mongodb'], 'a router of MongoDB', () => {
   describe.each(ROUTES)('that is reached through %s', (route) => {
     beforeEach(async () => {
       proxies = opened.server(await startRouterProxies(cluster, route));
-      bank = await openBank(proxies.url, (serial += 1) % 4 < 2 ? 'the driver' : 'Mongoose');
+      bank = await openBank(proxies.url + RARE_HEARTBEATS, (serial += 1) % 4 < 2 ? 'the driver' : 'Mongoose');
       opened.atEnd(() => bank.close());
       id = await bank.create(`z${serial}`);
     });
@@ -92,16 +96,17 @@ describeWithServers(['mongodb'], 'a router of MongoDB', () => {
       await expectRetryToBook();
     });
 
-    it('restarts while the work waits for another service', async () => {
+    it.each([
+      ['a command', (session: ClientSession) => increase(session).catch(tryAgain), 'Try again'],
+      ['the commit', () => undefined, 'rolled this transaction back'],
+    ])('restarts before %s, while the work waits for another service', async (_, next, message) => {
       const call = bank.transact(id, async (session) => {
         await increase(session);
-        const isFoundAgain = route === 'two routers' && untilReady(cluster.routers.length);
         for (const { server } of cluster.routers) await server.kill();
         for (const router of cluster.routers) await cluster.restart(router);
-        await isFoundAgain;
-        await increase(session).catch(() => Promise.reject(new Error('Try again')));
+        await next(session);
       });
-      await expect(call).rejects.toThrow('Try again');
+      await expect(call).rejects.toThrow(message);
       await expectRetryToBook();
     });
 
@@ -116,20 +121,15 @@ describeWithServers(['mongodb'], 'a router of MongoDB', () => {
         [(session: ClientSession) => increase(session).then(() => Promise.reject(new Error('no'))), 'no'],
         [(session: ClientSession) => bank.accounts.insertOne({ _id: id, balance: 0 }, { session }), 'E11000'],
         [conflict, 'Write conflict'],
-        [(session: ClientSession) => conflict(session).catch(() => Promise.reject(new Error('409'))), '409'],
-        [(session: ClientSession) => conflict(session).catch(String), 'rolled this transaction back'],
+        [(session: ClientSession) => conflict(session).catch(tryAgain), 'Try again'],
       ] as const;
       for (const [work, message] of [...works, ...works])
         await expect(bank.transact<unknown>(id, work)).rejects.toThrow(message);
+      // They conflict with each other as they begin.
+      await bank.locks.withLock(`account:${id}`, () =>
+        Promise.allSettled([1, 2, 3, 4].map(() => bank.db.transaction(works[0][0]))),
+      );
       expect([commands.count('killSessions'), await cluster.openTransactions()]).toEqual([0, 0]);
     });
   });
-
-  /** Resolves when the driver has found this many routers again. */
-  function untilReady(count: number): Promise<void> {
-    const ready = new Set<string>();
-    return new Promise((resolve) =>
-      bank.client.on('connectionPoolReady', ({ address }) => ready.add(address).size === count && resolve()),
-    );
-  }
 });

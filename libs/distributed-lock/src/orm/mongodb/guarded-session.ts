@@ -57,8 +57,13 @@ export function guardedSession(
     endSession: () => Promise.resolve(),
     // A late write would change the number with which an unconfirmed commit is repeated.
     incrementTransactionNumber: () => undefined,
-    // Behind a load balancer, the driver would give the connection back after a conflict, while other commands wait for it.
-    unpin: (options?: Fields) => void (session.loadBalanced || session.unpin(options)),
+    /**
+     * The driver calls it after a conflict too. Our abort must then still reach the same router. Behind a load balancer,
+     * other commands may also wait for the connection.
+     */
+    unpin(options?: Fields) {
+      if (session.serverSession.isDirty && !session.loadBalanced) session.unpin(options);
+    },
   };
   const guarded: DriverSession = new Proxy(session, {
     get: (target, name): unknown => Reflect.get(Object.hasOwn(overrides, name) ? overrides : target, name),

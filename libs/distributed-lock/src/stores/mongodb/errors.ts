@@ -15,9 +15,12 @@ const FAILOVER_CODES: readonly unknown[] = [
   6, 7, 64, 89, 91, 189, 262, 9001, 10107, 11600, 11602, 13435, 13436,
 ];
 const CONNECTION_ERROR = /Network|PoolCleared|ServerSelection|WaitQueueTimeout/;
+/** What a router says to an abort, and to a commit, if it has no list of the transaction's shards. */
+const UNKNOWN_TO_ROUTER = /cannot continue txnId|Recovering the transaction's outcome/;
 
 interface DriverError {
   readonly name?: string;
+  readonly message?: string;
   readonly code?: unknown;
   readonly cause?: unknown;
   readonly errorLabels?: readonly string[];
@@ -58,6 +61,12 @@ export function isTransient(error: unknown): boolean {
 /** The server adds the label only if a majority agrees that there is no such transaction. */
 export function provesRollback(error: unknown): boolean {
   return mongoCodeOf(error) === MONGO_CODES.noSuchTransaction && hasTransientLabel(error);
+}
+
+/** True if a router has passed a commit or abort on to the transaction's shards, and they had rolled it back. */
+export function isDeniedByShards(error: unknown): boolean {
+  const { code, message = '' } = fieldsOf(error);
+  return code === MONGO_CODES.noSuchTransaction && !UNKNOWN_TO_ROUTER.test(message);
 }
 
 function hasTransientLabel(error: unknown): boolean {
