@@ -19,6 +19,10 @@ const withLines = (relationLoadStrategy: 'join' | 'query'): Load => {
 export const LOADS = {
   'by id': (m, id) => m.findOneBy(Account, { id }),
   'in part': (m, id) => m.findOne(Account, { where: { id }, select: { id: true, paid: true } }),
+  'without its id': async (m, id) => {
+    const account = await m.findOne(Account, { where: { id }, select: { paid: true } });
+    return account && Object.assign(account, { id });
+  },
   'with joined lines': withLines('join'),
   'with queried lines': withLines('query'),
   'through its line': async (m, id) =>

@@ -115,6 +115,20 @@ export const REJECTED: Record<string, Form> = {
       await set(s, (await s.old(() => s.manager.findOneOrFail(Account, options))).paid + 10);
     },
   },
+  'update() after a select without the id': {
+    async work(s) {
+      const options = { where: { id: s.id }, select: { paid: true } };
+      await set(s, (await s.old(() => s.manager.findOneOrFail(Account, options))).paid + 10);
+    },
+  },
+  'save() of a row that a join has mapped to another property': {
+    async work({ manager, id, old }) {
+      const query = manager.createQueryBuilder(Line, 'l').where({ id });
+      query.leftJoinAndMapOne('l.owner', Account, 'a', 'a.id = l.accountId');
+      const { owner } = (await old(() => query.getOneOrFail())) as Line & { owner: Account };
+      await manager.save(add(owner));
+    },
+  },
   'update() of a row whose lock key is not its id': {
     paid: 1,
     ofLine: 11,
@@ -168,6 +182,16 @@ export const CORRECT: Record<string, Form> = {
   },
   'update() after an old read and a fresh one': {
     work: (s) => s.oldRow().then(async () => set(s, (await s.freshRow()).paid + 10)),
+  },
+  'update() after an old read and a fresh one without the id': {
+    async work(s) {
+      await s.oldRow();
+      const { paid } = await s.manager.findOneOrFail(Account, {
+        where: { id: s.id },
+        select: { paid: true },
+      });
+      await set(s, paid + 10);
+    },
   },
   'save() of a fresh object after an old read': {
     async work(s) {
@@ -238,7 +262,7 @@ export const UNSEEN: Record<string, Record<string, Form>> = {
       },
     },
   },
-  'A statement other than that of `save()` or `remove()` has several rows, or names its row by other criteria than the id.':
+  'A statement other than that of `save()` or `remove()` has several rows, or names its row in another way than by a parameter with the stored id.':
     {
       'update() by other criteria': {
         paid: 1,
@@ -246,6 +270,12 @@ export const UNSEEN: Record<string, Record<string, Form>> = {
         async work({ manager, id, old }) {
           const line = await old(() => manager.findOneByOrFail(Line, { id }));
           await manager.update(Line, { accountId: id }, { paid: line.paid + 10 });
+        },
+      },
+      'a query builder with the id in its SQL': {
+        async work({ manager, id, oldRow }) {
+          const paid = (await oldRow()).paid + 10;
+          await manager.createQueryBuilder().update(Account).set({ paid }).where(`id = '${id}'`).execute();
         },
       },
       'upsert() of two rows': {
@@ -257,7 +287,7 @@ export const UNSEEN: Record<string, Record<string, Form>> = {
         },
       },
     },
-  'You put the old value into SQL, as in `{ paid: () => String(total) }`.': {
+  'You put the old value into SQL, as with `decrement()` or `{ paid: () => String(total) }`.': {
     'update()': {
       async work(s) {
         const { paid } = await s.oldRow();

@@ -53,6 +53,11 @@ const QUERIES: Record<string, Query> = {
     const sql = builder.select('a.id').getQuery();
     return Object.assign(builder, { getQuery: () => `${sql} UNION SELECT 'other'` });
   },
+  'has a replaced getQueryAndParameters()': (builder) => {
+    const build = builder.select('a.id').getQueryAndParameters.bind(builder);
+    const getQueryAndParameters = () => [`${build()[0]} UNION SELECT 'other'`, build()[1]];
+    return Object.assign(builder, { getQueryAndParameters });
+  },
   'reads another table': (builder) => {
     builder.expressionMap.mainAlias!.tablePath = 'receipt';
     return builder.select('a.id').withDeleted().where('1 = 1');
@@ -249,71 +254,98 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'On one healthy server', (
   });
 });
 
-describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'With a restricted role', (start, dialect) => {
-  /** Runs `statements` as the admin, and returns an owner that logs in as the role. */
-  async function restricted(owners: Owners, statements: (role: string) => readonly string[]): Promise<Owner> {
-    const url = new URL(owners.database.place.replace('mariadb:', 'mysql:'));
-    const role = `${url.pathname.slice(1)}_role`;
-    const admin = await owners.database.connect();
-    const create = dialect === 'postgres' ? `CREATE ROLE ${role} LOGIN` : `CREATE USER ${role}`;
-    for (const sql of [create, `GRANT ALL ON lock_fence TO ${role}`, ...statements(role)])
-      await admin.query(sql);
-    return owners.add({}, { url: Object.assign(url, { username: role, password: '' }).href });
-  }
-  const onAccounts = (work: (owners: Owners) => Promise<unknown>) => withOwners(start, work, ENTITIES);
+describeOnDatabases(
+  ['postgres', 'mariadb', 'mysql'],
+  'With tables and roles of its own',
+  (start, dialect) => {
+    /** Runs `statements` as the admin, and returns an owner that logs in as the role. */
+    async function restricted(
+      owners: Owners,
+      statements: (role: string) => readonly string[],
+    ): Promise<Owner> {
+      const url = new URL(owners.database.place.replace('mariadb:', 'mysql:'));
+      const role = `${url.pathname.slice(1)}_role`;
+      const admin = await owners.database.connect();
+      const create = dialect === 'postgres' ? `CREATE ROLE ${role} LOGIN` : `CREATE USER ${role}`;
+      for (const sql of [create, `GRANT ALL ON lock_fence TO ${role}`, ...statements(role)])
+        await admin.query(sql);
+      return owners.add({}, { url: Object.assign(url, { username: role, password: '' }).href });
+    }
+    const onAccounts = (work: (owners: Owners) => Promise<unknown>) => withOwners(start, work, ENTITIES);
 
-  it('that may not read the token, a query under the lock works', () =>
-    onAccounts(async (owners) => {
-      const token = dialect === 'postgres' ? '"lockToken"' : 'lockToken';
-      const owner = await restricted(owners, (role) => [
-        "INSERT INTO account (id, paid) VALUES ('a', 5)",
-        `GRANT ALL ON line TO ${role}`,
-        `GRANT ALL ON account_receipts_receipt TO ${role}`,
-        `GRANT SELECT (id, paid), INSERT (${token}) ON account TO ${role}`,
-      ]);
-      const options = { select: { id: true, paid: true }, withDeleted: true };
+    it('a query under the lock works if its role may not read the token', () =>
+      onAccounts(async (owners) => {
+        const token = dialect === 'postgres' ? '"lockToken"' : 'lockToken';
+        const owner = await restricted(owners, (role) => [
+          "INSERT INTO account (id, paid) VALUES ('a', 5)",
+          `GRANT ALL ON line TO ${role}`,
+          `GRANT ALL ON account_receipts_receipt TO ${role}`,
+          `GRANT SELECT (id, paid), INSERT (${token}) ON account TO ${role}`,
+        ]);
+        const options = { select: { id: true, paid: true }, withDeleted: true };
 
-      expect(await locked(owner, 'a', () => owner.dataSource.manager.find(Account, options))).toEqual([
-        { id: 'a', paid: 5 },
-      ]);
-    }));
+        expect(await locked(owner, 'a', () => owner.dataSource.manager.find(Account, options))).toEqual([
+          { id: 'a', paid: 5 },
+        ]);
+      }));
 
-  if (dialect !== 'postgres') return;
+    it("one lock may write two rows whose ids are equal, if the table's key has another column", () =>
+      onAccounts(async (owners) => {
+        const admin = await owners.database.connect();
+        const [account, token] = ['accountId', 'lockToken'].map((name) => admin.driver.escape(name));
+        await admin.query('DROP TABLE line');
+        await admin.query(
+          `CREATE TABLE line (id varchar(40), paid int, ${account} varchar(40), ${token} bigint NOT NULL, PRIMARY KEY (id, paid))`,
+        );
+        await admin.query("INSERT INTO line VALUES ('l', 1, 'a', 1), ('l', 2, 'a', 2)");
+        const owner = await owners.add();
+        const { manager } = owner.dataSource;
 
-  const ofTenant = "tenant = current_setting('app.tenant')";
-  it.each<[string, readonly string[]]>([
-    [
-      'a policy',
-      ['ALTER TABLE account ENABLE ROW LEVEL SECURITY', `CREATE POLICY own ON account USING (${ofTenant})`],
-    ],
-    [
-      'a view',
+        const { affected } = await locked(owner, 'a', async () => {
+          await manager.findOneByOrFail(Line, { id: 'l', paid: 1 });
+          return manager.update(Line, { id: 'l', paid: 2 }, { paid: 3 });
+        });
+
+        expect(affected).toBe(1);
+      }));
+
+    if (dialect !== 'postgres') return;
+
+    const ofTenant = "tenant = current_setting('app.tenant')";
+    it.each<[string, readonly string[]]>([
       [
-        'ALTER TABLE account RENAME TO accounts',
-        `CREATE VIEW account AS SELECT * FROM accounts WHERE ${ofTenant}`,
+        'a policy',
+        ['ALTER TABLE account ENABLE ROW LEVEL SECURITY', `CREATE POLICY own ON account USING (${ofTenant})`],
       ],
-    ],
-  ])('one lock may write the rows of two tenants that %s keeps apart', (_, separation) =>
-    onAccounts(async (owners) => {
-      const owner = await restricted(owners, (role) => [
-        'DROP TABLE account_receipts_receipt',
-        'ALTER TABLE account RENAME TO replaced',
-        'CREATE TABLE account (LIKE replaced INCLUDING DEFAULTS, tenant text, PRIMARY KEY (tenant, id))',
-        `INSERT INTO account (tenant, id, paid, "lockToken") VALUES ('home', 'a', 5, 1), ('away', 'a', 0, 2)`,
-        ...separation,
-        `GRANT ALL ON ALL TABLES IN SCHEMA public TO ${role}`,
-      ]);
+      [
+        'a view',
+        [
+          'ALTER TABLE account RENAME TO accounts',
+          `CREATE VIEW account AS SELECT * FROM accounts WHERE ${ofTenant}`,
+        ],
+      ],
+    ])('one lock may write the rows of two tenants that %s keeps apart', (_, separation) =>
+      onAccounts(async (owners) => {
+        const owner = await restricted(owners, (role) => [
+          'DROP TABLE account_receipts_receipt',
+          'ALTER TABLE account RENAME TO replaced',
+          'CREATE TABLE account (LIKE replaced INCLUDING DEFAULTS, tenant text, PRIMARY KEY (tenant, id))',
+          `INSERT INTO account (tenant, id, paid, "lockToken") VALUES ('home', 'a', 5, 1), ('away', 'a', 0, 2)`,
+          ...separation,
+          `GRANT ALL ON ALL TABLES IN SCHEMA public TO ${role}`,
+        ]);
 
-      const { affected } = await locked(owner, 'a', () =>
-        owner.dataSource.transaction(async (manager) => {
-          await manager.query("SET LOCAL app.tenant = 'home'");
-          const { paid } = await manager.findOneByOrFail(Account, { id: 'a' });
-          await manager.query("SET LOCAL app.tenant = 'away'");
-          return manager.update(Account, 'a', { paid });
-        }),
-      );
+        const { affected } = await locked(owner, 'a', () =>
+          owner.dataSource.transaction(async (manager) => {
+            await manager.query("SET LOCAL app.tenant = 'home'");
+            const { paid } = await manager.findOneByOrFail(Account, { id: 'a' });
+            await manager.query("SET LOCAL app.tenant = 'away'");
+            return manager.update(Account, 'a', { paid });
+          }),
+        );
 
-      expect(affected).toBe(1);
-    }),
-  );
-});
+        expect(affected).toBe(1);
+      }),
+    );
+  },
+);

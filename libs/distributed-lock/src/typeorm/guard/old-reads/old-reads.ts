@@ -76,7 +76,7 @@ export class OldReads {
       const version = object && readings.get(object)?.version;
       return version?.of === id ? version : undefined;
     };
-    return [versionOf(given) ?? this.tracker.latestRead(entity, row)?.version, versionOf(row)];
+    return [versionOf(given) ?? this.tracker.latestVersion(entity, row, id), versionOf(row)];
   }
 
   /** True for a version of an earlier owner that was read under this very lock, after its fence was raised. */

@@ -1,7 +1,7 @@
 // Adds the token of each fenced row to the queries that run under its lock, and hides it from their results. The token
 // shows which owner's version of the row a query has seen. `OldReads` compares it with the version that a write finds.
 
-import type { DataSource, EntityMetadata, ObjectLiteral } from 'typeorm';
+import type { DataSource, EntityMetadata, ObjectLiteral, QueryRunner } from 'typeorm';
 
 import {
   contextLeases,
@@ -24,6 +24,7 @@ import type {
   ReadBuilder,
   SelectInterceptor,
 } from '../hooks/typeorm-hooks.js';
+import type { ReadTracker } from '../reads/read-tracker.js';
 import { rawNameOf } from '../reads/snapshots.js';
 
 /** A table of a query whose version is selected under the private name `rawName`. */
@@ -43,6 +44,9 @@ interface RunningQuery {
   /** A clone of its builder has the same object. The queries of subscribers and of relations have others. */
   readonly mainAlias: ReadBuilder['expressionMap']['mainAlias'];
   readonly versions: Versions;
+  /** The versions of the entities that TypeORM has announced with `afterLoad`. */
+  readonly announced: Set<LoadedVersion | undefined>;
+  runner?: QueryRunner | undefined;
   /** Set while TypeORM sends the SELECT whose rows become its entities. */
   sending?: { readonly builder: ReadBuilder; readonly sources: readonly Source[] } | undefined;
 }
@@ -57,23 +61,24 @@ export class RowVersions implements SelectInterceptor {
     private readonly dataSource: DataSource,
     private readonly dialect: Exclude<Dialect, 'sqlite'>,
     private readonly entityOf: (metadata: EntityMetadata) => FencedEntity | undefined,
+    private readonly tracker: ReadTracker,
   ) {}
 
   /** Runs a query that loads entities. While it runs under a lock, {@link of} knows their versions. */
-  during(
-    { expressionMap: { mainAlias } }: ReadBuilder,
-    query: () => Promise<LoadedRows>,
-  ): Promise<LoadedRows> {
-    if (contextLeases().length === 0) return query();
-    const versions: Versions = new Map();
-    // A pooled connection may keep this async context.
-    return whenSettled(running.run({ mainAlias, versions }, query), () => versions.clear());
+  during(builder: ReadBuilder, load: () => Promise<LoadedRows>): Promise<LoadedRows> {
+    if (contextLeases().length === 0) return load();
+    const { mainAlias } = builder.expressionMap;
+    const query: RunningQuery = { mainAlias, versions: new Map(), announced: new Set() };
+    return whenSettled(running.run(query, load), () => this.#finish(query));
   }
 
   /** The version of a row that the running query has loaded. */
   of(entity: FencedEntity, row: object): LoadedVersion | undefined {
-    const versions = running.getStore()?.versions;
-    return versions?.size ? versions.get(this.idOf(entity, row)) : undefined;
+    const query = running.getStore();
+    if (!query?.versions.size) return undefined;
+    const version = query.versions.get(this.idOf(entity, row));
+    query.announced.add(version);
+    return version;
   }
 
   idOf(entity: FencedEntity, row: object): string | undefined {
@@ -82,11 +87,12 @@ export class RowVersions implements SelectInterceptor {
   }
 
   /** The rows keep no trace of the added columns. */
-  send(builder: ReadBuilder, send: () => Promise<RawRows>): Promise<RawRows> {
+  send(builder: ReadBuilder, runner: QueryRunner, send: () => Promise<RawRows>): Promise<RawRows> {
     const query = running.getStore();
     if (!query || query.mainAlias !== builder.expressionMap.mainAlias) return send();
     const sources = acceptsColumns(builder) ? this.#sourcesOf(builder) : [];
     if (sources.length === 0) return send();
+    query.runner = runner;
     query.sending = { builder, sources };
     return send().then((rows) => {
       query.sending = undefined;
@@ -110,6 +116,17 @@ export class RowVersions implements SelectInterceptor {
     } finally {
       expressionMap.selects = expressionMap.selects.filter((one) => !added.includes(one));
     }
+  }
+
+  /** An entity may lack its id, and TypeORM does not announce one that a join maps to another property than a relation. */
+  #finish(query: RunningQuery): void {
+    const { versions, announced, runner } = query;
+    for (const version of versions.values())
+      if (!announced.has(version)) this.tracker.loadedWithoutObject(version, runner as QueryRunner);
+    // A pooled connection may keep this async context.
+    versions.clear();
+    announced.clear();
+    query.runner = undefined;
   }
 
   #sourcesOf({ expressionMap: { mainAlias, joinAttributes, selects } }: ReadBuilder): readonly Source[] {
@@ -167,7 +184,7 @@ function mayProtect({ key, state }: Lease, { template }: FencedEntity): boolean 
 
 /**
  * False if another column could change the result of the query, or make it invalid. A common table expression or a
- * replaced `getQuery()` may also read another source than the entity's table.
+ * replaced method that builds the SQL may also read another source than the entity's table.
  */
 function acceptsColumns(builder: ReadBuilder): boolean {
   const { selectDistinct, groupBys, havings, commonTableExpressions, wheres } = builder.expressionMap;
@@ -175,6 +192,7 @@ function acceptsColumns(builder: ReadBuilder): boolean {
     !selectDistinct &&
     groupBys.length + havings.length + commonTableExpressions.length === 0 &&
     !wheres.some(({ condition }) => typeof condition === 'string' && SET_OPERATOR.test(condition)) &&
-    !isCustomized(builder, 'getQuery')
+    !isCustomized(builder, 'getQuery') &&
+    !isCustomized(builder, 'getQueryAndParameters')
   );
 }
