@@ -67,6 +67,21 @@ describe.each(['0.5', '0.7'] as const)(
       ]);
     });
 
+    it('is not reported as stuck while its reopening keeps failing', async () => {
+      const { attempt, stage, effects, reasons } = order(strict);
+      stage.reopen = failing(4);
+      for (let retry = 0; retry < 4; retry += 1) expect(await attempt()).toBe(UNFINISHED);
+      expect(await reasons()).toEqual(['no-recover']);
+      expect([await attempt(), effects()]).toEqual(['sold out', ['visa', 'refund', 'reopen']]);
+    });
+
+    it('may throw an error of its own in place of that one', async () => {
+      const { run } = timedCall({ strict });
+      const pay = ({ transaction }: Attempt) =>
+        transaction('book', soldOut).catch(() => Promise.reject(new Error('sorry')));
+      expect(await run(pay)).toBe('sorry');
+    });
+
     it('sends no refund before the store has the error', async () => {
       const { attempt, puts, effects } = order(strict);
       puts.push(deliver, deliver, dropRequest, dropRequest);
@@ -510,6 +525,28 @@ describe('a stored error of a transaction', () => {
     provider.faults.push('lost');
     expect([await run(pay), await run(pay), ledger]).toEqual([UNFINISHED, 'not booked', []]);
     expect(provider.charges).toEqual([{ card: 'refund' }]);
+  });
+
+  it('keeps the name of its class after a rerun on a replica that does not know that class', async () => {
+    const { replica, key, charge, provider, database } = timedCall();
+    const recognized: boolean[] = [];
+    const pay = (attempt: Attempt) =>
+      attempt.transaction('book', soldOut).catch(async (error: unknown) => {
+        recognized.push(error instanceof SoldOut);
+        await charge(attempt, 'refund', 'refund');
+        await charge(attempt, 'mail', 'mail');
+        throw new UndoneError(error);
+      });
+    const runOnNewReplica = (classes = {}) => {
+      const fences = {};
+      markerDatabasesOf(fences).add(database);
+      return told(replica({ fences }).runOnce(key, { classes }, pay));
+    };
+    provider.faults.push('timeout', undefined as never, 'timeout');
+    await runOnNewReplica();
+    await runOnNewReplica();
+    expect(await runOnNewReplica({ SoldOut: { type: SoldOut } })).toBe('sold out');
+    expect(recognized).toEqual([true, false, true]);
   });
 
   it('counts as uncaught without strict if the method throws it in an AggregateError', async () => {

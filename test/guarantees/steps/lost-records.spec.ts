@@ -77,6 +77,20 @@ it('a step that waits for the time of the store is replayed, if a parallel step 
   expect([await call.run((attempt) => pay(call, attempt)), call.provider.keys.length]).toEqual(['ok', 2]);
 });
 
+it('a step that cannot get the time of the store stays done, if a parallel step finds it done meanwhile', async () => {
+  const pay = ({ charge, provider }: Call, attempt: Attempt) =>
+    Promise.all([
+      charge(attempt),
+      attempt.step('fee', { card: 'fee' }, provider.charge, { onUnknown: provider.lookUp }),
+    ]);
+  const call = await expiredAfter(pay);
+  const retry = () => call.run((attempt) => pay(call, attempt));
+  jest
+    .spyOn(call.records.journal!, 'now')
+    .mockImplementationOnce(() => call.sleep(100).then(() => Promise.reject(new Error('connection lost'))));
+  expect([await retry(), await retry(), call.provider.keys.length]).toEqual(['STORE_UNAVAILABLE', 'ok', 2]);
+});
+
 it('a rerun that has skipped a step keeps the error that has stopped it first', async () => {
   const charge = ({ step }: Attempt) => step('charge', {}, () => ({ refund: () => 'refunded' }), RULES);
   const { service, key, database, sleep, clock } = await expiredAfter((call, attempt) =>

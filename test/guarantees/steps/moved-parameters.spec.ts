@@ -11,7 +11,12 @@ import { failing, told } from './provider.js';
  * Leaves a call unfinished in a method with the parameter list `before`, and then recovers it in a version with the
  * parameter list `after`. The last parameter of each list receives the attempt.
  */
-async function recovered(before: string, after: string, strict: StrictOption['strict'] = false) {
+async function recovered(
+  before: string,
+  after: string,
+  strict: StrictOption['strict'] = false,
+  { isRetried = false } = {},
+) {
   const { start, clock } = deployment({ strict });
   const [connect, runs] = [failing(), { count: 0 }];
   async function body(attempt: Attempt) {
@@ -32,7 +37,9 @@ async function recovered(before: string, after: string, strict: StrictOption['st
   const old = await start([Old]);
   old.calls.sweeps.stop();
   await told(old.app.get(Old).pay('1', { card: 'visa' }, { user: 'ann' }));
-  const { calls } = await start([billingWith(after)]);
+  const New = billingWith(after);
+  const { calls, app } = await start([New]);
+  if (isRetried) await app.get(New).pay('1', { card: 'visa' }, { user: 'ann' });
   await clock.advance(2 * SWEEP_MS);
   const reasons = (await calls.unfinished()).map(({ reason }) => reason ?? 'recovery due');
   return { reruns: runs.count - 1, reasons, isWarned: codes().includes('CALL_CODE_CHANGED') };
@@ -66,3 +73,12 @@ it.each([
 ])('parameters that are %s have not moved', async (_, before, after) =>
   expect(await recovered(before, after, NEWEST_STRICT)).toEqual({ reruns: 1, reasons: [], isWarned: false }),
 );
+
+it("a client's retry is not stopped by moved parameters, because it brings its own arguments", async () => {
+  const [before, after] = ['id, card, user, attempt', 'id, user, card, attempt'];
+  expect(await recovered(before, after, NEWEST_STRICT, { isRetried: true })).toEqual({
+    reruns: 1,
+    reasons: [],
+    isWarned: false,
+  });
+});

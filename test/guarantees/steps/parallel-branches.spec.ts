@@ -1,8 +1,8 @@
-import type { Attempt } from 'nestjs-distributed-lock';
+import { type Attempt, UndoneError } from 'nestjs-distributed-lock';
 
 import { limiter } from './limiter.js';
 import { RULES, UNFINISHED } from './one-call.js';
-import { failing } from './provider.js';
+import { Declined, failing } from './provider.js';
 import { timedCall } from './timed-call.js';
 import { collectWarnings } from './warnings.js';
 
@@ -95,16 +95,32 @@ it('branches send nothing new if the data has another seller in place of a paid 
 it('a decline in one branch ends the call, although a slower branch has a reservation', async () => {
   const { run, write, sleep, provider, reasons } = timedCall({ strict: '0.7' });
   const stage = { delayMs: 0 };
-  const rules = { ...RULES, isStoredRefusal: () => true };
+  const rules = { ...RULES, isStoredRefusal: (error: unknown) => error instanceof Declined };
   const pay = (attempt: Attempt) =>
     Promise.all([
       sleep(100).then(() => attempt.step('charge', { card: 'bad' }, provider.charge, rules)),
       sleep(stage.delayMs).then(() => write(attempt, 'note')),
     ]);
   provider.faults.push('timeout');
-  await run(pay);
+  expect(await run(pay)).toBe(UNFINISHED);
   stage.delayMs = 1_000;
   expect([await run(pay), await reasons()]).toEqual(['card_declined', []]);
+});
+
+it('UndoneError in one branch ends the call, although a slower branch has yet to reach its done step', async () => {
+  const { run, charge, sleep, provider, reasons } = timedCall({ strict: '0.7' });
+  const stage = { delayMs: 0 };
+  const cancel = async (attempt: Attempt) => {
+    await sleep(100);
+    await charge(attempt, 'refund', 'refund');
+    throw new UndoneError(new Error('cancelled'));
+  };
+  const pay = (attempt: Attempt) =>
+    Promise.all([cancel(attempt), sleep(stage.delayMs).then(() => charge(attempt, 'mail', 'mail'))]);
+  provider.faults.push(undefined as never, 'timeout');
+  expect(await run(pay)).toBe(UNFINISHED);
+  stage.delayMs = 1_000;
+  expect([await run(pay), await reasons(), provider.charges.length]).toEqual(['cancelled', [], 2]);
 });
 
 it('a branch whose replay has failed does not stop the call for the work behind it', async () => {
@@ -135,6 +151,24 @@ describe('a new step or transaction that waits for the work of earlier attempts'
       ]),
     );
     expect([errors, ledger]).toEqual([[expect.stringContaining('another input')], []]);
+  });
+
+  it('blames no deploy if a failed read has ended the branch with that work', async () => {
+    const { run, charge, sleep, provider, reasons } = timedCall({ strict: '0.7' });
+    await run((attempt) => charge(attempt).then(failing()));
+    const pay = (attempt: Attempt) =>
+      Promise.all([
+        sleep(100)
+          .then(failing())
+          .then(() => charge(attempt)),
+        charge(attempt, 'mail', 'mail'),
+      ]);
+    expect([await run(pay), await run(pay), await reasons()]).toEqual([
+      UNFINISHED,
+      UNFINISHED,
+      ['no-recover'],
+    ]);
+    expect(provider.charges).toEqual([{ card: 'visa' }]);
   });
 
   it('blames no deploy if a failed step may have ended the branch with that work', async () => {

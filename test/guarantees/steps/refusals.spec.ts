@@ -223,3 +223,24 @@ describe('UndoneError', () => {
     expect(await oneCall().run(() => Promise.reject(new UndoneError(soldOut)))).toBe('sold out');
   });
 });
+
+it('a transaction after a done step writes nothing to the journal, unless it follows a refusal', async () => {
+  const writesBeforeBooking = async (
+    pay: (call: ReturnType<typeof oneCall>, attempt: Attempt) => Promise<unknown>,
+  ) => {
+    const call = oneCall();
+    const writes = { count: 0 };
+    await call.run(async (attempt) => {
+      await pay(call, attempt);
+      call.puts.push((send) => ((writes.count += 1), send()));
+      await attempt.transaction('book', () => void call.ledger.push(`${writes.count}`));
+    });
+    return call.ledger;
+  };
+  expect(await writesBeforeBooking(({ charge }, attempt) => charge(attempt))).toEqual(['0']);
+  expect(
+    await writesBeforeBooking(({ charge }, attempt) =>
+      charge(attempt).then(() => told(charge(attempt, 'bad', 'fee'))),
+    ),
+  ).toEqual(['1']);
+});

@@ -264,7 +264,7 @@ describe('a method that catches the error of a step', () => {
     ['its class', { Declined: { type: Declined } }, true, []],
     ['a warning', undefined, false, ['REFUSAL_CLASS_UNKNOWN']],
   ])('gets a caught refusal again in a rerun, with %s', async (_, classes, keepsClass, warned) => {
-    const { run, charge, provider } = setUp();
+    const { run, charge, provider } = setUp({ namespace: 'shop' });
     const hiccup = failing();
     const caught: Error[] = [];
     const pay = (attempt: Attempt) =>
@@ -353,6 +353,37 @@ describe('a call', () => {
       'card_declined',
     );
     expect(await run(({ takenOver }) => takenOver)).toBe(true);
+  });
+
+  it('is no crash for the next call once it is declined, although its first attempt timed out', async () => {
+    const { run, charge, provider } = setUp();
+    provider.faults.push('timeout');
+    for (const outcome of [UNFINISHED, 'card_declined'])
+      expect(await told(run((attempt) => charge(attempt, 'bad')))).toBe(outcome);
+    expect(await run(({ takenOver }) => takenOver)).toBe(false);
+  });
+
+  it('does not wait as refused if its fallback could not be stored', async () => {
+    const { run, charge, puts, calls } = setUp();
+    const pay = async (attempt: Attempt) => {
+      await charge(attempt);
+      await charge(attempt, 'bad', 'fee').catch(() => charge(attempt, 'wallet', 'wallet'));
+    };
+    puts.push(deliver, deliver, deliver, deliver, dropRequest);
+    expect(await told(run(pay))).toBe(UNAVAILABLE);
+    expect(await calls.unfinished()).toMatchObject([{ reason: 'no-recover' }]);
+  });
+
+  it('emits an event for each step that it sends or replays', async () => {
+    const { run, charge, calls } = setUp();
+    const events: unknown[] = [];
+    calls.subscribe((event) => void (event.type === 'step' && events.push(event)));
+    await told(run((attempt) => charge(attempt).then(failing())));
+    await run((attempt) => charge(attempt));
+    expect(events).toMatchObject([
+      { step: 'charge', outcome: 'done', replayed: false },
+      { step: 'charge', outcome: 'done', replayed: true },
+    ]);
   });
 
   it('hashes a key that providers would reject as too long, and keeps room for its suffix', async () => {

@@ -1,6 +1,7 @@
 import type { EntityManager } from 'typeorm';
 
 import { IdempotencyService, memoryIdempotencyStore } from 'nestjs-distributed-lock';
+import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase } from '../../support/databases.js';
@@ -74,6 +75,22 @@ describeOnEachDatabase('An idempotent call in a transaction that rolls back', (s
   ])('does not run again after %s', async (_name, read) => {
     await rollBack(read, 'rerun');
     expect([await commit(read, 'rerun'), runs]).toEqual(['posted', 1]);
+  });
+
+  it('does not let that transaction commit once its record has expired, because a retry may run', async () => {
+    const clock = new ManualClock();
+    const paused = new IdempotencyService({
+      store: memoryIdempotencyStore({ clock }),
+      locks: owner.locks,
+      clock,
+    });
+    const committing = owner.dataSource.transaction(async (manager) => {
+      await paused.runOnce(`post:${id}`, { leaseMs: 30_000 }, () => insert(manager).then(() => 'posted'));
+      clock.block(60_000);
+    });
+
+    await expect(committing).rejects.toMatchObject({ code: 'IDEMPOTENCY_LEASE_LOST' });
+    expect(await rows()).toBe(0);
   });
 
   const UNDOING = [

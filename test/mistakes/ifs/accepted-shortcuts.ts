@@ -4,6 +4,41 @@
 export type AcceptedShortcuts = Readonly<Record<string, Readonly<Record<string, string>>>>;
 
 export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
+  'idempotency/attempts/scheduled-calls.ts': {
+    "if (event.type === 'claimed')":
+      'A call counts as open from its start. This adds it again after a duplicate in the same tick has failed, which matters only if a release before 0.8 then ends it.',
+  },
+  'idempotency/claims/claiming.ts': {
+    "if (first.kind === 'claimed' || first.kind === 'done')":
+      'It saves a promise. The loop returns the same response.',
+  },
+  'idempotency/claims/owned-record.ts': {
+    'if (!limit.isFull) return limit.run':
+      'It saves an AbortController and a timer, which only a queued command needs.',
+    'if (!confirmed) return undefined': 'It saves a timer and a promise. There is nothing to wait for.',
+  },
+  'idempotency/claims/record-matching.ts': {
+    'if (!checksReplays && !call.options.equivalentFingerprints)':
+      'It saves a promise, and one read before a reused key is rejected.',
+  },
+  'idempotency/recovery/sweeps.ts': {
+    'if (this.#isStopped) return;':
+      'A stopped sweep sends nothing, and its timer does not keep the process alive. This only saves that timer.',
+  },
+  'idempotency/steps/caught-errors.ts': {
+    'if (run.replayedErrors.size === 0 && run.refused.size === 0)': 'It saves a search in empty lists.',
+  },
+  'idempotency/steps/enclosing-attempt.ts': {
+    'if (requesting.size === 0)':
+      'It saves a scan of the async context, after which the list would be empty too.',
+  },
+  'idempotency/steps/path-check.ts': {
+    'if (!this.#gates.has(run) && this.#isCaughtUp(run))': 'It saves a gate that would open at once.',
+  },
+  'idempotency/steps/steps.ts': {
+    'if (!hasOpenTransaction) return': 'It saves a turn of the event loop.',
+    'if (refused.size === 0) return': 'It saves an equal copy of the steps.',
+  },
   'typeorm/guard/fence/commit-fences.ts': {
     'if (!requesting && transaction.fences.unpinned.length === 0)':
       'It saves three promises. With no fence to pin, they send nothing.',
@@ -18,6 +53,19 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
       'It saves a promise. A query without a join has no foreign key to restore.',
     'if (subscribers.length === this.#subscriberCount)':
       'It saves a scan of the same subscribers, with the same result.',
+  },
+  'typeorm/guard/transactions/idempotent-writes.ts': {
+    'if (!this.transactions.hasContext && !statement.connection.lastIdempotent)':
+      'It saves checks that find nothing without an idempotent call.',
+    'if (!transaction || calls.length === 0)':
+      'It saves a scan of the async context. Without a call, there is no record to tie.',
+  },
+  'typeorm/guard/transactions/transactions.ts': {
+    "if (typeof given !== 'object') continue": 'It saves look-ups that find nothing in a primitive value.',
+  },
+  'typeorm/guard/transactions/unawaited-inserts.ts': {
+    'if (!origin || origin.runner === statement.runner)':
+      'It saves checks that delay only a statement beside the transaction of its call.',
   },
   'typeorm/guard/writes/entity-subscriber.ts': {
     'if (found) return found': 'It is a cache of the guards of an entity.',

@@ -124,6 +124,48 @@ describe("a method with onUnavailable: 'run'", () => {
   });
   afterAll(() => jest.restoreAllMocks());
 
+  it('sends the store nothing extra after an error of its own', async () => {
+    const commands: Command[] = [];
+    replica.faultOf = (command) => (commands.push(command), 'none');
+    await replica.finish(replica.comments.around(() => Promise.reject(new Error('spam'))));
+    expect(commands).toEqual(['claim', 'settle']);
+  });
+
+  it('probes an unavailable store no more often for ten calls than for one', async () => {
+    const countProbes = async (calls: number) => {
+      await stop();
+      replica = new Replica();
+      replica.faultOf = () => 'refused';
+      await replica.finish(
+        Promise.all(Array.from({ length: calls }, (_, id) => replica.comments.add(`${id}`))),
+      );
+      const commands: Command[] = [];
+      replica.faultOf = (command) => (commands.push(command), 'refused');
+      await replica.clock.advance(5_000);
+      return commands.filter((command) => command === 'read').length;
+    };
+    expect(await countProbes(10)).toBe(await countProbes(1));
+  });
+
+  it('warns once a minute while it runs unprotected, and at once in the next outage', async () => {
+    const codes: unknown[] = [];
+    jest
+      .spyOn(process, 'emitWarning')
+      .mockImplementation((_, options) => void codes.push((options as { code?: string }).code));
+    const countWarnings = () => codes.filter((code) => code === 'RUNNING_UNPROTECTED').length;
+    replica.faultOf = () => 'refused';
+    for (const id of ['1', '2', '3']) await add(id);
+    expect(countWarnings()).toBe(1);
+    await replica.clock.advance(60_000);
+    await add('4');
+    expect(countWarnings()).toBe(2);
+    replica.faultOf = () => 'none';
+    await replica.clock.advance(1_000);
+    replica.faultOf = () => 'refused';
+    await add('5');
+    expect(countWarnings()).toBe(3);
+  });
+
   it('ignores the default outageWaitMs, and waits for its own', async () => {
     await stop();
     replica = new Replica({ outageWaitMs: 20_000 });

@@ -3,7 +3,7 @@ import { after, connectionRefused } from '../../../test/scripted-store.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService, type IdempotencyServiceOptions } from '../idempotency-service.js';
 import type { Attempt } from '../options/idempotency-options.js';
-import { SentResponseStore } from './results.js';
+import { SentResponseStore, UnstoredResult } from './results.js';
 
 function setUp(options: Partial<IdempotencyServiceOptions> = {}, claimsAtOnce?: number) {
   const clock = new ManualClock();
@@ -28,6 +28,16 @@ describe('a result is returned, but not stored,', () => {
   });
 });
 
+it('a response that must not be stored is reported with its reason, and a retry is told that it is missing', async () => {
+  const { calls } = setUp();
+  const reasons: string[] = [];
+  calls.subscribe((event) => void (event.type === 'result-omitted' && reasons.push(String(event.cause))));
+  const download = () => calls.runOnce('k', {}, () => new UnstoredResult('it is a stream'));
+  await download();
+  await expect(download()).rejects.toMatchObject({ cause: { message: 'the result was not stored' } });
+  expect(reasons).toEqual(['TypeError: it is a stream']);
+});
+
 it('a final error that cannot be stored frees the record, as another error does', async () => {
   const { calls } = setUp({ defaults: { maxResultBytes: 10 } });
   const options = { finalErrors: { describe: String, revive: () => new Error('replayed') } };
@@ -49,6 +59,19 @@ it('a replica without encryption says why it cannot replay an encrypted result',
     code: 'IDEMPOTENCY_RESULT_OMITTED',
     message: expect.stringContaining('no encryption is configured here') as string,
   });
+});
+
+it('a replica says why it cannot replay a result in the format of a later release', async () => {
+  const { calls, store } = setUp();
+  const settle = store.settle.bind(store);
+  const result = { outcome: 'value', codec: 'typed-json/2', body: '"paid"' } as const;
+  jest
+    .spyOn(store, 'settle')
+    .mockImplementationOnce((id, ownerId, _, timeoutMs) =>
+      settle(id, ownerId, { kind: 'done', result, keepMs: 60_000 }, timeoutMs),
+    );
+  await calls.runOnce('k', {}, () => 'paid');
+  await expect(calls.runOnce('k', {}, () => 'again')).rejects.toThrow('written as "typed-json/2"');
 });
 
 describe('the response that replaces a result', () => {

@@ -41,6 +41,20 @@ describe('a perTick call in a tick of an older copy of this package', () => {
 });
 
 describe('a replay of the result of an earlier tick', () => {
+  it('costs one read for each method and tick, however many keys the method has', async () => {
+    const { clock, calls, store } = setUp();
+    const read = store.read.bind(store);
+    const readIds: string[] = [];
+    store.read = (id, timeoutMs) => (readIds.push(id), read(id, timeoutMs));
+    const sendReports = async () => {
+      for (const key of ['a', 'b', 'c']) await calls.runOnce({ key, operation: 'mail' }, {}, () => 'sent');
+    };
+    await sendReports();
+    await inTick({ plannedAt: new Date(clock.wallMs()) }, sendReports);
+    await settled();
+    expect(readIds).toHaveLength(1);
+  });
+
   it('is reported by the next tick if the age of the record cannot be read', async () => {
     const { clock, calls, store } = setUp();
     const warnings = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);

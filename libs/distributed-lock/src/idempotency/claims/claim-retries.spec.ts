@@ -166,6 +166,17 @@ describe('many idempotent calls that wait for the store', () => {
     expect(await Promise.all(calls)).toEqual(Array(2_000).fill('paid'));
   });
 
+  it('do not run after their signal has aborted, although the store has just returned', async () => {
+    const { clock, pay, outage } = setUp();
+    outage(Infinity, disconnected);
+    const aborter = new AbortController();
+    const calls = Array.from({ length: 100 }, (_, i) => pay(`key:${i}`, { signal: aborter.signal }));
+    await clock.advance(1_000);
+    outage(0, disconnected);
+    aborter.abort();
+    expect(await Promise.all(calls)).toMatchObject(Array(100).fill({ outcome: 'not-started' }));
+  });
+
   it('are limited to 10 000, and a further one fails at once and says why', async () => {
     const { pay, outage } = setUp();
     outage(Infinity, disconnected);

@@ -33,3 +33,18 @@ it('queues at most 50,000 calls of a method, and still updates those that wait',
   queue.clear();
   expect(visited).toEqual(['0 v1', '1 v2']);
 });
+
+it('gains no slot when a recovery ends that has given up its slot', async () => {
+  const overdue = gate();
+  const visited: string[] = [];
+  const queue = new RecoveryQueue({ perMethod: 1, total: 1 }, (_, { id }, freeSlot) => {
+    visited.push(id);
+    if (id === 'overdue') void Promise.resolve().then(freeSlot);
+    return id === 'overdue' ? overdue.passed : gate().passed;
+  });
+  for (const id of ['overdue', 'b', 'c']) queue.add('pay', { id, fence: 1, version: 1 });
+  await settled();
+  overdue.open();
+  await settled();
+  expect(visited).toEqual(['overdue', 'b']);
+});

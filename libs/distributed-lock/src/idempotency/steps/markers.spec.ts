@@ -66,6 +66,12 @@ describe('a transaction beside several databases', () => {
   });
 });
 
+it('a transaction runs on MongoDB if the application has no other database', async () => {
+  const { add, calls } = setUp();
+  add('mongodb', { isAuxiliary: true });
+  expect(await calls.runOnce('k', {}, book)).toBe('mongodb');
+});
+
 describe('beside MongoDB', () => {
   it.each<[string[], number]>([
     [[], 1],
