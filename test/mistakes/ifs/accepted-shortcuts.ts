@@ -39,9 +39,18 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     'if (!hasOpenTransaction) return': 'It saves a turn of the event loop.',
     'if (refused.size === 0) return': 'It saves an equal copy of the steps.',
   },
+  'sql/connections/several-servers.ts': {
+    "if (database.dialect === 'sqlite')":
+      'It saves a statement that would fail on SQLite, which also gives false.',
+  },
   'typeorm/guard/fence/commit-fences.ts': {
     'if (!requesting && transaction.fences.unpinned.length === 0)':
       'It saves three promises. With no fence to pin, they send nothing.',
+  },
+  'typeorm/guard/old-reads/row-versions.ts': {
+    'if (contextLeases().length === 0)':
+      'It saves a map and an async context. Without a lock, no version is selected.',
+    'if (sources.length === 0)': 'It saves a promise. Without a source, no column is added.',
   },
   'typeorm/guard/reads/read-tracker.ts': {
     'if (metadata.childEntityMetadatas.length === 0)':
@@ -53,6 +62,9 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
       'It saves a promise. A query without a join has no foreign key to restore.',
     'if (subscribers.length === this.#subscriberCount)':
       'It saves a scan of the same subscribers, with the same result.',
+  },
+  'typeorm/guard/reads/snapshots.ts': {
+    'if (foreignKey.every(([, name]) => raw[name] === null))': 'It saves replacing null with null.',
   },
   'typeorm/guard/transactions/idempotent-writes.ts': {
     'if (!this.transactions.hasContext && !statement.connection.lastIdempotent)':
@@ -72,5 +84,11 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
   },
   'typeorm/guard/writes/statement-check.ts': {
     'if (facts) return facts': 'It is a cache of what the text of a statement shows.',
+  },
+  'typeorm/guard/writes/unchanged-rows.ts': {
+    'if (!stored) return': 'It saves a comparison that finds no version without a stored row.',
+  },
+  'typeorm/guard/writes/write-access.ts': {
+    'if (!guessed) return tokens': 'It saves a search that finds no version without an id.',
   },
 };

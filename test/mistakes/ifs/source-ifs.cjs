@@ -1,4 +1,4 @@
-// The folders whose `if`s are disabled, and the `if`s of one file.
+// The folders and files whose `if`s are disabled, and the `if`s of one file.
 const ts = require('typescript');
 
 const FOLDERS = [
@@ -6,9 +6,12 @@ const FOLDERS = [
   'idempotency/claims/',
   'idempotency/recovery/',
   'idempotency/steps/',
+  'sql/connections/server-settings.ts',
+  'sql/connections/several-servers.ts',
   'sql/fence/',
   'typeorm/guard/expression/',
   'typeorm/guard/fence/',
+  'typeorm/guard/old-reads/',
   'typeorm/guard/reads/',
   'typeorm/guard/transactions/',
   'typeorm/guard/writes/',
