@@ -1,6 +1,9 @@
 // The `if`s that no test needs to find, each with the reason why no user would miss it. `npm run test:ifs` skips them.
 
-/** By file, and then by the start of the statement, written on one line. That must match exactly one `if` of the file. */
+/**
+ * By file, and then by the start of the statement, written on one line. That must match exactly one `if` of the file. If two are equal,
+ * add the code that follows.
+ */
 export type AcceptedShortcuts = Readonly<Record<string, Readonly<Record<string, string>>>>;
 
 export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
@@ -22,6 +25,8 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
       'It saves a promise, and one read before a reused key is rejected.',
   },
   'idempotency/recovery/sweeps.ts': {
+    'if (lifecycle.closing.aborted) return; const untrack':
+      'It saves reads during a shutdown. The recovery checks again before it starts.',
     'if (this.#isStopped) return;':
       'A stopped sweep sends nothing, and its timer does not keep the process alive. This only saves that timer.',
   },
@@ -72,7 +77,19 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     'if (!transaction || calls.length === 0)':
       'It saves a scan of the async context. Without a call, there is no record to tie.',
   },
+  'typeorm/guard/transactions/idle-transactions.ts': {
+    'if (!transaction) return; transaction.maxIdleMs':
+      'It narrows a type. The only caller has just begun that transaction.',
+  },
+  'typeorm/guard/transactions/pool-waits.ts': {
+    'if (!this.transactions.hasContext)': 'It saves a search that finds no transaction without a context.',
+  },
+  'typeorm/guard/transactions/rollback-hooks.ts': {
+    'if (!transaction?.rejection)': 'It saves an async context, which is read only after a rejection.',
+  },
   'typeorm/guard/transactions/transactions.ts': {
+    'if (!transaction) return; transaction.recordStage':
+      'It narrows a type. The only caller has just begun that transaction.',
     "if (typeof given !== 'object') continue": 'It saves look-ups that find nothing in a primitive value.',
   },
   'typeorm/guard/transactions/unawaited-inserts.ts': {

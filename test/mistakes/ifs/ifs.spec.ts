@@ -78,6 +78,14 @@ describe('an accepted shortcut', () => {
     expect(placesOf(shortcuts, () => '\n\nif (cached)\n  return cached;')).toEqual([`${FILE}:3:1`]);
   });
 
+  it('tells equal `if`s apart by the code after them', () => {
+    const second = { [FILE]: { 'if (cached) return; b()': 'It saves CPU time.' } };
+
+    expect(placesOf(second, () => 'if (cached) return;\na();\nif (cached) return;\nb();')).toEqual([
+      `${FILE}:3:1`,
+    ]);
+  });
+
   it.each([
     ['if (other) return;', 'matches 0 `if`s'],
     ['if (cached) return 1; if (cached) return 2;', 'matches 2 `if`s'],

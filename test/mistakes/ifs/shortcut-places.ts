@@ -12,7 +12,11 @@ import { hasSwitches, ifsIn } from './source-ifs.cjs';
  */
 export function placesOf(shortcuts: AcceptedShortcuts, sourceOf = librarySource): string[] {
   return Object.entries(shortcuts).flatMap(([file, reasons]) => {
-    const ifs = hasSwitches(file) ? ifsIn(file, sourceOf(file)) : [];
+    const source = hasSwitches(file) ? sourceOf(file) : '';
+    const ifs = ifsIn(file, source).map(({ name, start }) => ({
+      name,
+      code: source.slice(start).replace(/\s+/g, ' '),
+    }));
     return Object.keys(reasons).map((start) => {
       const matches = ifs.filter(({ code }) => code.startsWith(start));
       if (matches.length === 1) return matches[0].name;

@@ -20,7 +20,7 @@ const FOLDERS = [
 /**
  * @typedef {object} SourceIf
  * @property {string} name `FILE:LINE:COLUMN`
- * @property {string} code the whole statement, on one line
+ * @property {number} start its offset in the source
  * @property {[start: number, end: number]} condition its offsets in the source
  */
 
@@ -44,7 +44,7 @@ function ifsIn(file, source) {
       const { line, character } = tree.getLineAndCharacterOfPosition(node.getStart(tree));
       found.push({
         name: `${file}:${line + 1}:${character + 1}`,
-        code: node.getText(tree).replace(/\s+/g, ' '),
+        start: node.getStart(tree),
         condition: [node.expression.pos, node.expression.end],
       });
     }
