@@ -77,10 +77,6 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     'if (!transaction || calls.length === 0)':
       'It saves a scan of the async context. Without a call, there is no record to tie.',
   },
-  'typeorm/guard/transactions/idle-transactions.ts': {
-    'if (!transaction) return; transaction.maxIdleMs':
-      'It narrows a type. The only caller has just begun that transaction.',
-  },
   'typeorm/guard/transactions/pool-waits.ts': {
     'if (!this.transactions.hasContext)': 'It saves a search that finds no transaction without a context.',
   },
@@ -88,8 +84,6 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     'if (!transaction?.rejection)': 'It saves an async context, which is read only after a rejection.',
   },
   'typeorm/guard/transactions/transactions.ts': {
-    'if (!transaction) return; transaction.recordStage':
-      'It narrows a type. The only caller has just begun that transaction.',
     "if (typeof given !== 'object') continue": 'It saves look-ups that find nothing in a primitive value.',
   },
   'typeorm/guard/transactions/unawaited-inserts.ts': {
