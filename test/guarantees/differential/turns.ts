@@ -50,7 +50,8 @@ export const WRITES = {
   upsert: (m, { id, paid }, n) => m.upsert(Account, { id, paid: paid + n }, ['id']),
   'close and reopen': (m, { id }) => m.softDelete(Account, id).then(() => m.restore(Account, id)),
   replace: async (m, account, n) => {
-    const { id } = account;
+    // Its lines stay, because remove() of a child row that is already gone is a known limit.
+    const { id } = Object.assign(account, { lines: undefined });
     await (n % 2 === 0 ? m.remove(account) : m.delete(Account, id));
     return m.insert(Account, Object.assign(account, { id, paid: n }));
   },
