@@ -20,9 +20,8 @@ export const around =
   (client) =>
     client.$extends({ query: { $allOperations } });
 
-export const EXTENSIONS: Record<string, Extend> = {
-  'no extension': (client) => client,
-  'a query extension': around(({ args, query }) => query(args)),
+/** A batch may have to wait for these, and then lets other statements pass. */
+export const WAITING_EXTENSIONS: Record<string, Extend> = {
   'an extension that pauses before and after each query': (client) => {
     const random = seededRandom('pauses of an extension');
     return around(async ({ args, query }) => {
@@ -36,6 +35,12 @@ export const EXTENSIONS: Record<string, Extend> = {
     let last: Promise<unknown> = Promise.resolve();
     return around(({ args, query }) => (last = Promise.allSettled([last]).then(() => query(args))))(client);
   },
+};
+
+export const EXTENSIONS: Record<string, Extend> = {
+  'no extension': (client) => client,
+  'a query extension': around(({ args, query }) => query(args)),
+  ...WAITING_EXTENSIONS,
 };
 
 /** A replica whose `FencedDatabase` has the extended client. */

@@ -36,6 +36,20 @@ export function rowsAfterCommit(reports: readonly Report[], stored: Rows): Rows 
   return Object.assign({}, ...kept.map(rowsOf));
 }
 
+/** The errors of the batches with a fault, if another step ran beside them. */
+export function errorsBesideOtherSteps(reports: readonly Report[]): readonly string[] {
+  const isBeside = (one: Report, other: Report) =>
+    other !== one &&
+    !one.inside.includes(other) &&
+    other.startedAt < one.endedAt &&
+    one.startedAt < other.endedAt;
+  return reports
+    .filter(
+      (one) => one.step.kind === 'batch' && one.step.fault && reports.some((other) => isBeside(one, other)),
+    )
+    .map(({ outcome }) => outcome);
+}
+
 function hasSucceeded({ outcome }: Report): boolean {
   return outcome.startsWith('ok');
 }

@@ -4,8 +4,8 @@ import { describeOnDatabases } from '../../support/databases.js';
 import { SEED, seededRandom } from '../../support/seed.js';
 import { Bank, gate, type Replica } from '../bank.js';
 import { driver } from '../libraries.js';
-import { EXTENSIONS, replicaWith } from './clients.js';
-import { outcomeOf, type Rows, rowsAfterCommit } from './model.js';
+import { EXTENSIONS, replicaWith, WAITING_EXTENSIONS } from './clients.js';
+import { errorsBesideOtherSteps, outcomeOf, type Rows, rowsAfterCommit } from './model.js';
 import { Play } from './play.js';
 import { generateProgram, type Program } from './programs.js';
 
@@ -56,14 +56,19 @@ describeOnDatabases(
           const { result, stored, reports } = await run(bank, replica, program, name !== 'no extension');
           const { ending } = program;
           const subject = `program ${index} of seed ${SEED}: ${JSON.stringify(program)}`;
-          // Once the transaction is ending, any step may fail. A work that returns early may leave a savepoint open.
-          const checked = reports.filter(({ outcome }) => ending === 'returns' || outcome.startsWith('ok'));
+          // A work that returns early may leave a savepoint open.
           const isRefused =
             result === 'OUTSIDE_TRANSACTION' && reports.some(({ step }) => step.kind === 'savepoint');
           const afterEarlyReturn = isRefused ? result : 'committed';
+          const expected = ending === 'returns early' ? afterEarlyReturn : RESULTS[ending];
+          // A batch that has let another statement pass cannot be undone alone, so it fails the transaction.
+          const mayFail = expected === 'committed' && name in WAITING_EXTENSIONS;
+          const hasFailed = mayFail && errorsBesideOtherSteps(reports).includes(result);
+          // Once the transaction is ending, any step may fail.
+          const checked = reports.filter(({ outcome }) => ending === 'returns' || outcome.startsWith('ok'));
           expect({ subject, result, stored, outcomes: checked.map(({ outcome }) => outcome) }).toEqual({
             subject,
-            result: ending === 'returns early' ? afterEarlyReturn : RESULTS[ending],
+            result: hasFailed ? result : expected,
             stored: result === 'committed' ? rowsAfterCommit(reports, stored) : {},
             outcomes: checked.map(outcomeOf),
           });

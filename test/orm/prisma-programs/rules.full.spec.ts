@@ -126,6 +126,97 @@ describeOnDatabases(
         expect(await balance()).toBe(1);
       }, 20_000);
 
+      it('lets an extension wait for what a later operation would load, as a cache does', async () => {
+        let current: PrismaClient;
+        let counting: Promise<unknown> | undefined;
+        const { fenced, id, balance } = await setUp(
+          around(async ({ operation, args, query }) => {
+            if (operation === 'count') return (counting ??= query(args).then(Number));
+            await current.account.count();
+            return query(args);
+          }),
+        );
+        await fenced((tx) => (current = tx).$transaction([add(tx, id), tx.account.count()]));
+        expect(await balance()).toBe(1);
+      });
+
+      it('passes a limiter that its operations would reach out of order', async () => {
+        let last: Promise<unknown> = Promise.resolve();
+        let turns = 30;
+        const { fenced, id, balance } = await setUp(
+          around(async ({ args, query }) => {
+            await pause((turns -= 10));
+            return (last = Promise.allSettled([last]).then(() => query(args)));
+          }),
+        );
+        const results = await fenced((tx) => tx.$transaction([add(tx, id), add(tx, id), add(tx, id)]));
+        expect([results, await balance()]).toMatchObject([
+          [{ balance: 1 }, { balance: 2 }, { balance: 3 }],
+          3,
+        ]);
+      });
+
+      describe('whose extension waits for a write beside it', () => {
+        async function runBeside(operationsOf: (tx: PrismaClient, id: number) => unknown[]) {
+          const other = await bank.account();
+          const [inBatch, written] = [gate(), gate()];
+          const { fenced, id, balance } = await setUp(
+            around(async ({ args, query }) => {
+              const result = await query(args);
+              if (args.where.id === other.id) return result;
+              inBatch.open();
+              return written.opened.then(() => result);
+            }),
+          );
+          const outcome = await fenced(async (tx) => {
+            const beside = inBatch.opened.then(() => add(tx, other.id)).then(written.open);
+            await Promise.all([beside, tx.$transaction(operationsOf(tx, id)).catch(codeOf)]);
+          }).then(() => 'committed', codeOf);
+          return [outcome, await balance(), await other.balance()];
+        }
+
+        it('lets that write pass', async () => {
+          expect(await runBeside((tx, id) => [add(tx, id), add(tx, id)])).toEqual(['committed', 2, 1]);
+        });
+
+        it('fails the transaction if it then fails after a write, although the work catches the error', async () => {
+          expect(await runBeside((tx, id) => [add(tx, id), add(tx, MISSING)])).toEqual(['P2025', 0, 0]);
+        });
+
+        it('keeps that write if it then fails before its own first write', async () => {
+          const operationsOf = (tx: PrismaClient, id: number) => [
+            tx.account.findUnique({ where: { id } }),
+            add(tx, MISSING),
+          ];
+          expect(await runBeside(operationsOf)).toEqual(['committed', 0, 1]);
+        });
+      });
+
+      it('is not split by a savepoint that begins while its extension waits, and then rolls back', async () => {
+        const inBatch = gate();
+        const { fenced, id, balance } = await setUp(
+          around(({ args, query }) => query(args).finally(() => (inBatch.open(), pause(200)))),
+        );
+        await fenced(async (tx) => {
+          const batch = tx.$transaction([add(tx, id), add(tx, id)]);
+          await inBatch.opened;
+          await tx.$transaction(() => batch.then(() => Promise.reject(DECLINED))).catch(codeOf);
+        });
+        expect(await balance()).toBe(2);
+      });
+
+      it('commits all of it if the work returns while it runs through an extension', async () => {
+        const begun = gate();
+        const { fenced, id, balance } = await setUp(around(({ args, query }) => (begun.open(), query(args))));
+        let batch: Promise<unknown> | undefined;
+        await fenced(async (tx) => {
+          batch = tx.$transaction([add(tx, id), tx.$executeRaw`SELECT 1`, add(tx, id)]);
+          await begun.opened;
+        });
+        await batch;
+        expect(await balance()).toBe(2);
+      });
+
       it('rolls back without waiting for an extension that never returns', async () => {
         const stuck = gate();
         const { fenced, id, balance } = await setUp(
@@ -135,7 +226,7 @@ describeOnDatabases(
           }),
         );
         const failing = fenced(async (tx) => {
-          void tx.$transaction([add(tx, id), tx.account.count(), add(tx, id)]);
+          tx.$transaction([add(tx, id), tx.account.count(), add(tx, id)]).catch(codeOf);
           await stuck.opened;
           throw DECLINED;
         });

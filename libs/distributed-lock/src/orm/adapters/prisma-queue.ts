@@ -18,18 +18,60 @@ export class PrismaQueue {
   /** The end of the queue. There is a queue only from the start of a batch until nothing waits any more. */
   #last: Promise<unknown> | undefined;
 
+  /** The ends of the running batches that may let other statements pass. */
+  readonly #yielding = new Set<Promise<void>>();
+  #waiting = 0;
+  /** Tells the batch that holds the queue of a statement behind it. */
+  #onWaiting: (() => void) | undefined;
+
+  get hasWaitingStatements(): boolean {
+    return this.#waiting > 0;
+  }
+
   /** Sends a statement that belongs to no batch. */
   readonly inTurn = (send: Send): Promise<unknown> => {
     // One at a time, because Prisma merges the operations of one tick, and skips those after a failure.
-    if (this.#last) return this.#enqueue(send);
+    if (this.#last) return this.#enqueueStatement(send);
     const sent = send();
     this.#running.add(sent);
     return sent.finally(() => this.#running.delete(sent));
   };
 
-  /** Resolves when all earlier statements have ended. Later ones wait until `released` resolves. */
-  reserve(released: Promise<void>): Promise<void> {
-    return new Promise((resolve) => void this.#enqueue(() => (resolve(), released)));
+  /** Sends a savepoint command that belongs to no batch. In the middle of one, its rollback would undo a half. */
+  readonly betweenBatches = async (send: Send): Promise<unknown> => {
+    while (this.#yielding.size > 0) await Promise.all(this.#yielding);
+    return this.inTurn(send);
+  };
+
+  keepSavepointsOut(batchEnded: Promise<void>): void {
+    this.#yielding.add(batchEnded);
+    void batchEnded.then(() => this.#yielding.delete(batchEnded));
+  }
+
+  /**
+   * Resolves when all earlier statements have ended. Later ones call `onWaiting`, and wait until `released` resolves.
+   *
+   * @param hasStatement true if a statement of the batch is waiting already
+   */
+  reserve(released: Promise<void>, onWaiting: () => void, hasStatement: boolean): Promise<void> {
+    return new Promise((resolve) => {
+      const hold = async (): Promise<void> => {
+        this.#onWaiting = onWaiting;
+        resolve();
+        await released;
+        this.#onWaiting = undefined;
+      };
+      void (hasStatement ? this.#enqueueStatement(hold) : this.#enqueue(hold));
+    });
+  }
+
+  #enqueueStatement(send: Send): Promise<unknown> {
+    this.#waiting += 1;
+    this.#onWaiting?.();
+    return this.#enqueue(() => {
+      this.#waiting -= 1;
+      return send();
+    });
   }
 
   #enqueue(send: Send): Promise<unknown> {

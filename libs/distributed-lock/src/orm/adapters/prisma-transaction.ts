@@ -11,8 +11,6 @@ export class PrismaTransaction implements BatchHost {
   readonly inTurn = this.queue.inTurn;
   readonly guard: Route['guard'];
   readonly failed: Promise<void>;
-  /** The operations that are running through extensions. */
-  readonly #extended = new Set<Promise<unknown>>();
   #refusal: { readonly error: unknown } | undefined;
   #batches = 0;
 
@@ -26,16 +24,6 @@ export class PrismaTransaction implements BatchHost {
       if (this.#refusal) throw this.#refusal.error;
       this.savepoints.requireClosed();
     });
-  }
-
-  trackExtended(operation: Promise<unknown>): Promise<unknown> {
-    this.#extended.add(operation);
-    return operation.finally(() => this.#extended.delete(operation));
-  }
-
-  /** Undefined if no such operation runs. */
-  extendedEnded(): Promise<unknown> | undefined {
-    return this.#extended.size > 0 ? Promise.allSettled(this.#extended) : undefined;
   }
 
   /** Each name is new, because a command that has timed out may have left its savepoint behind. */
