@@ -205,6 +205,19 @@ describeOnDatabases(
         expect(await balance()).toBe(2);
       });
 
+      it('runs between the operations that were started before and after it, also with an extension', async () => {
+        const { fenced, id } = await setUp(around(({ args, query }) => query(args)));
+        const balanceOf = ({ balance }: { balance: number }) => balance;
+        const balances = await fenced((tx) =>
+          Promise.all([
+            add(tx, id).then(balanceOf),
+            tx.$transaction([add(tx, id), add(tx, id)]).then((rows: []) => rows.map(balanceOf)),
+            add(tx, id).then(balanceOf),
+          ]),
+        );
+        expect(balances).toEqual([1, [2, 3], 4]);
+      });
+
       it('commits all of it if the work returns while it runs through an extension', async () => {
         const begun = gate();
         const { fenced, id, balance } = await setUp(around(({ args, query }) => (begun.open(), query(args))));
