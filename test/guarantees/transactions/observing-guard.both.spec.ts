@@ -50,6 +50,18 @@ describeOnDatabases(['postgres', 'mariadb'], 'Under an observing guard', (start,
     expect(await count('transfer')).toBe(0);
   });
 
+  it('a single write is still sent after its lock has expired', async () => {
+    await seed(owner, 'c');
+    const call = owner.locks.withLock('invoice:c', { ttlMs: TTL_MS }, async () => {
+      const writing = owner.repository(Invoice).update({ id: 'c' }, { paid: 1 });
+      clock.block(2 * TTL_MS);
+      await writing;
+    });
+
+    await call.catch(() => undefined); // withLock() reports the loss by itself
+    expect(await owner.repository(Invoice).findOneBy({ id: 'c' })).toMatchObject({ paid: 1 });
+  });
+
   it('a transaction does not seem to commit after a failed rollback to a savepoint', async () => {
     const failures = [new Error('the subscriber has failed')];
     const subscriber = {
