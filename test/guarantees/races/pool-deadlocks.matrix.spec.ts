@@ -1,5 +1,5 @@
 // A statement that waits for a second connection is rejected only if the pool can never give it one.
-import { setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 
 import { DataSource, type DataSourceOptions } from 'typeorm';
 
@@ -61,6 +61,21 @@ describeOnDatabases(['postgres', 'mariadb'], 'A statement beside a transaction',
       })),
     );
     expect(await dataSource.manager.count('Invoice')).toBe(0);
+  });
+
+  it('is rejected in place of a later transaction that waits for its first connection', async () => {
+    const { dataSource } = await owners.add({}, { poolSize: 1 });
+    const isWaiting = deferred();
+    const deadlocked = dataSource.transaction(() => {
+      const counting = dataSource.query('SELECT 1');
+      void nextTurn().then(() => isWaiting.resolve());
+      return counting;
+    });
+    const later = isWaiting.promise.then(() => dataSource.transaction((manager) => manager.count(Label)));
+    expect(await Promise.allSettled([deadlocked, later])).toMatchObject([
+      { reason: { code: 'OUTSIDE_TRANSACTION' } },
+      { value: 0 },
+    ]);
   });
 
   if (dialect !== 'postgres') return;
