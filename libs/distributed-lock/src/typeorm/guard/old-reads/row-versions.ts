@@ -147,12 +147,11 @@ export class RowVersions implements SelectInterceptor {
     });
   }
 
-  /** The token and the schema, with a space between them. It is NULL if an outer join has found no row. */
+  /** The token and the schema, with a space between them. */
   #versionIn({ alias, entity }: Source): string {
     const { driver } = this.dataSource;
     const token = `${driver.escape(alias)}.${driver.escape(entity.tokenColumn.databaseName)}`;
-    const schema = CURRENT_SCHEMA[this.dialect];
-    return this.dialect === 'mysql' ? `CONCAT(${token}, ' ', ${schema})` : `${token} || ' ' || ${schema}`;
+    return `CONCAT(${token}, ' ', ${CURRENT_SCHEMA[this.dialect]})`;
   }
 
   /** Moves the versions of one table from the raw rows to `versions`. */
@@ -164,7 +163,7 @@ export class RowVersions implements SelectInterceptor {
     for (const raw of rows) {
       const text: unknown = raw[rawName];
       Reflect.deleteProperty(raw, rawName);
-      // An id's transformer does not expect a missing value.
+      // An outer join may have found no row, and an id's transformer does not expect a missing value.
       if (typeof text !== 'string' || primaryKey.some(([, name]) => raw[name] == null)) continue;
       const row: ObjectLiteral = {};
       for (const [column, name] of primaryKey)
