@@ -140,6 +140,26 @@ describeOnDatabases(
         expect(await balance()).toBe(1);
       });
 
+      it('lets its extension wait for a batch that the extension of a parallel query has begun', async () => {
+        let current: PrismaClient;
+        let prepared: Promise<unknown> | undefined;
+        const { fenced, id, balance } = await setUp(
+          around(async ({ operation, args, query }) => {
+            if (operation !== 'count')
+              await (prepared ??= current.$transaction([current.account.count(), current.account.count()]));
+            return query(args);
+          }),
+        );
+        await fenced((tx) => {
+          current = tx;
+          return Promise.all([
+            tx.$transaction([add(tx, id), add(tx, id)]),
+            tx.account.findUnique({ where: { id } }),
+          ]);
+        });
+        expect(await balance()).toBe(2);
+      }, 10_000);
+
       it('passes a limiter that its operations would reach out of order', async () => {
         let last: Promise<unknown> = Promise.resolve();
         let turns = 30;

@@ -70,7 +70,11 @@ export class PrismaBatch {
   #running = 0;
   #isEnding = false;
 
-  constructor(readonly host: BatchHost) {}
+  /** @param isOfExtension true if a query extension sends it. It then passes a waiting batch, as its operation would */
+  constructor(
+    readonly host: BatchHost,
+    private readonly isOfExtension: boolean,
+  ) {}
 
   /** For a client without extensions. It calls `start` at once, so Prisma reads the arguments at the call. */
   add(kind: OperationKind, start: Start): Promise<unknown> {
@@ -217,7 +221,7 @@ export class PrismaBatch {
     if (mayHold && !this.#hold && !this.#isEnding) {
       const followsWrites = this.#operations.some((one) => one.isOver && hasWritten(one));
       const hold: Hold = (this.#hold = { released: newSignal(), followsWrites });
-      hold.begun = this.#counting(this.#begin(hold, statements.length > 0));
+      hold.begun = this.#counting(this.#begin(hold, statements.length > 0 || this.isOfExtension));
     }
     await this.#hold?.begun;
     if (this.#failure) throw this.#failure.error;

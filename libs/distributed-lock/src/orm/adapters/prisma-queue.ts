@@ -51,7 +51,7 @@ export class PrismaQueue {
   /**
    * Resolves when all earlier statements have ended. Later ones call `onWaiting`, and wait until `released` resolves.
    *
-   * @param hasStatement true if a statement of the batch is waiting already
+   * @param hasStatement true if the batch counts as a waiting statement, because an extension has begun and waits for it
    */
   reserve(released: Promise<void>, onWaiting: () => void, hasStatement: boolean): Promise<void> {
     return new Promise((resolve) => {
