@@ -12,14 +12,18 @@ export interface Pooler {
  * As a client sees a pooler in front of a server: the number of its process or thread that it receives is the pooler's invention,
  * because none of the server's sessions is its own. (A quiet PgBouncer also serves one client from one session, as this does.)
  */
-export async function startPooler(serverPort: number, numberIn: NumberIn): Promise<Pooler> {
+export async function startPooler(
+  serverPort: number,
+  numberIn: NumberIn,
+  invented = INVENTED,
+): Promise<Pooler> {
   const pooler = createServer((client) => {
     const session = connect(serverPort, '127.0.0.1');
     let isReplaced = false;
     session.on('data', (response) => {
       const place = isReplaced ? undefined : numberIn(response);
       isReplaced ||= place !== undefined;
-      if (place !== undefined) response.writeInt32BE(INVENTED, place);
+      if (place !== undefined) response.writeInt32BE(invented, place);
       client.write(response);
     });
     client.pipe(session);

@@ -12,7 +12,11 @@ import ts from 'typescript';
 
 import { DistributedLockModule, LockService, memoryStore, type StrictVersion } from 'nestjs-distributed-lock';
 import { FencedDatabase, mysql2Adapter, pgAdapter } from 'nestjs-distributed-lock/orm';
-import { createLockTables, DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
+import {
+  createLockTables,
+  DistributedLockTypeOrmModule,
+  guardDataSource,
+} from 'nestjs-distributed-lock/typeorm';
 
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import type { Opened } from '../../support/opened.js';
@@ -133,6 +137,15 @@ export async function adapterWarnings(opened: Opened, url: string): Promise<stri
   }
 }
 
+/** The same for the DataSource of a tenant, which is checked at its first lock. */
+export async function tenantWarnings(opened: Opened, url: string, tenant: string): Promise<string[]> {
+  const dataSource = await databaseAt(url, { entities: ENTITIES, poolSize: 1 }).initialize();
+  const locks = new LockService({ stores: { default: memoryStore() }, tenant: () => tenant });
+  opened.atEnd(() => locks.close(0).then(() => dataSource.destroy()));
+  guardDataSource(dataSource, locks, { tenant });
+  return (await withWarnings(() => locks.withLock('loan:first', () => dataSource.manager.count(Loan))))[1];
+}
+
 /** The exit code of `doctor`, and its notes about old reads. */
 export async function doctor(url: string) {
   const { code, said } = await runCommand(['doctor', '--store', url]);
@@ -142,12 +155,13 @@ export async function doctor(url: string) {
   };
 }
 
-/** After the first boot of a Nest application, all warnings of this process go to Nest's logger. */
-async function withWarnings<T>(work: () => Promise<T>): Promise<[T, string[]]> {
-  const spy = jest.spyOn(Logger.prototype, 'warn');
+/** They are process warnings until the first boot of a Nest application, and then go to Nest's logger. */
+export async function withWarnings<T>(work: () => Promise<T>): Promise<[T, string[]]> {
+  const [logged, emitted] = [jest.spyOn(Logger.prototype, 'warn'), jest.spyOn(process, 'emitWarning')];
   try {
-    return [await work(), warningsIn(spy, 'READS_MAY_BE_OLD')];
+    return [await work(), [logged, emitted].flatMap((spy) => warningsIn(spy, 'READS_MAY_BE_OLD'))];
   } finally {
-    spy.mockRestore();
+    logged.mockRestore();
+    emitted.mockRestore();
   }
 }

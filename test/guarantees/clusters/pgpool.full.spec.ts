@@ -23,6 +23,7 @@ import {
   migrate,
   OLD_READ,
   openLoan,
+  tenantWarnings,
   totalsOf,
 } from './loans.js';
 
@@ -163,6 +164,13 @@ describeWithServers(['postgres', 'pgpool'], 'Behind Pgpool-II with a lagging sta
       expect(await bootWarnings(opened, url, { strict })).toEqual([ADVICE]);
     expect(await adapterWarnings(opened, url)).toEqual([ADVICE]);
     expect(await doctor(url)).toEqual({ code: 0, notes: [ADVICE] });
+  });
+
+  it('warns once for the databases of all tenants', async () => {
+    const url = await pgpool(READS_ON_STANDBY);
+    const warnings = [];
+    for (const tenant of ['acme', 'globex']) warnings.push(await tenantWarnings(opened, url, tenant));
+    expect(warnings).toEqual([[ADVICE], []]);
   });
 
   // The dice of Pgpool-II cannot be seeded. A boot misses the standby once in 2,000 times, so two misses are allowed.

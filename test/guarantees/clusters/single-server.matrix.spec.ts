@@ -3,7 +3,11 @@
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 
+import { createPool } from 'mysql2/promise';
 import type { DataSource } from 'typeorm';
+
+import { memoryStore } from 'nestjs-distributed-lock';
+import { FencedDatabase, mysql2Adapter } from 'nestjs-distributed-lock/orm';
 
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
@@ -17,7 +21,7 @@ import {
   type TestServer,
 } from '../../support/servers/index.js';
 import { startMySqlWith } from '../../support/servers/mysql-server.js';
-import { adapterWarnings, bootWarnings, doctor, migrate } from './loans.js';
+import { adapterWarnings, bootWarnings, doctor, migrate, tenantWarnings, withWarnings } from './loans.js';
 
 const POOL_OF_ONE = { dataSource: { poolSize: 1 } };
 const SILENT = { typeOrm: [], adapter: [], doctor: [] };
@@ -41,6 +45,11 @@ async function loggedBy({ folder }: TestServer, work: () => Promise<unknown>): P
   const before = read().length;
   await work();
   return read().slice(before).split('\n');
+}
+
+async function loginsDuring(server: TestServer, work: () => Promise<unknown>): Promise<number> {
+  const lines = await loggedBy(server, work);
+  return lines.filter((line) => /connection authorized|login attempt/.test(line)).length;
 }
 
 describeWithServers(['postgres', 'pgbouncer'], 'A primary of PostgreSQL whose standby gets no reads', () => {
@@ -74,10 +83,8 @@ describeWithServers(['postgres', 'pgbouncer'], 'A primary of PostgreSQL whose st
   }
 
   /** The search for a second server would add ten. */
-  async function loginsOfBoot(server: TestServer, url: string): Promise<number> {
-    const lines = await loggedBy(server, () => bootWarnings(opened, url, POOL_OF_ONE));
-    return lines.filter((line) => /connection authorized|login attempt/.test(line)).length;
-  }
+  const loginsOfBoot = (server: TestServer, url: string) =>
+    loginsDuring(server, () => bootWarnings(opened, url, POOL_OF_ONE));
 
   it('gets no warning, logs no error, and is not searched for a second server', async () => {
     await expectSilence(restrictedAt(primary));
@@ -94,6 +101,18 @@ describeWithServers(['postgres', 'pgbouncer'], 'A primary of PostgreSQL whose st
 
   it('gets no warning behind a TCP proxy', async () => {
     await expectSilence(restrictedAt(opened.server(await startProxy(primary.port))));
+  });
+
+  it("is not searched behind that proxy while a tenant's first call waits", async () => {
+    const url = restrictedAt(opened.server(await startProxy(primary.port)));
+    expect(await loginsDuring(primary, () => tenantWarnings(opened, url, 'acme'))).toBeLessThan(10);
+  });
+
+  it('is not searched behind that proxy if it has no standby', async () => {
+    const alone = opened.server(await startPostgres({ more: ['-c', 'log_connections=on'] }));
+    await (await migrate(alone.url)).destroy();
+    const { port } = opened.server(await startProxy(alone.port));
+    expect(await loginsOfBoot(alone, `postgres://postgres@127.0.0.1:${port}/postgres`)).toBeLessThan(10);
   });
 
   it.each(['pg_postmaster_start_time()', 'pg_stat_get_wal_senders()'])(
@@ -138,6 +157,28 @@ describeOnMySqlKin('A single server of', ({ start }) => {
     const before = await messagesAt(opened, server.url).finally(() => admin.query(`SET GLOBAL ${advice}`));
     expect(before).toEqual(fromAll(`Set ${advice}.`));
     expect(await messagesAt(opened, server.url)).toEqual(SILENT);
+  });
+
+  it('gets one warning if the database opens only at the second try', async () => {
+    await admin.query('SET GLOBAL autocommit = 0');
+    opened.atEnd(() => admin.query('SET GLOBAL autocommit = 1'));
+    const pool = createPool(server.url.replace('root@', 'late@'));
+    const database = new FencedDatabase({
+      adapter: mysql2Adapter(pool),
+      database: server.url,
+      keys: ['loan:<id>'],
+      locks: opened.service(memoryStore()),
+    });
+    opened.atEnd(() => database.close().then(() => pool.end()));
+
+    const [, warnings] = await withWarnings(async () => {
+      await expect(database.open()).rejects.toThrow('The adapter of FencedDatabase could not run');
+      await admin.query('CREATE USER late');
+      await admin.query('GRANT ALL ON app.* TO late');
+      await database.open();
+    });
+
+    expect(warnings).toHaveLength(1);
   });
 
   it("gets a warning if only the application's sessions have autocommit off", async () => {

@@ -405,4 +405,27 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'a write that waits for a 
     expect(await written).toMatchObject(LOST);
     expect(await stored()).toMatchObject({ paid: 0 });
   });
+
+  if (dialect === 'postgres')
+    it('does not cancel the session whose id its pooler happens to report', async () => {
+      const innocent = outsider.dataSource.createQueryRunner();
+      opened.atEnd(() => innocent.release());
+      const [{ pid }] = await innocent.query('SELECT pg_backend_pid() AS pid');
+      const [pooled] = await behind((port) => startPooler(port, processNumberOfPostgres, pid));
+      const { written } = await begin(update, SHORT, pooled);
+      await untilSessionsWait(dialect, outsider.dataSource, 1);
+      // The server shows only the text of a statement, which is the same for each call of a method.
+      const [{ query }] = await outsider.dataSource.query(
+        "SELECT query FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock'",
+      );
+      const healthy = settled(
+        innocent.query(`SELECT $text$${query}$text$ FROM bill WHERE id = '${id}' FOR UPDATE`),
+      );
+      await reachMaxHold({ waiting: 2 });
+      await sleep(SEVERAL_CHECKS_MS);
+      await report.commitTransaction();
+
+      expect(await healthy).toHaveLength(1);
+      await written;
+    });
 });

@@ -1,7 +1,7 @@
 // The forms in which a lock's owner can read a row and then write. Before each, the standby has missed a payment of 1 into the
 // account and into its line.
 import { readAndFence, unfenced } from 'nestjs-distributed-lock/typeorm';
-import type { EntityManager } from 'typeorm';
+import { type EntityManager, Equal, Or } from 'typeorm';
 
 import { Account, Line, Receipt } from './accounts.js';
 
@@ -109,6 +109,12 @@ export const REJECTED: Record<string, Form> = {
   'save() of a joined row': throughLines('join'),
   'save() of a related row that has its own query': throughLines('query'),
   'update() by id': { work: async (s) => set(s, (await s.oldRow()).paid + 10) },
+  'update() by id and alternatives': {
+    async work({ manager, id, oldRow }) {
+      const paid = (await oldRow()).paid + 10;
+      await manager.update(Account, { id, note: Or(Equal(''), Equal('open')) }, { paid });
+    },
+  },
   'update() after a partial select': {
     async work(s) {
       const options = { where: { id: s.id }, select: { id: true, paid: true } };

@@ -9,7 +9,7 @@ import { describeOnDatabases } from '../../support/databases.js';
 import { deferred } from '../../support/deferred.js';
 import { Label } from '../../support/invoices.js';
 import { Opened } from '../../support/opened.js';
-import { Owners } from '../../support/owners.js';
+import { elsewhere, Owners } from '../../support/owners.js';
 
 /** Longer than a pool must appear deadlocked. */
 const SUSPICION_MS = 700;
@@ -76,6 +76,24 @@ describeOnDatabases(['postgres', 'mariadb'], 'A statement beside a transaction',
       { reason: { code: 'OUTSIDE_TRANSACTION' } },
       { value: 0 },
     ]);
+  });
+
+  // The connection that arrives later goes straight back to the pool, where another call may get it.
+  it("is rejected together with another call's statement on its runner", async () => {
+    const { dataSource } = await owners.add({}, { poolSize: 1 });
+    const shared = dataSource.createQueryRunner();
+    let other!: Promise<unknown>;
+    const deadlocked = dataSource.transaction(async () => {
+      const counting = shared.query('SELECT 1');
+      other = elsewhere(() =>
+        nextTurn().then(() => shared.query("INSERT INTO label (name) VALUES ('late')")),
+      );
+      other.catch(() => undefined);
+      await counting;
+    });
+    await expect(deadlocked).rejects.toMatchObject({ code: 'OUTSIDE_TRANSACTION' });
+    await expect(other).rejects.toMatchObject({ code: 'OUTSIDE_TRANSACTION' });
+    expect(await dataSource.manager.count(Label)).toBe(0);
   });
 
   if (dialect !== 'postgres') return;

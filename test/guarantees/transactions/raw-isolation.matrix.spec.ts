@@ -1,7 +1,8 @@
 // The guard reads the isolation level from raw SQL, because it decides whether a lock may be taken after a read.
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { Invoice } from '../../support/invoices.js';
-import type { Owner } from '../../support/owners.js';
+import type { Owner, Owners } from '../../support/owners.js';
+import { SentStatements } from '../../support/sent-statements.js';
 import { useTwoOwners } from '../../support/two-owners.js';
 
 const READ = 'SELECT count(*) FROM invoice';
@@ -60,3 +61,31 @@ describeOnDatabases(
     });
   },
 );
+
+describeOnDatabases(['postgres'], 'A raw BEGIN that takes a snapshot', (start) => {
+  let owners: Owners;
+  let first: Owner;
+  let id: string;
+  useTwoOwners(start, (fixture) => ({ owners, first, id } = fixture));
+
+  async function statementsOfPayment(fenceOnAcquire: boolean): Promise<string[]> {
+    const sent = new SentStatements();
+    const { dataSource, locks } = await owners.add({ fenceOnAcquire }, { logger: sent });
+    const runner = dataSource.createQueryRunner();
+    await locks
+      .withLock(`invoice:${id}`, async () => {
+        await runner.query(`BEGIN ISOLATION LEVEL REPEATABLE READ; ${READ}`);
+        sent.take();
+        const invoice = await runner.manager.findOneByOrFail(Invoice, { id });
+        await runner.manager.update(Invoice, { id }, { paid: invoice.paid + 1 });
+        await runner.query('COMMIT');
+      })
+      .finally(() => runner.release());
+    return sent.take().map((sql) => sql.split(/\W/)[0]!);
+  }
+
+  it('counts as read under its lock if it had to wait for the fence', async () => {
+    expect(await statementsOfPayment(false)).toEqual(await statementsOfPayment(true));
+    expect(await first.repository(Invoice).findOneByOrFail({ id })).toMatchObject({ paid: 2 });
+  });
+});

@@ -52,6 +52,9 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     'if (!requesting && transaction.fences.unpinned.length === 0)':
       'It saves three promises. With no fence to pin, they send nothing.',
   },
+  'typeorm/guard/fence/self-test.ts': {
+    "if (dialect === 'sqlite') return; const runner": 'It saves a search that sends nothing on SQLite.',
+  },
   'typeorm/guard/old-reads/row-versions.ts': {
     'if (contextLeases().length === 0)':
       'It saves a map and an async context. Without a lock, no version is selected.',
@@ -80,15 +83,35 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
   'typeorm/guard/transactions/pool-waits.ts': {
     'if (!this.transactions.hasContext)': 'It saves a search that finds no transaction without a context.',
   },
+  'typeorm/guard/transactions/postgres-responses.ts': {
+    'if (connection.isObserved || !connection.transaction)':
+      'It saves a promise for each statement. A client is intercepted only once, and that does nothing outside a transaction.',
+  },
   'typeorm/guard/transactions/rollback-hooks.ts': {
     'if (!transaction?.rejection)': 'It saves an async context, which is read only after a rejection.',
   },
+  'typeorm/guard/transactions/transaction-context.ts': {
+    'if (tenant === undefined)':
+      "It spares a DataSource the checks inside another one's transaction. A shared context gives the same results, as it does for tenants.",
+  },
+  'typeorm/guard/transactions/transaction-owners.ts': {
+    'if (tracked === leases || transaction.leases.size':
+      "It saves a scan of the transaction's locks for each statement. They are tracked already.",
+  },
   'typeorm/guard/transactions/transactions.ts': {
     "if (typeof given !== 'object') continue": 'It saves look-ups that find nothing in a primitive value.',
+    'if (connection.transaction) return; const level':
+      'It keeps a known isolation level after a `COMMIT; BEGIN` that had nothing to commit. The guard would ask the server for it.',
+    "if (!transaction) return; transaction.recordStage = 'open'":
+      'It narrows a type. The caller has just begun this transaction, and the boot reports a guard that misses BEGIN.',
   },
   'typeorm/guard/transactions/unawaited-inserts.ts': {
     'if (!origin || origin.runner === statement.runner)':
       'It saves checks that delay only a statement beside the transaction of its call.',
+  },
+  'typeorm/guard/transactions/waiting-writes.ts': {
+    "if (leases.length === 0 || dialect === 'sqlite'":
+      'It saves a search in the SQL. A write without a lock or in observing mode has no guard of a held lock, and SQLite cancels nothing.',
   },
   'typeorm/guard/writes/entity-subscriber.ts': {
     'if (found) return found': 'It is a cache of the guards of an entity.',
