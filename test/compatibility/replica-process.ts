@@ -185,7 +185,7 @@ const commands = {
     ...(dialect === 'sqlite' ? [] : installWriteTriggerSql(dialect, 'account')),
   ],
 
-  async open(places: { locks: string; records?: string; database?: string }) {
+  async open(places: { locks: string; records?: string; database?: string }, strict?: '1.0' | '1.7') {
     // Use libsql for SQLite. Release 0.1 sends numbered SQL parameters, which the stricter driver of the other tests
     // rejects.
     const driver = places.database?.startsWith('/') ? { driver: Libsql } : {};
@@ -198,8 +198,10 @@ const commands = {
       name: 'replica',
       store: dataSource ? typeormStore({ dataSource }) : lockStoreAt({ place: places.locks }),
       namespace: 'shop',
+      ...(strict && { strict }),
       [process.argv[2] === '0.1' ? 'scope' : 'tenant']: () => 'Nord & Süd',
       idempotency: {
+        ...(strict && { caller: (request: { user: { id: string } }) => request.user.id }),
         store: dataSource
           ? typeormIdempotencyStore({ dataSource })
           : places.records
@@ -304,6 +306,15 @@ const commands = {
           },
         ),
     ),
+
+  /** Reads an account under its lock, and adds `text` to it. */
+  append: (id: string, text: string) =>
+    app.get(LockService).withLock(`account:${id}`, { waitMs: HOUR_MS, ttlMs: HOUR_MS }, async () => {
+      const { manager } = database!;
+      const account =
+        (await manager.findOneBy(Account, { id })) ?? manager.create(Account, { id, writer: '' });
+      await manager.save(Object.assign(account, { writer: account.writer + text }));
+    }),
 
   resume(name: string): unknown {
     const finish = paused.get(name);
