@@ -94,6 +94,17 @@ describeOnDatabases(
         expect([await balance(), await audit.balance()]).toEqual([2, 2]);
       });
 
+      if (kind === 'postgres')
+        it('keeps a setting that the work has sent first, although the batch fails', async () => {
+          const { fenced, id } = await setUp(around(({ args, query }) => query(args)));
+          const setting = await fenced(async (tx) => {
+            await tx.$executeRaw`SELECT set_config('app.tenant', 'acme', true)`;
+            await tx.$transaction([add(tx, id), add(tx, MISSING)]).catch(codeOf);
+            return tx.$queryRaw`SELECT current_setting('app.tenant') AS tenant`;
+          });
+          expect(setting).toEqual([{ tenant: 'acme' }]);
+        });
+
       it('undoes it if an extension throws, and lets an extension respond without a query', async () => {
         const { fenced, id, balance } = await setUp(
           around(async ({ operation, args, query }) => {
