@@ -32,7 +32,10 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
       withStores(harness, async (one, other) => {
         const id = newId();
         const stores = Array.from({ length: 50 }, (_, i) => (i % 2 ? one : other));
+        const sentAtMs = performance.now();
         const responses = await Promise.all(stores.map((store) => sendClaim(store, claimOn(id))));
+        // A server may read its clock when a claim arrives, as MongoDB does, and then let a later claim win.
+        const longestMs = LONG_MS + Math.ceil(performance.now() - sentAtMs);
         const [first, ...more] = responses.filter(({ kind }) => kind === 'claimed');
         assert.equal(more.length, 0);
         assert.deepEqual({ ...first, fence: 0 }, { kind: 'claimed', fence: 0, attempt: 1, takenOver: false });
@@ -41,7 +44,7 @@ export const claimCases: readonly IdempotencyConformanceCase[] = [
           assert.equal(response.kind, 'running');
           const { retryAfterMs } = response;
           assert.ok(
-            retryAfterMs !== null && retryAfterMs > LONG_MS / 2 && retryAfterMs <= LONG_MS,
+            retryAfterMs !== null && retryAfterMs > LONG_MS / 2 && retryAfterMs <= longestMs,
             String(retryAfterMs),
           );
         }
