@@ -87,6 +87,7 @@ describeWithServers(['chromium'], 'The page "Break it yourself"', () => {
     for (const each of [page, other]) {
       await each.locator('#time').fill('60000');
       await each.locator('summary').click();
+      await each.locator('#log li').first().waitFor(); // the page fills its log in the next frame
       texts.push(await each.locator('#log').innerText());
     }
     expect(texts[0]).toMatch(/writes \d+ \+ \d+ over \d+\. €\d+ is gone/);

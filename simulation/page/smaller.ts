@@ -11,10 +11,10 @@ import { pathFilter } from '../load-world.js';
 /**
  * The source files that the page's bundle does not need: simulated users and scenarios other than the account example,
  * and the library's code for `lockAll()`, outer transactions, idempotency, permits, cooldowns, wait queues, warnings,
- * jobs, the dashboard and metrics.
+ * jobs, the boot, the dashboard and metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|inspector|recent-activity|reporter|reports|several-keys|outage-wait|is-error|open-store|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|transaction-tracker|ambient-transactions|namespace-watch|wait-queue|slot-search|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|inspector|recent-activity|reporter|reports|several-keys|outage-wait|is-error|open-store|boot-wait|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|transaction-tracker|ambient-transactions|namespace-watch|wait-queue|slot-search|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
@@ -132,6 +132,8 @@ export const INTERNAL_NAMES = new RegExp(
     '^(?:awaitedSinceMs|belongsTo|checkTurn|fenceOwner|freedByHand|isHandled|isStopped|keepsAlive|lockStore)$',
     '^(?:lossReportedAtMs|lostBefore|onFulfilled|onRejected|onUnhandled|readColours|receivesDuplicates|recordServer|releasedAtMs)$',
     '^(?:releasedBy|runInContext|runOutside|scheduledRun|takesNotes|updateWaitQueue|usualOutcome)$',
+    '^(?:tokenHeaderWaived|delaysRejections|markerDatabases|standaloneLocks|controllerScans|fencedTemplates|writeListeners)$',
+    '^(?:knownClasses|mainLocks|bootWait|closingAtMs|requestStop|lastFailure|awayUntilMs|cutUntilMs|isSelfTimed)$',
   ].join('|'),
 );
 
