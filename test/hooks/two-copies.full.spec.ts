@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { LAST_RELEASE, REPOSITORY, sourcesOf } from '../compatibility/releases.js';
 
 /** The hooks that the last release does not have. */
-const NEW_HOOKS = ['getAllMethodNames'];
+const NEW_HOOKS: string[] = [];
 
 /** Boots an application that needs each hook in Nest's classes, except the one for message handlers. */
 async function bootCopyIn(root: string): Promise<void> {
