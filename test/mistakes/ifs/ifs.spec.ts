@@ -3,6 +3,7 @@ import { runInNewContext } from 'node:vm';
 
 import { LIBRARY } from '../../branch-coverage/instrument.cjs';
 import { ACCEPTED_SHORTCUTS } from './accepted-shortcuts.js';
+import { Runner } from './runner.js';
 import { type Finding, type Run, searchSpec, verdictOf } from './search.js';
 import { placesOf } from './shortcut-places.js';
 import { withSwitches } from './switches.cjs';
@@ -68,6 +69,26 @@ describe('the search for a failing test', () => {
     expect(verdictOf([{ kind: 'survived' }, unclear])).toBe('unclear');
     expect(verdictOf([unclear, { kind: 'found', title: 'b' }])).toBe('found');
     expect(verdictOf([{ kind: 'survived' }])).toBe('survived');
+  });
+});
+
+describe('the runner', () => {
+  let runner: Runner;
+  const run = (spec: string) => runner.run({ spec, suite: 'short', tests: [] });
+
+  beforeEach(() => void (runner = new Runner(join(__dirname, 'crashing-worker.cjs'))));
+  afterEach(() => runner.close());
+
+  it('repeats a run that the work of an earlier spec has crashed', async () => {
+    await run('crashes the next run');
+
+    expect(await run('passes')).toMatchObject({ hasPassed: true });
+  });
+
+  it('reports a failure if the spec also crashes a new process', async () => {
+    await run('passes');
+
+    expect(await run('crashes')).toEqual({ hasPassed: false });
   });
 });
 

@@ -1,5 +1,7 @@
 // npm run test:ifs [-- [--resume] FILE[:LINE]…]: disables each `if` of the folders in source-ifs.cjs once, and expects a test to fail.
 // It takes the tests from the records of `npm run test:coverage`.
+import { join } from 'node:path';
+
 import { ACCEPTED_SHORTCUTS } from './accepted-shortcuts.js';
 import { type Candidate, candidates } from './candidates.js';
 import { Runner } from './runner.js';
@@ -32,7 +34,7 @@ function inOrderOfPlaces(all: Candidate[]): Candidate[] {
 }
 
 async function disableWaitingIfs(): Promise<void> {
-  const runner = new Runner();
+  const runner = new Runner(join(import.meta.dirname, 'worker.cjs'));
   const run: Run = (selection, disabled) => runner.run(selection, disabled);
   for (let candidate = waiting.shift(); candidate; candidate = waiting.shift()) {
     const findings = await findingsOn(candidate, run);

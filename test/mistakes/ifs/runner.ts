@@ -1,5 +1,4 @@
 import { type ChildProcess, fork } from 'node:child_process';
-import { join } from 'node:path';
 
 /** Tests of one spec, in the suite that ran them. */
 export interface Selection {
@@ -24,8 +23,19 @@ const MAX_HEAP_BYTES = 1.5 * 1024 ** 3;
 export class Runner {
   #worker: ChildProcess | undefined;
 
-  run(selection: Selection, disabled?: string): Promise<Outcome> {
-    const worker = (this.#worker ??= fork(join(import.meta.dirname, 'worker.cjs'), {
+  /** @param script of the child process */
+  constructor(private readonly script: string) {}
+
+  /** The work of a failed test may go on, and crash its process during the next run. So that run is repeated in a new process. */
+  async run(selection: Selection, disabled?: string): Promise<Outcome> {
+    const used = this.#worker;
+    const outcome = await this.#runOnce(selection, disabled);
+    const hasCrashed = used && !used.killed && (used.exitCode ?? used.signalCode) !== null;
+    return hasCrashed ? this.#runOnce(selection, disabled) : outcome;
+  }
+
+  #runOnce(selection: Selection, disabled?: string): Promise<Outcome> {
+    const worker = (this.#worker ??= fork(this.script, {
       execArgv: ['--max-semi-space-size=64'],
       stdio: ['ignore', 'ignore', 'ignore', 'ipc'],
     }));
