@@ -2,6 +2,9 @@
 const { runCLI } = require('jest');
 const config = require('../../../jest.config.cjs');
 
+// Jest's command line sets this, and `runCLI()` does not.
+process.env.NODE_ENV ??= 'test';
+
 const TYPESCRIPT = '^.+\\.ts$';
 const [, options] = config.transform[TYPESCRIPT];
 const CONFIG = JSON.stringify({
