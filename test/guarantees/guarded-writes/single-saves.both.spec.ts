@@ -75,11 +75,13 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
 
   async function payOther(entity: new () => Base): Promise<[verbs: string[], row: Base]> {
     await outsider.repository(entity).insert({ id });
+    // The guard judges an entity at boot. `test:ifs` runs this test for those checks only if it boots its own owner.
+    const other = await add();
     return locked(async () => {
-      const row = await owner.repository(entity).findOneByOrFail({ id });
+      const row = await other.repository(entity).findOneByOrFail({ id });
       row.paid += 1;
-      return [await verbsOf(() => owner.repository(entity).save(row)), row];
-    });
+      return [await verbsOf(() => other.repository(entity).save(row)), row];
+    }, other);
   }
 
   function subscribe(subscriber: EntitySubscriberInterface): void {

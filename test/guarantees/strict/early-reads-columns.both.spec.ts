@@ -168,6 +168,17 @@ describeOnDatabases(['postgres', 'mariadb', 'sqlite'], 'the comparison of an ear
       expect(await locked(() => manager.save(Charge, { card }))).toBe(onlyInNewestSet);
       expect(await manager.countBy(Charge, { card: { id } })).toBe(strict === '0.7' ? 0 : 1);
     });
+
+    it('compares more cascaded rows than the pool has connections, one call after another', async () => {
+      const outcomes: string[] = [];
+      for (let call = 0; call < 3; call += 1) {
+        const { manager, locked, load } = await issue();
+        const card = Object.assign(await load(), { balance: 90 });
+        outcomes.push(await locked(() => manager.save(Charge, { card })));
+      }
+
+      expect(outcomes).toEqual(['written', 'written', 'written']);
+    });
   });
 });
 

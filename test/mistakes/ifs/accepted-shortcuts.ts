@@ -63,6 +63,8 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
   'typeorm/guard/reads/read-tracker.ts': {
     'if (metadata.childEntityMetadatas.length === 0)':
       'It saves the search for a subclass of an entity that has none.',
+    'if (latest.sent === sent':
+      'It saves memory. The rows of one query share one record of when, and under which locks, they were read.',
     'if (reads.all.length === 0)': 'It saves the filtering of empty lists.',
   },
   'typeorm/guard/reads/row-queries.ts': {
