@@ -28,6 +28,7 @@ import { DistributedLockTypeOrmModule, FencedBy, LockTokenColumn } from 'nestjs-
 import { Pool, type PoolClient } from 'pg';
 import { DataSource, Entity, PrimaryColumn } from 'typeorm';
 
+import { testedVersions } from '../../../scripts/tested-versions.mjs';
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import {
@@ -41,6 +42,9 @@ import { gate, untilDraining } from './draining.js';
 
 const GRACE_MS = 600_000;
 const REJECTED = { code: 'SHUTTING_DOWN' };
+/** `@nestjs/bullmq` 12.0.2 waits for its jobs in `onModuleDestroy`, before the grace period begins. So none outlasts it. */
+const BULLMQ_ENDS_JOBS_FIRST = testedVersions('@nestjs/bullmq').at(-1) !== '12.0.0';
+const DEFAULT_LIBRARY = BULLMQ_ENDS_JOBS_FIRST ? 'Bull' : 'BullMQ';
 
 @Entity()
 @FencedBy('loan:<id>')
@@ -62,7 +66,7 @@ describeWithServers(['redis', 'postgres'], 'a queue job that outlasts the grace 
   afterAll(() => redis.stop());
 
   async function startJob(job: (locks: LockService) => Promise<unknown>, setup: Setup) {
-    const { library = 'BullMQ', hook, imports = [], providers = [], ...options } = setup;
+    const { library = DEFAULT_LIBRARY, hook, imports = [], providers = [], ...options } = setup;
     const name = `answers-${(queues += 1)}`;
     const [begun, graceOver, hooksRun] = [gate(), gate(), gate()];
     let outcome: unknown;
@@ -108,9 +112,11 @@ describeWithServers(['redis', 'postgres'], 'a queue job that outlasts the grace 
     await (queue instanceof Queue ? queue.add('answer', {}) : queue.add({}));
     await Promise.all([begun.opened, queue.close()]);
     const closed = app.close();
-    await untilDraining(app);
+    const isBeforeDrain = library === 'BullMQ' && BULLMQ_ENDS_JOBS_FIRST;
+    if (isBeforeDrain) await until('the worker closes', () => !!app.get(OfBullMq).worker.closing);
+    else await untilDraining(app);
     if (options.clock instanceof ManualClock) await options.clock.advance(GRACE_MS);
-    await hooksRun.opened;
+    if (!isBeforeDrain) await hooksRun.opened;
     /** Lets the job go on, and returns its result or error once the application has closed. */
     return { app, locks, finish: () => (graceOver.open(), closed.then(() => outcome)) };
   }
