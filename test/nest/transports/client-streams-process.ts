@@ -3,7 +3,7 @@
 import 'reflect-metadata';
 
 import { type EventEmitter, once } from 'node:events';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
 
 import { Controller, type ExecutionContext, Inject, Module, UseGuards } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
@@ -23,6 +23,7 @@ import {
   lastValueFrom,
   map,
   Observable,
+  of,
   ReplaySubject,
   take,
   toArray,
@@ -40,6 +41,9 @@ const receiptOf = (rows: Observable<Row>): Observable<Receipt> =>
     toArray(),
     map((all) => ({ ids: all.map(({ id }) => id) })),
   );
+
+/** Longer than any wait for a lock here, so that a subscriber comes after the lock has dropped what it kept. */
+const PREPARE_MS = 200;
 
 let onCall: (call: EventEmitter) => void;
 let onRawCall: (seen: { cancelled: boolean }) => void;
@@ -114,10 +118,41 @@ class Imports {
     return from(this.generate(rows));
   }
 
+  @GrpcStreamMethod()
+  @Locked('import')
+  async awaitedLate(rows: Observable<Row>): Promise<Receipt> {
+    await sleep(PREPARE_MS);
+    return lastValueFrom(receiptOf(rows));
+  }
+
+  @GrpcStreamMethod()
+  @Locked('outer')
+  async lateInService(rows: Observable<Row>): Promise<Receipt> {
+    return this.awaitedLate(rows);
+  }
+
+  @GrpcStreamMethod()
+  async afterService(rows: Observable<Row>): Promise<Receipt> {
+    await this.prepare(rows);
+    await this.prepare(rows);
+    return lastValueFrom(receiptOf(rows));
+  }
+
+  @GrpcStreamMethod()
+  @Locked('import', { returns: 'observable' })
+  async beforeReturn(rows: Observable<Row>): Promise<Observable<Receipt>> {
+    return of(await lastValueFrom(receiptOf(rows)));
+  }
+
   @GrpcStreamCall()
   @Locked('import')
   async raw({ cancelled }: { cancelled: boolean }): Promise<void> {
     onRawCall({ cancelled });
+  }
+
+  @Locked('import')
+  async prepare(_rows: Observable<Row>): Promise<void> {
+    await nextTurn();
   }
 
   @Locked('import')

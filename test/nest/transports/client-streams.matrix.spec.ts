@@ -3,4 +3,4 @@ import { CLIENT_STREAMS, describeClientStreams } from './client-streams.js';
 
 jest.setTimeout(120_000);
 
-describeClientStreams(() => new Replica('present', CLIENT_STREAMS));
+describeClientStreams(() => new Replica('present', CLIENT_STREAMS), { drainsAtSubscription: true });
