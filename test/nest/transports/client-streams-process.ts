@@ -18,6 +18,7 @@ import {
 import {
   concat,
   filter,
+  firstValueFrom,
   from,
   ignoreElements,
   lastValueFrom,
@@ -135,6 +136,14 @@ class Imports {
   async afterService(rows: Observable<Row>): Promise<Receipt> {
     await this.prepare(rows);
     await this.prepare(rows);
+    return lastValueFrom(receiptOf(rows));
+  }
+
+  @GrpcStreamMethod()
+  async besideService(rows: Observable<Row>): Promise<Receipt> {
+    const header = firstValueFrom(rows);
+    await this.prepare(rows);
+    await header;
     return lastValueFrom(receiptOf(rows));
   }
 

@@ -48,6 +48,11 @@ export function describeClientStreams(
       expect(await server.do('cancelUpload')).toBe('free');
     });
 
+    if (drainsAtSubscription)
+      it('does not repeat a message that the handler has read beside a locked call', async () => {
+        expect(await server.do('send', 'besideService', 'a late store', 0)).toEqual([2, 3, 4, 5]);
+      });
+
     describe.each(['a late store', 'a busy lock'] as const)('that waits for %s', (delay) => {
       it.each([...HANDLERS, ...(drainsAtSubscription ? LATE_SUBSCRIBERS : [])])(
         'delivers each message once, %s',

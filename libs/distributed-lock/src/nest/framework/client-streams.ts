@@ -2,7 +2,7 @@
 
 import { Observable, Subject } from 'rxjs';
 
-import { bufferOf, readFrom } from './stream-buffer.js';
+import { bufferOf, readFrom, watchBuffer } from './stream-buffer.js';
 import { ownValueOf, prototypeOf } from './unless-it-throws.js';
 
 type Stream = Observable<unknown>;
@@ -10,6 +10,11 @@ type Stream = Observable<unknown>;
 /** False for a subclass, such as a Subject. It reads no property, because a strict proxy would throw. */
 export function isPlainObservable(value: unknown): value is Stream {
   return typeof value === 'object' && prototypeOf(value) === Observable.prototype;
+}
+
+/** Call it with the first argument of each message handler, before the handler runs. */
+export function watchClientStream(value: unknown): void {
+  if (isPlainObservable(value)) watchBuffer(value);
 }
 
 /**

@@ -3,6 +3,8 @@
 
 import { Observable, Subject } from 'rxjs';
 
+import { wrapMethod } from '../../core/index.js';
+
 type Stream = Observable<unknown>;
 
 export interface StreamBuffer {
@@ -13,10 +15,21 @@ export interface StreamBuffer {
 }
 
 const buffers = new WeakMap<object, StreamBuffer>();
+const subscribed = new WeakSet<object>();
+
+/** Notes the first subscription of `stream`. A lock that comes later must not buffer what that subscriber reads. */
+export function watchBuffer(stream: Stream): void {
+  if (!hasNestBuffer(stream)) return;
+  const internals = stream as unknown as { _subscribe(subscriber: unknown): unknown };
+  wrapMethod(internals, '_subscribe', (_, subscribe, subscriber) => {
+    subscribed.add(stream);
+    return subscribe(subscriber);
+  });
+}
 
 /** Takes over Nest's buffer at the first call. Undefined if `stream` does not drain at its first subscription. */
 export function bufferOf(stream: Stream): StreamBuffer | undefined {
-  if (!stream.source && 'drainBuffer' in stream) readFrom(stream, bufferedCopyOf(stream));
+  if (hasNestBuffer(stream)) readFrom(stream, bufferedCopyOf(stream));
   return buffers.get(stream);
 }
 
@@ -32,9 +45,13 @@ export function readFrom(stream: Stream, buffer: StreamBuffer): Stream {
   return stream;
 }
 
+function hasNestBuffer(stream: Stream): boolean {
+  return !stream.source && 'drainBuffer' in stream;
+}
+
 function bufferedCopyOf(stream: Stream): StreamBuffer {
   const messages = new Subject<unknown>();
-  let waiting: (() => void)[] | undefined = [];
+  let waiting: (() => void)[] | undefined = subscribed.has(stream) ? undefined : [];
   const pass = (emit: () => void): void => void (waiting ? waiting.push(emit) : emit());
   stream.subscribe({
     next: (message) => pass(() => messages.next(message)),

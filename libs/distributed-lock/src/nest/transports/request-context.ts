@@ -19,6 +19,7 @@ import {
   warn,
 } from '../../core/index.js';
 import { redacted } from '../errors/redacted-error.js';
+import { watchClientStream } from '../framework/client-streams.js';
 import { handlersOf } from '../framework/handlers.js';
 import { wrapConsumers } from '../framework/nest-core.js';
 import { isEventHandler } from '../framework/nest-messages.js';
@@ -63,6 +64,7 @@ export function runHandler(
     dispatcher,
   };
   if (fetched) fetched.request = request;
+  if (context.getType() === 'rpc') watchClientStream(context.getArgByIndex(0));
   const fail = (error: unknown): Promise<never> => {
     fetched?.noteFailure(error);
     finish(request);
