@@ -49,7 +49,7 @@ function routed(path: string): MethodDecorator[] {
     ApiQuery({ name: 'amount', type: Number }),
     ApiOkResponse({ description: 'settled' }),
     MessagePattern('settle'),
-    EventPattern('settled') as MethodDecorator,
+    EventPattern('settled'),
   ];
 }
 
