@@ -121,7 +121,10 @@ export async function contender(contenderName, url, name) {
   const options = { type: 'postgres', url, entities: [Row], dropSchema: true, synchronize: true };
   const dataSource = await new DataSource(options).initialize();
   const { manager } = dataSource;
-  const locks = new LockService({ stores: { default: memoryStore() }, strict: OPTIONS.strict });
+  const locks = new LockService({
+    stores: { default: memoryStore() },
+    ...(OPTIONS.strict && { strict: OPTIONS.strict }),
+  });
   await createLockTables(dataSource);
   if (isFenced) guardDataSource(dataSource, locks);
   let orderId = 0;

@@ -29,13 +29,21 @@ const SIDE_BY_SIDE = RELEASES.flatMap((release) =>
 );
 /**
  * The others run only if they are named: the comparisons with a release, the delay that batches fencing tokens, a
- * tenfold payload, the memory of a million idempotent requests, idle tenants, and the newest `strict` set.
+ * tenfold payload, the memory of a million idempotent requests, idle tenants, a polling leader, the second key, and the boot.
  */
-const MEASUREMENTS = [...PUBLISHED, ...SIDE_BY_SIDE, 'gathering', 'payload', 'memory', 'tenants', 'strict'];
+const MEASUREMENTS = [
+  ...PUBLISHED,
+  ...SIDE_BY_SIDE,
+  'gathering',
+  'payload',
+  'memory',
+  'tenants',
+  'polls',
+  'spellings',
+  'boot',
+];
 /** With `--write`, this many further runs may replace disturbed ones. */
 const SPARE_RUNS = 2;
-/** Converts the deprecated `--warm-up-ms`. It is about the rate of a route. */
-const REQUESTS_PER_MS = 3;
 /** @type {import('./setup/rounds.mjs').Effort} */
 const EFFORT = {
   rounds: 8,
@@ -49,6 +57,7 @@ const EFFORT = {
   ticks: 9,
   memoryRequests: 1_000_000,
   bulkRows: 20_000,
+  polls: [400, 4_000],
   tenants: [1, 1_000, 5_000],
 };
 const SMOKE_TEST = {
@@ -63,6 +72,7 @@ const SMOKE_TEST = {
   ticks: 2,
   memoryRequests: 2_000,
   bulkRows: 40,
+  polls: [10, 20],
   tenants: [1, 20],
 };
 
@@ -135,7 +145,7 @@ async function print(result, remark) {
 
 /** Parses the command line. Exits with code 2 if an argument is invalid. */
 function readArguments() {
-  const texts = ['json', 'runs', 'rounds', 'round-ms', 'warm-up', 'warm-up-ms', 'time-percent'];
+  const texts = ['json', 'runs', 'rounds', 'round-ms', 'warm-up', 'time-percent'];
   try {
     const { values, positionals } = parseArgs({
       allowPositionals: true,
@@ -159,10 +169,6 @@ function readArguments() {
     if (values.write && !measurements.some((name) => PUBLISHED.includes(name)))
       throw new Error(`--write needs one of these measurements: ${PUBLISHED.join(', ')}.`);
     const { rounds, roundMs, warmUpRequests, sideBySideShare, ...fixed } = values.smoke ? SMOKE_TEST : EFFORT;
-    if (values['warm-up-ms'] !== undefined) {
-      values['warm-up'] ??= positiveInteger('warm-up-ms', values['warm-up-ms']) * REQUESTS_PER_MS;
-      console.warn(`--warm-up-ms is deprecated. Use --warm-up ${values['warm-up']}, which counts requests.`);
-    }
     return {
       options: values,
       measurements,

@@ -63,7 +63,7 @@ async function measureLayer(layer, effort) {
 /** @param {number} count @param {string} layer @param {string} url */
 export async function contender(count, layer, url) {
   const current = new AsyncLocalStorage();
-  const options = { namespace: 'bench', strict: '1.7', tenant: () => current.getStore() };
+  const options = { namespace: 'bench', tenant: () => current.getStore() };
   const locks = new LockService({ ...options, stores: { default: memoryStore() } });
   const calls = new IdempotencyService({ ...options, store: memoryIdempotencyStore(), locks });
   const { open, total } = await LAYERS[layer](url, locks);
@@ -131,7 +131,14 @@ async function typeormLayer(url, locks) {
 async function pgLayer(url, locks) {
   const { pool, total } = await createAccounts(url);
   const open = async (tenant) => {
-    const db = new FencedDatabase({ adapter: pgAdapter(pool), database: url, keys, locks, tenant });
+    const db = new FencedDatabase({
+      adapter: pgAdapter(pool),
+      database: url,
+      keys,
+      unguardedKeys: keys,
+      locks,
+      tenant,
+    });
     return (id) =>
       db.transaction((tx) => tx.query('UPDATE account SET cents = cents + 1 WHERE id = $1', [id]));
   };

@@ -10,7 +10,6 @@ import { DistributedLockModule, Locked } from 'nestjs-distributed-lock';
 
 import { decorate } from './setup/decorate.mjs';
 import { startContenders, stop } from './setup/processes.mjs';
-import { README_OPTIONS } from './setup/readme-options.mjs';
 import { startRedis } from './setup/redis-server.mjs';
 import { median } from './setup/rounds.mjs';
 
@@ -76,7 +75,7 @@ export async function contender(name, store) {
   decorate(Sweeper, 'sweep', decorators, []);
   const imports = [
     ScheduleModule.forRoot(),
-    DistributedLockModule.forRoot({ store, name, namespace: 'shop', ...README_OPTIONS }),
+    DistributedLockModule.forRoot({ store, name, namespace: 'shop' }),
   ];
   await NestFactory.createApplicationContext(
     { module: class Shop {}, imports, providers: [Sweeper] },

@@ -8,9 +8,9 @@ const REPOSITORY = dirname(import.meta.dirname);
 const LIBRARY = join(REPOSITORY, 'libs/distributed-lock');
 
 /**
- * A name, with the places where it is declared, and those where its entry point exports it.
+ * A name, with the places where it is declared.
  *
- * @typedef {{ kind: 'type' | 'value', name: string, declarations: readonly ts.Declaration[], exports: readonly ts.Declaration[] }} PublicName
+ * @typedef {{ kind: 'type' | 'value', name: string, declarations: readonly ts.Declaration[] }} PublicName
  */
 
 /** @returns {string} one paragraph per entry point, one line per name: types, then values */
@@ -72,7 +72,6 @@ function namesOf(program, file) {
       kind: isValue ? 'value' : 'type',
       name: symbol.name,
       declarations: meant.declarations ?? [],
-      exports: symbol.declarations ?? [],
     };
   });
 }

@@ -12,6 +12,7 @@ export interface Mistake extends SourceChange {
 
 const DEPLOYMENT: Partial<Story> = {
   graceShare: 0.1,
+  onCrash: 'rerun',
   faults: {},
   ttlMs: 1_000,
   latencyMs: 5,
@@ -24,11 +25,26 @@ function billing(provider: Story['provider'], faults: Story['faults']): Partial<
   return { provider, faults, ttlMs: 1_000, latencyMs: 5, calmAtMs: 12_000 };
 }
 
+const STOPPING_METHOD = {
+  payments: 1,
+  onCrash: 'stop',
+  paysAsMethod: true,
+  ttlMs: 400,
+  latencyMs: 5,
+  workShare: 0.05,
+} as const;
+
 /**
  * The deliberate bugs that the simulation must detect. If one goes undetected, the simulation does not check the rule
  * that it breaks.
  */
 export const MISTAKES: readonly Mistake[] = [
+  {
+    rule: 'a hand-written key also takes its rendering',
+    file: 'core/locks/second-keys.ts',
+    instead: 'isByHand ? renderingsOf(key) : undefined',
+    write: 'undefined',
+  },
   // Bugs in lease expiry and renewal
   {
     rule: 'the deadline of a lock counts from the request, not from the response',
@@ -46,8 +62,9 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'the deadline of a renewal counts from the request, not from the response',
     file: 'core/renewal/lease-monitor.ts',
-    instead: "this.#apply({ type: 'renewed', deadline: deadlineOf(sentAt, ttlMs) });",
-    write: "this.#apply({ type: 'renewed', deadline: deadlineOf(readInstant(this.renewals.clock), ttlMs) });",
+    instead: "this.#apply({ type: 'renewed', deadline: deadlineOf(sentAt, countedMs) });",
+    write:
+      "this.#apply({ type: 'renewed', deadline: deadlineOf(readInstant(this.renewals.clock), countedMs) });",
     among: {
       payments: 0,
       ttlMs: 1_000,
@@ -262,7 +279,7 @@ export const MISTAKES: readonly Mistake[] = [
   {
     rule: 'without a response from the database, the work does not begin',
     file: 'core/acquisition/fence.ts',
-    instead: "throw notRaised(lease, cause, 'The work did not start and the lock was released');",
+    instead: "throw this.#failedRaise(lease, cause, 'The work did not start and the lock was released');",
     write: 'void cause;',
   },
   // The store
@@ -383,6 +400,55 @@ export const MISTAKES: readonly Mistake[] = [
     instead: "const CRASHED: FailureEnding = { kind: 'lapsed', countsAttempt: true };",
     write: "const CRASHED = { kind: 'freed', countsAttempt: true, keepMs: 86_400_000 };",
     among: { payments: 1, onCrash: 'rerun', faults: { 'machine-stops': 0.1 } },
+  },
+  {
+    rule: 'by default, a crashed payment does not run again',
+    file: 'idempotency/options/idempotency-options.ts',
+    instead: "'reject'], 'stop');",
+    write: "'reject'], 'rerun');",
+    among: { payments: 1, onCrash: 'stop', faults: { 'machine-dies': 0.05 } },
+  },
+  {
+    rule: 'a payment frees its record while it waits for its lock',
+    file: 'idempotency/attempts/claim-run-settle.ts',
+    instead: 'work?.freeWhileWaiting()',
+    write: 'undefined',
+    among: { payments: 1, onCrash: 'stop', paysUnderLock: true, faults: {} },
+  },
+  {
+    rule: 'a late owner frees only a record whose work has not begun',
+    file: 'idempotency/claims/late-owner.ts',
+    instead:
+      "const hasResult = ending.kind === 'done' && ending.result.outcome !== 'error';\n  const hadNoEffect = ending.kind === 'freed' && !ending.countsAttempt && !attempt.takenOver;",
+    write: 'const hasResult = false;\n  const hadNoEffect = true;',
+    among: { payments: 1, onCrash: 'stop', faults: { 'machine-stops': 0.1 } },
+  },
+  {
+    rule: 'a late owner whose command arrives twice deletes no newer record',
+    file: 'idempotency/claims/late-owner.ts',
+    instead: 'timeoutMs, attempt.fence)',
+    write: 'timeoutMs)',
+    among: { ...STOPPING_METHOD, faults: { 'machine-stops': 0.05, 'sent-twice': 0.4 } },
+  },
+  {
+    rule: 'a claim whose grant is read too late needs no operator',
+    file: 'idempotency/claims/owned-record.ts',
+    instead: "response.kind === 'claimed' && settleLate(call, response, ending)",
+    write: 'false',
+    firstSeed: 49,
+    among: {
+      ...STOPPING_METHOD,
+      users: 4,
+      calmAtMs: 8_000,
+      faults: { 'request-late': 0.15, 'answer-late': 0.1 },
+    },
+  },
+  {
+    rule: 'by default, an interrupted tick does not run again',
+    file: 'core/scheduling/tick-run.ts',
+    instead: '!this.tick.reruns &&',
+    write: 'false &&',
+    among: { ...DEPLOYMENT, onCrash: 'stop' },
   },
 
   // Bugs in the Redis scripts
@@ -515,19 +581,19 @@ export const MISTAKES: readonly Mistake[] = [
   },
   {
     rule: 'a caught refusal is not tried again',
-    firstSeed: 223,
+    firstSeed: 26,
     file: 'idempotency/journal/transitions.ts',
     instead: '{ ...step, caughtAt }',
     write: 'step',
-    among: billing('keys', { 'answer-lost': 0.1 }),
+    among: billing('keys', { 'answer-lost': 0.1, 'machine-dies': 0.03 }),
   },
   {
     rule: 'a caught refusal is stored before the next transaction',
-    firstSeed: 79,
+    firstSeed: 119,
     file: 'idempotency/steps/attempt-transactions.ts',
     instead: ' && !journal.hasUnstoredDecision',
     write: '',
-    among: billing('keys', { 'request-lost': 0.05, 'server-error': 0.1 }),
+    among: billing('keys', { 'answer-lost': 0.1, 'machine-dies': 0.05 }),
   },
   {
     rule: 'a marker stays while its call is unfinished',

@@ -27,6 +27,17 @@ describe('the simulated world', () => {
     expect(new Set(stories.map(({ provider }) => provider)).size).toBe(3);
   });
 
+  it.each(['stop', 'rerun', 'reject'])(
+    'keeps every promise in payments and deploys with onCrash %s',
+    (onCrash) => {
+      const stories = Array.from({ length: 150 }, (_, i) => world.storyOf(i + 1))
+        .filter((story) => story.onCrash === onCrash && story.payments > 0)
+        .flatMap((story) => [story, world.deploymentOf(story.seed)]);
+      expect(stories.flatMap((story) => world.live(story).broken ?? [])).toEqual([]);
+      expect(new Set(stories.map(({ paysUnderLock }) => paysUnderLock)).size).toBe(2);
+    },
+  );
+
   it('lives through a story in the same way again, to the last event, also after twenty others', () => {
     const seeds = Array.from({ length: 4 }, (_, i) => i + 1);
     const first = seeds.map((seed) => world.live(world.storyOf(seed), { takesNotes: true }));

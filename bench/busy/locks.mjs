@@ -3,7 +3,6 @@ import { HttpException, UseInterceptors } from '@nestjs/common';
 import { Redis } from 'ioredis';
 
 import { requirePeer } from '../setup/peers.mjs';
-import { README_OPTIONS } from '../setup/readme-options.mjs';
 import { WAIT_MS } from './cases.mjs';
 
 /** @typedef {import('typeorm').EntityManager} EntityManager */
@@ -30,7 +29,6 @@ const timedOut = () => new HttpException('The loan is locked', 423);
 /** @type {Record<string, (context: { redisUrl: string, Loan: Function }) => Lock | Promise<Lock>>} */
 export const LOCKS = {
   library: (context) => fencedLock(context, 'bank'),
-  older_set: (context) => fencedLock(context, 'older', { strict: '1.0' }),
   unfenced: ({ redisUrl }) => libraryLock(redisUrl, 'unfenced', []),
   hand_made({ redisUrl }) {
     const { NodeIdempotencyInterceptor, NodeIdempotencyModule } = requirePeer('@node-idempotency/nestjs');
@@ -57,8 +55,8 @@ export const LOCKS = {
   }),
 };
 
-/** @param {{ redisUrl: string, Loan: Function }} context @param {string} namespace @param {object} [options] @returns {Promise<Lock>} */
-async function fencedLock({ redisUrl, Loan }, namespace, options) {
+/** @param {{ redisUrl: string, Loan: Function }} context @param {string} namespace @returns {Promise<Lock>} */
+async function fencedLock({ redisUrl, Loan }, namespace) {
   const { DistributedLockTypeOrmModule, FencedBy, LockTokenColumn } =
     await import('nestjs-distributed-lock/typeorm');
   if (!fencedEntities.has(Loan)) {
@@ -66,15 +64,15 @@ async function fencedLock({ redisUrl, Loan }, namespace, options) {
     LockTokenColumn()(Loan.prototype, 'lockToken');
     FencedBy('loan:<id>')(Loan);
   }
-  return libraryLock(redisUrl, namespace, [DistributedLockTypeOrmModule.forRoot()], options);
+  return libraryLock(redisUrl, namespace, [DistributedLockTypeOrmModule.forRoot()]);
 }
 
-/** @param {string} store @param {string} namespace @param {unknown[]} imports @param {object} [options] @returns {Promise<Lock>} */
-async function libraryLock(store, namespace, imports, options) {
+/** @param {string} store @param {string} namespace @param {unknown[]} imports @returns {Promise<Lock>} */
+async function libraryLock(store, namespace, imports) {
   // Imported here, so that the baselines are measured without it.
   const { DistributedLockModule, Idempotent, Locked } = await import('nestjs-distributed-lock');
   return {
-    imports: [DistributedLockModule.forRoot({ store, namespace, ...README_OPTIONS, ...options }), ...imports],
+    imports: [DistributedLockModule.forRoot({ store, namespace }), ...imports],
     decorators: [Idempotent('instalment:<loanId>:<paymentId>'), Locked('loan:<loanId>')],
     around: (manager, _loanId, work) => work(manager),
   };

@@ -104,6 +104,8 @@ function inFencedTransaction(urls, layerOn, adapterOf) {
       adapter: adapterOf(layer.client),
       database,
       keys: ['invoice:<id>'],
+      // Contenders without the library write the same table. Builds with `strict` need no trigger, and lack this option.
+      ...(!OPTIONS.strict && { unguardedKeys: ['invoice:<id>'] }),
       locks,
     });
     await db.open();

@@ -7,12 +7,23 @@ import { join } from 'node:path';
 import { adviceFor, locate } from '../../test/support/servers/binaries.mjs';
 import { cpuMsOf, CPUS, spawnOn } from './processes.mjs';
 
-export async function startRedis() {
+export async function startRedis({ appendOnly = 'no' } = {}) {
   const binaries = locate('redis');
   if (!binaries) throw new Error(adviceFor('redis'));
   const port = await freePort();
   const folder = mkdtempSync(join(tmpdir(), 'lock-bench-'));
-  const args = ['--port', port, '--bind', '127.0.0.1', '--dir', folder, '--save', '', '--appendonly', 'no'];
+  const args = [
+    '--port',
+    port,
+    '--bind',
+    '127.0.0.1',
+    '--dir',
+    folder,
+    '--save',
+    '',
+    '--appendonly',
+    appendOnly,
+  ];
   const env = { PATH: process.env.PATH, LD_LIBRARY_PATH: binaries.libraries.join(':') };
   const program = join(binaries.folder, 'redis-server');
   const server = spawnOn(CPUS?.server ?? null, program, args.map(String), { env, stdio: 'ignore' });
@@ -20,6 +31,7 @@ export async function startRedis() {
   await Promise.race([untilListening(port), gone]);
   return {
     port,
+    url: `redis://127.0.0.1:${port}`,
     cpuMs: () => cpuMsOf(server.pid),
     async stop() {
       server.kill();

@@ -14,6 +14,7 @@
  * @property {number} ticks
  * @property {number} memoryRequests
  * @property {number} bulkRows
+ * @property {number[]} polls the two numbers of polls after which a leader is measured
  * @property {number[]} tenants the first is the baseline
  */
 /** @typedef {{ figure: number, low: number, high: number }} Figure A median with its quartiles. */

@@ -215,7 +215,6 @@ export default defineConfig({
           page('Errors', '/reference/errors'),
           page('Warnings', '/reference/warnings'),
           page('Metrics', '/reference/metrics'),
-          page('Strict mode', '/reference/strict'),
           page('Store URLs', '/reference/store-urls'),
           page('Database primitives', '/reference/primitives'),
           page('Command line', '/reference/command-line'),
@@ -232,14 +231,7 @@ export default defineConfig({
           page('Benchmarks', '/reference/benchmarks'),
           page('Glossary', '/reference/glossary'),
           page('Versioning', '/reference/versioning'),
-        ],
-      },
-      {
-        text: 'Upgrading',
-        collapsed: true,
-        items: [
-          page('From the last release', '/upgrading/'),
-          page('From older releases', '/upgrading/older'),
+          page('Upgrading', '/upgrading/'),
         ],
       },
       {

@@ -104,7 +104,7 @@ groups:
         expr: max by (store) ({__name__=~"idempotency_oldest_unfinished_call(_seconds)?"}) > 300
         labels: { severity: critical }
         annotations:
-          summary: A call with steps has been unfinished for {{ $value | humanizeDuration }}.
+          summary: A call has been stopped or unfinished for {{ $value | humanizeDuration }}.
           description: A customer may be charged without a booking. Open the dashboard, or run "npx nestjs-distributed-lock calls".
 
       # Replicas on which a job is disabled do not count. If your workers export no metrics, remove the "unless" clause.

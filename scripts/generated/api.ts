@@ -1,11 +1,8 @@
 // Makes docs/reference/api.md from the docstrings of the exported values.
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
-
 import ts from 'typescript';
 
 import { publicNames, type PublicName } from '../public-api.mjs';
-import { declarationOf, isCurrent, nameOf, paragraphsOf, typeChecker } from './docstrings.js';
+import { declarationOf, isPublic, nameOf, paragraphsOf, typeChecker } from './docstrings.js';
 
 /** The objects whose members the page lists, and how a program gets each. */
 const MAIN_OBJECTS = {
@@ -27,14 +24,6 @@ const COMMON_MEMBERS: Readonly<Record<string, readonly string[]>> = {
   Attempt: ['step', 'transaction', 'manager', 'idempotencyKey', 'signal', 'assertOwned'],
 };
 
-/** Internal members that earlier releases shipped. The published types mark them as deprecated. */
-const RELEASED_INTERNALS = JSON.parse(
-  readFileSync(
-    join(import.meta.dirname, '../../libs/distributed-lock/scripts/released-internals.json'),
-    'utf8',
-  ),
-) as Record<string, string[]>;
-
 /** Members that are published, but that only the library itself needs. */
 const LIBRARY_MEMBERS = ['[BRAND]', 'self', 'fences', 'storeId', 'lose', 'lossError', 'toJSON'];
 
@@ -49,7 +38,7 @@ export function apiPage(): string {
   );
   const entryPoints = publicNames().flatMap(({ entryPoint, names }) => {
     const lines = names
-      .filter(isCurrentValue)
+      .filter(isPublicValue)
       .sort((a, b) => a.name.localeCompare(b.name, 'en'))
       .map(exportLine);
     return lines.length > 0 ? [`### \`${entryPoint}\`\n\n${lines.join('')}`] : [];
@@ -57,15 +46,15 @@ export function apiPage(): string {
   return [HEAD, ...objects, '## Exports\n', ...entryPoints].join('\n');
 }
 
-function isCurrentValue({ kind, declarations, exports }: PublicName): boolean {
-  return kind === 'value' && declarations.some(isCurrent) && exports.some(isCurrent);
+function isPublicValue({ kind, declarations }: PublicName): boolean {
+  return kind === 'value' && declarations.some(isPublic);
 }
 
 function exportLine({ name, declarations }: PublicName): string {
   const values = declarations.filter(
     (node) => !ts.isInterfaceDeclaration(node) && !ts.isTypeAliasDeclaration(node),
   );
-  const summary = summaryOf(name, values.filter(isCurrent));
+  const summary = summaryOf(name, values.filter(isPublic));
   const [firstSentence] = summary.replace(/:\n.*/s, '.').split(/(?<=\.)(?<!e\.g\.)\s/);
   return `- **\`${name}\`**: ${firstSentence}\n`;
 }
@@ -83,11 +72,10 @@ function membersOf(owner: string): string[] {
 }
 
 function entriesOf(owner: string, members: readonly ts.Symbol[]): string[] {
-  const hidden = [...LIBRARY_MEMBERS, ...(RELEASED_INTERNALS[owner] ?? [])];
   return members.flatMap(({ declarations = [] }) => {
     const overloads = declarations.filter((node) => ts.isMethodDeclaration(node) && !node.body);
     const current = (overloads.length > 0 ? overloads : declarations).filter(
-      (node) => isCurrent(node) && !hidden.includes(nameOf(node)),
+      (node) => isPublic(node) && !LIBRARY_MEMBERS.includes(nameOf(node)),
     );
     if (current.length === 0) return [];
     const signatures = current.map((node) => `\`${signatureOf(node)}\``).join('<br>');

@@ -15,14 +15,11 @@ export const typeChecker = (): ts.TypeChecker => libraryProgram().getTypeChecker
 
 export const nameOf = (node: ts.Declaration): string => ts.getNameOfDeclaration(node)?.getText() ?? '';
 
-/** Whether new code may use this declaration: it is neither private, internal nor deprecated. */
-export function isCurrent(node: ts.Declaration): boolean {
+/** Whether a program may use this declaration: it is neither private nor internal. */
+export function isPublic(node: ts.Declaration): boolean {
   if (ts.getCombinedModifierFlags(node) & ts.ModifierFlags.NonPublicAccessibilityModifier) return false;
   if (nameOf(node).startsWith('#')) return false;
-  const documented = ts.isExportSpecifier(node) ? [node, node.parent.parent] : [node];
-  return !documented
-    .flatMap(ts.getJSDocTags)
-    .some(({ tagName }) => ['internal', 'deprecated'].includes(tagName.text));
+  return !ts.getJSDocTags(node).some(({ tagName }) => tagName.text === 'internal');
 }
 
 /** The paragraphs of a declaration's docstring, without its tags. */

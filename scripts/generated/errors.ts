@@ -15,28 +15,28 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'The call [lost its lock](../production/runbook.md#lost-locks), so another owner may have run at the same time. Check its ' +
     'effects outside fenced tables. If the work finished, its result is `error.value`.',
   LEASE_UNCERTAIN:
-    'The store has not confirmed the lock recently, so a write was not sent. Earlier writes of the call may have ' +
-    'committed.',
+    'Your code has checked its lease, as with `assertHeld()`, and the store has not confirmed the lock recently. Earlier ' +
+    'writes of the call may have committed.',
   FENCED_OUT:
     'A stale write or token was rejected: the lock has a newer owner, or the row has another lock or was loaded under an earlier one. ' +
     'Take the lock again, and load the row again before you write. If the message names an [old read](limits.md#old-reads), ' +
-    'send your reads to the primary.',
+    'send your reads to the primary. An outdated `expectedLockToken` in `save()` has the status 409.',
   IDEMPOTENCY_LEASE_LOST:
     'This attempt lost its claim on the record, for example in a pause longer than `leaseMs`. Another attempt may ' +
-    'be running. Retry with the same key. If no result is stored, the work may run again.',
+    'be running. Retry with the same key. If no result is stored, `onCrash` decides.',
   IDEMPOTENCY_UNFINISHED:
     'The call failed after a [step](../payments/steps.md) had begun. Tell the customer that the operation is pending. A retry ' +
     'with the same key and arguments continues it.',
   IDEMPOTENCY_OUTCOME_UNKNOWN:
     'An earlier attempt may have had effects, and the library will not run it again. Retries fail until [an ' +
-    'operator settles the call](../production/runbook.md#unknown-outcomes).',
+    'operator settles the call](../production/runbook.md#settle-a-stopped-call).',
   IDEMPOTENCY_RESULT_OMITTED: 'The work is done, but its result was not stored. Read it from your own data.',
   IDEMPOTENCY_KEY_INVALID:
     "With status 400: the client's key is missing, malformed or sent twice in one request, or the data is beyond a " +
     '[limit](../idempotency/methods.md#limits-of-a-fingerprint). With status 500: the data cannot be compared, so select a ' +
     'part of it with the option `fingerprint`. A `perTick` method also fails with this code outside a scheduled run.',
   IDEMPOTENCY_KEY_REUSED:
-    'The key was first used with other data, or by another caller. To retry that request, send its original data. ' +
+    'The key was first used with other data, or by [another caller](../idempotency/methods.md#who-gets-a-result). To retry that request, send its original data. ' +
     'Use a new key only for a different operation.',
   LOCK_KEY_INVALID:
     'A value in the key, such as `<id>`, is missing or [unusable](../locks/locking.md#choose-a-key), or `forRoot({ tenant ' +
@@ -44,7 +44,7 @@ const ADVICE: Readonly<Record<Code, string>> = {
   FENCING_TOKEN_REQUIRED:
     'A route with `@AcceptFencingToken` got no token. Let the caller [send it](../fencing/across-services.md).',
   FENCING_TOKEN_INVALID:
-    'The received token is malformed, was sent twice in one request, or is a timestamp more than a minute ahead of ' +
+    'A received token or an `expectedLockToken` is malformed, was sent twice in one request, or is a timestamp more than a minute ahead of ' +
     "the database's clock. Check the sender and the clocks.",
   UNFENCED_WRITE:
     'A write of a fenced row was rejected: it had no lock, followed a stale read, or was raw SQL. [Lock, then read ' +

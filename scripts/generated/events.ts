@@ -1,7 +1,7 @@
 // Makes docs/reference/events.md from the union types of the events, and their docstrings.
 import ts from 'typescript';
 
-import { declarationOf, isCurrent, paragraphsIn, paragraphsOf, typeChecker } from './docstrings.js';
+import { declarationOf, isPublic, paragraphsIn, paragraphsOf, typeChecker } from './docstrings.js';
 
 /** The runner of this script rewrites each import of the package to a path, even inside a string. */
 const PACKAGE = 'nestjs-distributed-lock';
@@ -97,7 +97,7 @@ function descriptionOf(literal: ts.Node): string[] {
 function fieldLine(field: ts.Symbol): string {
   const node = field.declarations?.find(ts.isPropertySignature);
   if (!node?.type) throw new Error(`The field ${field.name} of an event has no declared type.`);
-  if (!isCurrent(node)) return '';
+  if (!isPublic(node)) return '';
   const [text = ''] = paragraphsOf(node);
   const description = text.startsWith('- ') ? `\n${text}` : text && `: ${text}`;
   const type = typeText(node.type);

@@ -93,29 +93,23 @@ const INTRODUCTIONS = new Map([
 ]);
 
 /** Options whose details warn of a silent loss of data, or define the default. The page shows their whole docstring. */
-const SHOWN_WHOLE = ['caller', 'name', 'required'];
+const SHOWN_WHOLE = ['caller', 'name', 'onCrash', 'required'];
 
 /** Options whose details are on another page. This page shows their first paragraph and default value, and links there. */
 const DETAILS_AT = new Map([
   ['currentManager', 'docs/fencing/transactional.md'],
   ['fenceOnAcquire', 'docs/fencing/typeorm.md#several-databases-and-read-replicas'],
   ['finalErrors', 'docs/idempotency/routes.md#which-errors-are-replayed'],
-  ['findLegacyRecords', 'docs/upgrading/older.md#stop-looking-for-legacy-records'],
+  ['findLegacyRecords', 'docs/upgrading/index.md#stop-looking-for-legacy-records'],
   ['idleLimitMs', 'docs/fencing/transactions.md#idle-transactions'],
-  ['onCrash', 'docs/idempotency/methods.md#after-a-crash'],
   ['onlyDelegates', 'docs/reference/errors.md#a-busy-lock-inside-another-call'],
   ['onUnknown', 'docs/payments/steps.md#when-the-outcome-is-unknown'],
-  ['resume', 'docs/reference/strict.md#without-strict'],
   ['transactional', 'docs/fencing/transactions.md#exactly-once-processing'],
 ]);
 
 /** Options that mean the same beside a store's URL and in its factory, although their docstrings differ. */
-const DESCRIBED_ONCE = ['allowEviction', 'minReplicas'];
+const DESCRIBED_ONCE = ['allowEviction', 'minReplicas', 'requirePersistence'];
 
-/** Options that a newer one has replaced. */
-const REPLACED = ['staleWrites'];
-
-const HIDDEN_TAGS = ['deprecated', 'internal'];
 const TYPE_FORMAT = ts.TypeFormatFlags.NoTruncation | ts.TypeFormatFlags.UseSingleQuotesForStringLiteralType;
 const PRINTER = ts.createPrinter({ removeComments: true });
 
@@ -127,7 +121,7 @@ const SHORTER_TYPES = /** @type {const} */ ([
 
 const HEAD = `# Options
 
-Your editor shows each option's details. An option that ends in \`Ms\` takes a number of milliseconds. At run time, a string such as \`'5000'\` or \`'30s'\` works too, so you can pass a value of \`ConfigService\`. Its unit is \`ms\`, \`s\`, \`m\`, \`h\` or \`d\`. The types accept only numbers.
+Your editor shows each option's details. An option that ends in \`Ms\` takes a number of milliseconds. At run time, a string such as \`'5000'\` or \`'30s'\` works too, so you can pass a value of \`ConfigService\`. Its unit is \`ms\`, \`s\`, \`m\`, \`h\` or \`d\`. The types accept only numbers. A flag also takes the strings \`'true'\`, \`'false'\`, \`'1'\` and \`'0'\`. An unknown option or an invalid value throws \`LOCK_CONFIG_INVALID\`.
 `;
 
 /** @returns {string} the page: a heading for each function, and a paragraph for each of its options */
@@ -213,8 +207,7 @@ function optionsOf(checker, symbol, name) {
   const forms = (type.isUnion() ? type.types : [type]).map((form) => form.getProperties());
   const properties = forms
     .flat()
-    .filter(({ name }) => !REPLACED.includes(name))
-    .filter((property) => !property.getJsDocTags(checker).some((tag) => HIDDEN_TAGS.includes(tag.name)));
+    .filter((property) => !property.getJsDocTags(checker).some((tag) => tag.name === 'internal'));
   return [...new Set(properties.map((property) => property.name))].map((option) => {
     const variants = properties.filter((property) => property.name === option);
     // An option can occur in several members of a union type. Use the first docstring among them.

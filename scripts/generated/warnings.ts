@@ -1,18 +1,17 @@
 // Makes docs/reference/warnings.md from the catalogue of warnings.
-import { NEWEST_STRICT, STRICT_SETS } from '../../libs/distributed-lock/src/core/validation/strict.js';
 import { WARNING_GROUPS } from '../../libs/distributed-lock/src/core/warnings/catalogue.js';
 import type { WarningEntry } from '../../libs/distributed-lock/src/core/warnings/entry.js';
 import { WARNING_SUMMARIES } from './warning-summaries.js';
 
 const HEAD = `# Warnings
 
-Each warning has a code that never changes. Its message explains the mistake and names the fix.
+Each warning has a code. Its message explains the mistake and names the fix.
 
 In Nest, a warning is logged as \`[CODE] message\`, and \`LockEvents\` emits it with the type \`warning\`. The exceptions are \`CALL_PENDING\` and \`CALL_FINISHED\`, which are only logged.
 
-Without Nest, before the module exists, and for deprecations, it is a process warning of Node. A few others, such as \`OPTION_UNKNOWN\`, can be both. Their process warning may have a more general code, which \`node --disable-warning=CODE\` hides.
+Without Nest, and before the module exists, it is a process warning of Node with the type \`LockWarning\`. \`node --disable-warning=CODE\` hides it.
 
-The log level is \`warn\`, unless another follows the code. Alert on those with \`error\`. "Strict" marks the mistakes that [strict mode](strict.md) rejects.
+The log level is \`warn\`, unless another follows the code. Alert on those with \`error\`. Some of these mistakes are [rejected](limits.md#rejected-mistakes) wherever the library can prove them, and only warn elsewhere.
 `;
 
 /** Good news, which `inform()` logs below the level of a warning. */
@@ -31,9 +30,6 @@ export function warningsPage(): string {
 }
 
 function nameOf(code: string, { level = 'warn' }: WarningEntry): string {
-  const isStrict = STRICT_SETS[NEWEST_STRICT].some((rule) => rule === code);
-  const notes = [NOTICES.includes(code) ? 'log' : level, ...(isStrict ? ['strict'] : [])].filter(
-    (note) => note !== 'warn',
-  );
-  return `\`${code}\`${notes.length > 0 ? ` (${notes.join(', ')})` : ''}`;
+  const shown = NOTICES.includes(code) ? 'log' : level;
+  return shown === 'warn' ? `\`${code}\`` : `\`${code}\` (${shown})`;
 }

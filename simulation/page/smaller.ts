@@ -14,7 +14,7 @@ import { pathFilter } from '../load-world.js';
  * jobs, the boot, the dashboard and metrics.
  */
 const UNUSED =
-  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|deprecation|warn-once)|validation\/strict|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|inspector|recent-activity|reporter|reports|several-keys|outage-wait|is-error|open-store|boot-wait|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|transaction-tracker|ambient-transactions|namespace-watch|wait-queue|slot-search|cooldown|lock-order|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
+  /(?:world\/(?:billing\/index|deployment|process|record-server|story)|serialization\/typed-json|warnings\/(?:channel|warn-once)|validation\/mistakes|keys\/unsafe-numbers|memory\/memory-idempotency-store|core\/[a-z]+\/(?:format|inspector|recent-activity|reporter|reports|several-keys|outage-wait|is-error|open-store|boot-wait|turn-wait|key-warnings|last-attempts|on-busy|probe|passed-leases|permits|retained-locks|resumed-lease|reentrant-call|untracked-transactions|transaction-tracker|ambient-transactions|namespace-watch|wait-queue|slot-search|cooldown|lock-order|long-waits|in-transactions|request-scope|call-kind|printable|run-stops)|core\/scheduling\/[\w-]+)\.ts$/;
 
 /**
  * A bundler plugin that shrinks the page: it replaces each export of the `UNUSED` files with a stub that does nothing.
@@ -39,6 +39,15 @@ export const withoutUnused: Plugin = {
       contents: `${(await readFile(path, 'utf8')).replace('export function errorFieldsOf', 'function unused')}
         export const errorFieldsOf = (error) => error ?? {};`,
       loader: 'ts',
+    }));
+    // The page's key has one spelling.
+    bundler.onLoad({ filter: pathFilter(/locks\/second-keys\.ts$/) }, () => ({
+      contents:
+        'export const secondKeysOf = () => [], heldAsSecondKey = () => undefined, withSecondKeys = heldAsSecondKey;',
+    }));
+    // The page has one copy of the library, which shares nothing.
+    bundler.onLoad({ filter: pathFilter(/runtime\/global-slots\.ts$/) }, () => ({
+      contents: 'export const globalSlot = () => ({});',
     }));
     // The page has no permits.
     bundler.onLoad({ filter: pathFilter(/store\/permit-slots\.ts$/) }, async ({ path }) => ({
@@ -66,7 +75,7 @@ export const withoutUnused: Plugin = {
  * shows those messages, so the bundle omits them.
  */
 const PROSE =
-  /Error$|^warnDeprecated$|^note$|^expect$|^shuttingDown$|_ADVICE$|^message$|^PASS_(?:INNER_)?LEASE$|^SAME_LOCK$|^SECOND_PERMIT$/;
+  /Error$|^note$|^expect$|^shuttingDown$|_ADVICE$|^message$|^PASS_(?:INNER_)?LEASE$|^SAME_LOCK$|^SECOND_PERMIT$/;
 
 /**
  * The methods and fields that the page never uses, by class. They are listed here because a bundler does not remove unused
@@ -77,25 +86,26 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   AcquirePolicy: 'help timedOut unavailable waited raiseDelayMs end',
   Attempts: 'leaveToNext responseWithin',
   Bank: 'requireFence',
-  BaseHold: 'extend knownLoss abandon requestStop terminate',
+  BaseHold: 'fences permits recordId extend knownLoss abandon requestStop terminate',
   ChainWarnings: 'beforeTaking beforeJoining ownChain once',
   ConcurrencyLimit: 'inTurn wait',
   Execution: 'unlessTerminated onTerminate terminate afterFirstTtl',
   Fences:
-    'guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks ' +
+    'checkKey setupMistakes guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks ' +
     'probe outerTransaction resetForTest observedBy beforeClaim requireOutside isInTransaction warnIfLate',
-  Hold: 'resume fences',
+  Hold: 'resume',
   KeySpace: 'withinVerbatim qualify owns hasTenants tenantOf',
-  Lease: 'extend storeId join resume tokenOf isInside release run toJSON',
+  Lease: 'extend storeId join resume tokenOf isOfSecondKey isInside release run toJSON',
   LeaseMonitor: 'extend stopRenewing',
   Lifecycle:
-    'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime holdBack policyFor noteEffects notePending',
+    'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime holdBack policyFor noteEffects notePending ' +
+    'rejectIfTooSlow timeWork noteCall closeWhenDrained',
   LocalKey: 'lookUpHolder responseWithoutSending nextResponse outageEnd noteFailure heldHere',
   LockError: 'extensions',
   LockServer: 'failOver isBlockedByItself keepFor hasSuccessor repeatTo watch',
   LockService:
     'open acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
-    'acquire tryAcquire acquireAhead close closeStores batchTaker withLocks takeAll requestsFor join ' +
+    'acquire tryAcquire acquireAhead close closeStores withLocks takeAll requestsFor join ' +
     'allStores storeNamed kindOf hasTenants contextFor checkTransaction qualify leases busy',
   MemoryStore: 'board',
   NodeTimer: 'arm',
@@ -133,6 +143,8 @@ export const INTERNAL_NAMES = new RegExp(
     '^(?:lossReportedAtMs|lostBefore|onFulfilled|onRejected|onUnhandled|readColours|receivesDuplicates|recordServer|releasedAtMs)$',
     '^(?:releasedBy|runInContext|runOutside|scheduledRun|takesNotes|updateWaitQueue|usualOutcome)$',
     '^(?:tokenHeaderWaived|delaysRejections|markerDatabases|standaloneLocks|controllerScans|fencedTemplates|writeListeners)$',
+    '^(?:longWaitEnd|longWaitMs|pauseLimit|secondKeys|secondTo|grantedAtMs|halfOver|signalListener|guardByDefault|hasFallback|forgetsExtensions|setupMistakes|rejectIfTooSlow|timeWork)$',
+    '^(?:isOfSecondKey|offersPermits|tokenOrder|countIfLost|knownLoss|onLockWait|raiseDelayMs|respondedAtMs|withOutcome|awaitedMs|allStores)$',
     '^(?:knownClasses|mainLocks|bootWait|closingAtMs|requestStop|lastFailure|awayUntilMs|cutUntilMs|isSelfTimed)$',
   ].join('|'),
 );

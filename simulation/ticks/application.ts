@@ -18,7 +18,17 @@ import {
 
 import { billingTicksOf, CUSTOMERS, HOUR_MS, MINUTE_MS, PERIOD_MS, type TickStory } from './story.js';
 
-export { memoryIdempotencyStore, memoryStore, ScheduledJobs } from 'nestjs-distributed-lock';
+export {
+  IdempotencyService,
+  memoryIdempotencyStore,
+  memoryStore,
+  ScheduledJobs,
+} from 'nestjs-distributed-lock';
+
+/** The options in the release's README, besides the store and the namespace. load-release.ts defines them. */
+declare const README_OPTIONS: object;
+/** True for release 1.7, whose jobs have no `onCrash`. */
+declare const ALWAYS_RERUNS: boolean;
 
 /** The world outside the application. `onRun` and `charge` throw where the story says so. */
 export interface Outside {
@@ -35,7 +45,7 @@ export function createApplication(
   options: DistributedLockOptions,
 ): Promise<INestApplicationContext> {
   @Module({
-    imports: [ScheduleModule.forRoot(), DistributedLockModule.forRoot(options)],
+    imports: [ScheduleModule.forRoot(), DistributedLockModule.forRoot({ ...options, ...README_OPTIONS })],
     providers: [billingOf(story, outside)],
   })
   class Application {}
@@ -66,6 +76,7 @@ function billingOf(story: TickStory, outside: Outside): Type {
       ? Interval(PERIOD_MS)
       : Cron(schedule === 'daily' ? '0 6 * * *' : `*/${PERIOD_MS / 1_000} * * * * *`, { timeZone: 'UTC' });
   const retentionMs = story.isRepairLate ? MINUTE_MS : HOUR_MS;
+  const crashRule = ALWAYS_RERUNS || story.onCrash === 'stop' ? {} : { onCrash: story.onCrash };
   const charge = async (bill: string): Promise<void> => {
     outside.charge(bill);
     await new Promise((resolve) => setTimeout(resolve, story.callMs));
@@ -76,7 +87,7 @@ function billingOf(story: TickStory, outside: Outside): Type {
 
     @Scheduled
     @RetryOnce(story.retryMs)
-    @Locked('billing', story.lock)
+    @Locked('billing', { ...crashRule, ...story.lock })
     @Reflect.metadata('design:paramtypes', [Date, Object])
     async run(plannedAt: Date, @CurrentLease() lease: Lease): Promise<void> {
       const tickMs = plannedAt.getTime();
@@ -86,7 +97,7 @@ function billingOf(story: TickStory, outside: Outside): Type {
       for (let customer = 0; customer < CUSTOMERS; customer += 1) {
         if (loop === 'checks lease') lease.signal.throwIfAborted();
         if (loop === 'returns on lost lease' && lease.signal.aborted) return;
-        if (loop === 'checks shutdown') this.locks.shutdownSignal?.throwIfAborted(); // 0.8 has none
+        if (loop === 'checks shutdown') this.locks.shutdownSignal.throwIfAborted();
         const bill = `bill-${tickMs}-${customer}`;
         try {
           await (calls === 'plain' ? this.bill(bill) : this.billInSteps(bill));
@@ -99,7 +110,7 @@ function billingOf(story: TickStory, outside: Outside): Type {
       if (errors.length > 0) throw new AggregateError(errors);
     }
 
-    @Idempotent('plain:<0>', { perTick: true, retentionMs })
+    @Idempotent('plain:<0>', { perTick: true, retentionMs, ...crashRule })
     async bill(bill: string): Promise<string> {
       outside.onCall(bill);
       await charge(bill);

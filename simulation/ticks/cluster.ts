@@ -1,6 +1,8 @@
 // The replicas of a story, their shared stores, and the faults.
+import { AsyncResource } from 'node:async_hooks';
+
 import type { INestApplicationContext } from '@nestjs/common';
-import type { ScheduledJobs } from 'nestjs-distributed-lock';
+import type { IdempotencyService, ScheduledJobs } from 'nestjs-distributed-lock';
 
 import { Dice, seedOf } from '../world/dice.js';
 import type { Ledger } from './ledger.js';
@@ -14,6 +16,7 @@ const KILL_AFTER_MS = 30_000;
 export class Replica extends SimulatedProcess {
   application: INestApplicationContext | undefined;
   jobs: ScheduledJobs | undefined;
+  records: IdempotencyService | undefined;
   isClosing = false;
 
   get obeysPauses(): boolean {
@@ -29,6 +32,8 @@ export class Cluster {
   readonly #store: ReturnType<LoadedRelease['memoryStore']>;
   readonly #records: ReturnType<LoadedRelease['memoryIdempotencyStore']>;
   readonly #tickTimes: readonly string[];
+  /** A write triggers a fault in its writer's async context, which the replicas that it boots must not inherit. */
+  readonly #outside = new AsyncResource('Cluster');
   #faults: readonly Fault[] = [];
   #writes = 0;
   #outageUntilMs = 0;
@@ -64,6 +69,7 @@ export class Cluster {
       try {
         const options = { name, namespace: 'shop', script, store, idempotency };
         replica.application = await release.createApplication(this.story, this.ledger, options);
+        replica.records = replica.application.get(release.IdempotencyService);
         replica.jobs = replica.application.get(release.ScheduledJobs);
         this.ledger.log(`is up, with a clock skew of ${replica.skewMs} ms`);
       } catch (error) {
@@ -169,6 +175,7 @@ export class Cluster {
         const value: unknown = store[name as keyof T];
         if (name === 'answersAtOnce' || name === 'watch') return undefined;
         if (name === 'close') return () => Promise.resolve();
+        if (name === 'scan') return (value as () => unknown).bind(store);
         if (name === 'board' || name === 'journal') return this.#remote(value as object, replica);
         if (typeof value !== 'function' || name in {}) return value;
         if (name === 'mark')
@@ -181,8 +188,9 @@ export class Cluster {
 
   #observe(replica: Replica, command: string, args: unknown[], response: unknown): void {
     if (command === 'settle' && response === 'settled') {
-      const bill = /"done".*(bill-\d+-\d)/.exec(JSON.stringify(args[2]))?.[1];
-      if (bill) this.ledger.completed.add(bill);
+      const ending = JSON.stringify(args[2]);
+      const bill = /"done".*(bill-\d+-\d)/.exec(ending)?.[1];
+      if (bill && !ending.includes('stop-note')) this.ledger.completed.add(bill);
     }
     const { key } = Object(command === 'mark' ? args.flat()[0] : args[0]) as { key?: string };
     if (!key || key.includes('expected') || !this.#tickTimes.some((time) => key.includes(time))) return;
@@ -195,6 +203,7 @@ export class Cluster {
     if (skippedAt) this.ledger.skipped.add(Date.parse(skippedAt));
     this.#writes += 1;
     for (const fault of this.#faults)
-      if ('write' in fault.at && fault.at.write === this.#writes) this.#strike(fault, replica);
+      if ('write' in fault.at && fault.at.write === this.#writes)
+        this.#outside.runInAsyncScope(() => this.#strike(fault, replica));
   }
 }

@@ -14,13 +14,22 @@ export class Ledger implements Outside {
   /** The planned times of the ticks that have the marker `paused`. */
   readonly skipped = new Set<number>();
   readonly #charged = new Set<string>();
+  /** The ticks that a replica of this release has begun. */
+  readonly #begunTicks = new Set<number>();
+  /** The calls whose charge has gone out, and which no operator has freed since. */
+  readonly #unsettled = new Set<string>();
+  /** The replicas on which an operator is running the job. */
+  readonly runningByHand = new Set<SimulatedProcess | undefined>();
+  failsAt: TickStory['failsAt'];
   runner: SimulatedProcess | undefined;
   beforeRun: ((tickMs: number) => void) | undefined;
 
   constructor(
     private readonly time: VirtualTime,
-    public failsAt: TickStory['failsAt'],
-  ) {}
+    private readonly story: TickStory,
+  ) {
+    this.failsAt = story.failsAt;
+  }
 
   expect(holds: boolean, invariant: string): void {
     if (holds) return;
@@ -35,6 +44,13 @@ export class Ledger implements Outside {
   onRun(tickMs: number): void {
     this.beforeRun?.(tickMs);
     this.runner = this.time.current;
+    const isAskedFor =
+      this.story.onCrash === 'rerun' || this.story.retryMs !== null || this.runningByHand.has(this.runner);
+    this.expect(
+      isAskedFor || !this.#begunTicks.has(tickMs),
+      'an interrupted tick runs again only with "rerun"',
+    );
+    if (!this.#isOnOldRelease) this.#begunTicks.add(tickMs);
     this.runs.set(tickMs, (this.runs.get(tickMs) ?? 0) + 1);
     this.log(`runs the tick of ${new Date(tickMs).toISOString()}`);
     if (this.failsAt === 'start') throw new Error('no database');
@@ -46,8 +62,20 @@ export class Ledger implements Outside {
 
   charge(bill: string): void {
     if (bill.endsWith(`-${this.failsAt}`)) throw new Error('Bad Gateway');
+    const mayRepeat = this.story.onCrash === 'rerun' || this.story.calls !== 'plain' || this.#isOnOldRelease;
+    this.expect(mayRepeat || !this.#unsettled.has(bill), 'a crashed call runs again only with "rerun"');
+    this.#unsettled.add(bill);
     this.#charged.add(bill);
     this.log(`charges ${bill}`);
+  }
+
+  onForgotten(key: string): void {
+    for (const bill of this.#unsettled) if (key.includes(bill)) this.#unsettled.delete(bill);
+    this.log(`forgets ${key}`);
+  }
+
+  get #isOnOldRelease(): boolean {
+    return this.time.current?.name.startsWith('old') === true;
   }
 
   onCaught(bill: string, error: unknown): void {

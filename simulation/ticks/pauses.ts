@@ -13,7 +13,6 @@ const IN_FLIGHT_MS = 10;
 const MAX_SKEW_MS = 4_500;
 
 export class PausingOperator {
-  readonly #runningByHand = new Set<Replica>();
   /** When `pause()` returned, and when `resume()` was first called. */
   #pausedAtMs = Infinity;
   #resumedAtMs = Infinity;
@@ -55,12 +54,12 @@ export class PausingOperator {
   }
 
   #runNow(replica: Replica | undefined, confirmed: boolean): void {
-    if (!replica?.obeysPauses || this.#runningByHand.has(replica)) return;
-    this.#runningByHand.add(replica);
+    if (!replica?.obeysPauses || this.ledger.runningByHand.has(replica)) return;
+    this.ledger.runningByHand.add(replica);
     this.time.after(0, replica, async () => {
       const error = await (replica.jobs as ScheduledJobs).runNow('billing', { confirmed }).catch(String);
       this.ledger.log(error ?? 'has run the job by hand');
-      this.#runningByHand.delete(replica);
+      this.ledger.runningByHand.delete(replica);
     });
   }
 
@@ -68,7 +67,7 @@ export class PausingOperator {
     const { ledger, story } = this;
     const { nowMs } = this.time;
     const replica = this.time.current as Replica;
-    if (!replica.obeysPauses || this.#runningByHand.has(replica)) return;
+    if (!replica.obeysPauses || this.ledger.runningByHand.has(replica)) return;
     // A retry belongs to a run that has started. A frozen replica may have read the note before the pause.
     const mayBeRetry = story.retryMs !== null && ledger.runs.has(tickMs);
     if (mayBeRetry || replica.pausedUntilMs > nowMs - IN_FLIGHT_MS) return;

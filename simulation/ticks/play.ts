@@ -3,15 +3,24 @@
 // - Each tick that began is done, or is listed and can be repeated.
 // - No tick is `running` without a holder.
 // - No completed `perTick` call runs again, or is rejected.
+// - Without `onCrash: 'rerun'`, only an operator runs a tick or a crashed call again, and finds each such call listed.
 // - A repeat that has not succeeded is in the history.
 // - No replica of this release starts a tick in a pause, or runs a tick of the pause after it.
 // - A tick that a pause has skipped can be repeated.
-import type { JobHistory, ScheduledJobs } from 'nestjs-distributed-lock';
+import type { IdempotencyService, JobHistory, ScheduledJobs } from 'nestjs-distributed-lock';
 
 import { Cluster, type Releases, type Replica } from './cluster.js';
 import { Ledger } from './ledger.js';
 import { PausingOperator } from './pauses.js';
-import { billingTicksOf, FIRST_TICK_MS, HOUR_MS, MINUTE_MS, PERIOD_MS, type TickStory } from './story.js';
+import {
+  billingTicksOf,
+  CUSTOMERS,
+  FIRST_TICK_MS,
+  HOUR_MS,
+  MINUTE_MS,
+  PERIOD_MS,
+  type TickStory,
+} from './story.js';
 import type { VirtualTime } from './time.js';
 
 /** Longer than any lease, backoff, or wait for a slower replica. */
@@ -20,7 +29,7 @@ const QUIET_MS = 70_000;
 /** @param releases each replica runs one of them, and the operator runs the first */
 export async function play(time: VirtualTime, releases: Releases, story: TickStory): Promise<Ledger> {
   time.reset(FIRST_TICK_MS - 15_000, story.seed);
-  const ledger = new Ledger(time, story.failsAt);
+  const ledger = new Ledger(time, story);
   const cluster = new Cluster(time, releases, story, ledger);
   for (let index = 0; index < story.replicas; index += 1) cluster.boot(index * 2_000);
   await time.advance(10_000);
@@ -32,6 +41,7 @@ export async function play(time: VirtualTime, releases: Releases, story: TickSto
 
   // A script, so that looking at a tick does not recover it.
   const script = cluster.boot(0, true);
+  ledger.runningByHand.add(script);
   await time.advance(1_000);
   const operator = new Operator(time, script, story, ledger);
   ledger.failsAt = null;
@@ -50,9 +60,11 @@ export async function play(time: VirtualTime, releases: Releases, story: TickSto
   const [replica] = cluster.up;
   if (tickMs !== undefined && replica && story.repairFaults.length > 0) {
     const before = { runs: ledger.runs.get(tickMs), ms: time.nowMs - 10_000 };
-    time.after(3_000, replica, () =>
-      repeat(replica.jobs as ScheduledJobs, tickMs).catch((error) => ledger.log(error)),
-    );
+    time.after(3_000, replica, async () => {
+      ledger.runningByHand.add(replica);
+      await repeat(replica.jobs as ScheduledJobs, tickMs).catch((error) => ledger.log(error));
+      ledger.runningByHand.delete(replica);
+    });
     await cluster.suffer(story.repairFaults, QUIET_MS);
     if ((await operator.audit()).includes(tickMs) && ledger.runs.get(tickMs) !== before.runs) {
       const { runs } = await operator.history();
@@ -121,8 +133,24 @@ class Operator {
     const attempt = (): Promise<string | void> => this.#ask((jobs) => repeat(jobs, tickMs)).catch(String);
     let error = await attempt();
     if (error?.includes('Try again later')) error = await this.time.advance(1_000).then(attempt);
+    // A repeat ends at the first stopped call, or names all of them.
+    for (let round = 0; error && round < CUSTOMERS && (await this.#forgetStoppedCalls()); round += 1)
+      error = await attempt();
     if (error) this.ledger.log(error);
     this.ledger.expect(!error && this.ledger.isBilled(tickMs), invariant);
+  }
+
+  /** Frees the stopped calls that a retry has named. Returns false if none is listed. */
+  #forgetStoppedCalls(): Promise<boolean> {
+    const records = this.script.records as IdempotencyService;
+    return this.#ask(async () => {
+      const stopped = (await records.unfinished()).filter(({ reason, key }) => reason === 'crashed' && key);
+      for (const call of stopped) {
+        await records.forget(call);
+        this.ledger.onForgotten(call.key);
+      }
+      return stopped.length > 0;
+    });
   }
 
   async #ask<T>(question: (jobs: ScheduledJobs) => Promise<T>): Promise<T> {

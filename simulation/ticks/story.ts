@@ -39,6 +39,8 @@ export interface TickStory {
   readonly batchesMarkers: boolean;
   /** Whether an operator pauses the job, runs it by hand, and resumes it. */
   readonly hasPauses: boolean;
+  /** Of the job and of its calls without steps. For `stop`, the option is not set. */
+  readonly onCrash: 'stop' | 'rerun' | 'reject';
 }
 
 export function tickStoryOf(seed: number): TickStory {
@@ -67,6 +69,7 @@ export function tickStoryOf(seed: number): TickStory {
     retryMs: dice.pick([null, null, 1_000, PERIOD_MS - 2_000]),
     batchesMarkers: dice.chance(0.7),
     hasPauses: dice.chance(0.4),
+    onCrash: seed % 2 === 1 ? 'rerun' : dice.pick(['stop', 'stop', 'reject']),
   };
 }
 

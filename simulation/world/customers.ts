@@ -1,5 +1,6 @@
 import {
   hasCode,
+  lockKey,
   type Lease,
   type LockOptions,
   type LockService,
@@ -9,6 +10,8 @@ import type { Machine } from './machine.js';
 import { ConnectionLost } from './network.js';
 import type { Caller, Surroundings } from './surroundings.js';
 import { Declined, type Call } from './witness.js';
+
+const WalletKey = lockKey('wallet:<email>');
 
 /** The place of a call that waits for its turn. */
 interface InLine {
@@ -37,6 +40,8 @@ export class Customers {
     if (this.around.story.extendShare)
       return call(`acquire(${key})`, (one) => this.#byHand(one, key, { waitMs }));
     const way = dice.next();
+    if (way < 0.06)
+      return caller('withLock(wallets), in either spelling,', (one) => this.#spelled(one, waitMs));
     if (way < 0.55) return call(`withLock(${key})`, (one) => this.#locked(one, key, { waitMs }));
     if (way < 0.65)
       return call(`withLock(${key}), with nested calls,`, (one) => this.#nested(one, key, waitMs));
@@ -124,6 +129,23 @@ export class Customers {
         });
       const ends = await Promise.allSettled([inner(), inner()]);
       for (const end of ends) if (end.status === 'rejected') throw new Declined();
+    });
+  }
+
+  /** Locks one or two wallets. Each key is written by hand or rendered, and a call inside may use the other spelling. */
+  async #spelled(call: Call, waitMs: number): Promise<void> {
+    const { dice } = this.machine;
+    const emails = dice.pick([['a@x'], ['a@x'], ['b@x', 'a@x']]);
+    const keys = emails.map((email) => (dice.chance(0.5) ? `wallet:${email}` : WalletKey({ email })));
+    const rendered = WalletKey({ email: 'a@x' });
+    await this.locks.withLock(keys.length > 1 ? keys : keys[0]!, { waitMs }, async (outer) => {
+      call.begun += 1;
+      const shared = outer.each.find(({ key }) => key === rendered);
+      this.around.witness.expect(shared !== undefined, 'two spellings have one owner', () => outer.key);
+      if (!shared) return;
+      if (dice.chance(0.5)) return this.#work(call, shared);
+      const other = keys.includes(rendered) ? 'wallet:a@x' : rendered;
+      await this.locks.withLock(other, { waitMs }, () => this.#work(call, shared));
     });
   }
 

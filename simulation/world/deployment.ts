@@ -1,5 +1,12 @@
 import { IdempotencyService } from '../../libs/distributed-lock/src/idempotency/index.js';
-import { hasCode, LockService, TickQueue, type Tick } from '../../libs/distributed-lock/src/core/index.js';
+import {
+  hasCode,
+  LockService,
+  runJobBody,
+  throwIfJobDidNotStart,
+  TickQueue,
+  type Tick,
+} from '../../libs/distributed-lock/src/core/index.js';
 import type { Machine } from './machine.js';
 import { watch } from './process.js';
 import type { Surroundings } from './surroundings.js';
@@ -10,6 +17,7 @@ const REMEMBER_MS = 86_400_000;
 
 /** What has really become of a tick, on all machines. */
 interface TickHistory {
+  hasBegun: boolean;
   /** A run has reached its end, or has failed for a reason other than a shutdown. */
   hasEnded: boolean;
 }
@@ -26,10 +34,12 @@ export class Deployment {
 
   /** Called when everything has ended. */
   audit(): void {
-    const { witness, lockServer } = this.around;
+    const { witness, lockServer, story } = this.around;
+    // A job that must not run twice writes `done` before its body.
+    const marker = story.onCrash === 'rerun' ? 'done' : 'succeeded';
     for (const [key, { hasEnded }] of this.#ticks) {
       witness.expect(
-        hasEnded || !lockServer.grantOf(`${key} done`),
+        hasEnded || !lockServer.grantOf(`${key} ${marker}`),
         'a run that was cut short is not done',
         () => key,
       );
@@ -38,7 +48,7 @@ export class Deployment {
 
   #historyOf(plannedAt: Date): TickHistory {
     const key = `payouts @ ${plannedAt.toISOString()}`;
-    const history = this.#ticks.get(key) ?? { hasEnded: false };
+    const history = this.#ticks.get(key) ?? { hasBegun: false, hasEnded: false };
     this.#ticks.set(key, history);
     return history;
   }
@@ -102,6 +112,7 @@ class Replica {
       plannedAt: new Date(slot * this.#everyMs),
       rememberMs: REMEMBER_MS,
       origin: 'timer',
+      reruns: this.around.story.onCrash === 'rerun',
     };
   }
 
@@ -116,7 +127,18 @@ class Replica {
     const options = { waitMs: Infinity, signal: locks.lifecycle.closing };
     void this.#call(`the tick of ${tick.plannedAt.toISOString()}`, () =>
       this.#queue.run(locks, tick, () =>
-        locks.withLock('payouts', options, () => this.#payAll(tick, history)),
+        locks
+          .withLock('payouts', options, (lease) =>
+            runJobBody(
+              lease,
+              () => this.#payAll(tick, history),
+              () => undefined,
+            ),
+          )
+          .catch((error: unknown) => {
+            throwIfJobDidNotStart();
+            throw error;
+          }),
       ),
     );
   }
@@ -124,15 +146,25 @@ class Replica {
   async #payAll({ plannedAt }: Tick, history: TickHistory): Promise<void> {
     const { witness, lockServer, story } = this.around;
     const key = `payouts @ ${plannedAt.toISOString()}`;
-    witness.expect(
-      !witness.hasNoFaults || !lockServer.grantOf(`${key} done`),
-      'a tick that is done does not run again',
-      () => key,
-    );
+    if (story.onCrash === 'rerun')
+      witness.expect(
+        !witness.hasNoFaults || !lockServer.grantOf(`${key} done`),
+        'a tick that is done does not run again',
+        () => key,
+      );
+    else
+      witness.expect(
+        !history.hasBegun ||
+          story.faults['server-restarts'] !== undefined ||
+          story.faults['server-fails-over'] !== undefined,
+        'an interrupted tick runs again only with "rerun", unless the lock server loses data',
+        () => key,
+      );
+    history.hasBegun = true;
     try {
       for (let invoice = 0; invoice < INVOICES; invoice += 1) {
         const id = `${plannedAt.getTime()}:${invoice}`;
-        await this.#records.runOnce(`payout:${id}`, {}, () =>
+        await this.#records.runOnce(`payout:${id}`, { onCrash: story.onCrash }, () =>
           this.#locks.withLock(`invoice:${id}`, { waitMs: 2 * story.ttlMs }, () => this.#work()),
         );
       }

@@ -35,6 +35,15 @@ export interface Recording {
 /** How long the core may take to release grants that no call uses, once everything works again. */
 const TIDY_MS = 8_000;
 
+/** The faults after which a process and all its messages arrive, only late. */
+const STALLS: readonly string[] = [
+  'machine-stops',
+  'machine-sleeps',
+  'request-late',
+  'answer-late',
+  'clock-jumps',
+];
+
 export interface LifeOptions {
   /** Writes down what happens, for people. */
   readonly takesNotes?: boolean;
@@ -126,6 +135,12 @@ function record(story: Story, takesNotes: boolean, newLockStore?: NewLockStore):
 
   for (const [id, who] of surroundings.recordServer.running)
     witness.expect(!living.has(who), 'an abandoned payment claim is released', () => `${id}: ${who}`);
+
+  // The retry of `runOnce()` takes the record over to read its steps. The late owner then cannot tell that it was its own.
+  const onlyStalls = Object.keys(story.faults).every((kind) => STALLS.includes(kind));
+  if (story.onCrash === 'stop' && story.paysAsMethod && onlyStalls && !scenario && !story.acts)
+    for (const id of surroundings.recordServer.stoppedUnbegun)
+      witness.expect(false, 'a stall sends no payment to an operator before its work has begun', () => id);
 
   function mend(): void {
     for (const machine of machines) {

@@ -1,10 +1,11 @@
-import { hasCode } from '../../libs/distributed-lock/src/core/index.js';
+import { hasCode, type LockService } from '../../libs/distributed-lock/src/core/index.js';
 import type {
   Attempt,
   IdempotencyService,
   IdempotencyServiceOptions,
 } from '../../libs/distributed-lock/src/idempotency/index.js';
 import type { Machine } from './machine.js';
+import { ROUND_TRIPS } from './network.js';
 import type { Caller, Surroundings } from './surroundings.js';
 import { Declined, type Call } from './witness.js';
 
@@ -23,6 +24,7 @@ export class Payments {
   constructor(
     private readonly around: Surroundings,
     private readonly machine: Machine,
+    private readonly locks: LockService,
     make: (options: IdempotencyServiceOptions) => IdempotencyService,
   ) {
     this.#service = make({
@@ -36,9 +38,11 @@ export class Payments {
 
   next(call: Caller): Promise<void> {
     const { world } = this.around.witness;
-    const { ttlMs } = this.around.story;
+    const { ttlMs, onCrash } = this.around.story;
+    // A late owner settles a stopped payment, which only later retries notice.
+    const age = onCrash === 'stop' ? this.machine.dice.pick([0, 0, 1, 2, 3]) : 0;
     // All customers pay the same few bills at about the same time.
-    const bill = `bill:${Math.floor(world.nowMs / (ttlMs * 1.5))}:${Math.floor(this.machine.dice.next() * 2)}`;
+    const bill = `bill:${Math.floor(world.nowMs / (ttlMs * 1.5)) - age}:${Math.floor(this.machine.dice.next() * 2)}`;
     return call(`runOnce(${bill})`, (one) => this.#pay(one, bill));
   }
 
@@ -49,8 +53,14 @@ export class Payments {
     const waitMs = this.machine.dice.pick([0, 1_000, 10_000]);
     const { clock } = this.machine;
     const startedAtMs = clock.monotonicMs();
+    const options = {
+      waitMs,
+      steps: story.paysAsMethod ? ('forbidden' as const) : undefined,
+      onCrash: story.onCrash === 'stop' ? undefined : story.onCrash,
+      around: story.paysUnderLock ? (work: () => Promise<string>) => this.#underLock(id, work) : undefined,
+    };
     const returned = await this.#service
-      .runOnce(bill, { waitMs, onCrash: story.onCrash }, async (attempt) => {
+      .runOnce(bill, options, async (attempt) => {
         own = await this.#work(call, bill, attempt);
         return own;
       })
@@ -69,10 +79,27 @@ export class Payments {
     );
   }
 
+  /** A record that is held during the wait would need an operator if this process died. */
+  #underLock(id: string, work: () => Promise<string>): Promise<string> {
+    const { witness, recordServer, story } = this.around;
+    const mustFree = story.onCrash !== 'rerun' && witness.isCalm;
+    const ownerId = recordServer.ownerOf(id);
+    const check = this.machine.clock.schedule(story.latencyMs * ROUND_TRIPS * 4, () =>
+      witness.expect(
+        !mustFree || recordServer.ownerOf(id) !== ownerId,
+        'a call that only waits for its lock needs no operator',
+        () => id,
+      ),
+    );
+    return this.locks.withLock('till', {}, () => (check.cancel(), work())).finally(() => check.cancel());
+  }
+
   async #work(call: Call, bill: string, attempt: Attempt): Promise<string> {
     const { witness, story } = this.around;
     const { dice } = this.machine;
     call.begun += 1;
+    const { id, ownerId } = attempt as Attempt & { readonly id: string; readonly ownerId: string };
+    this.around.recordServer.noteBegun(id, ownerId);
     const ends = this.#endsOf(bill);
     const isFirst = ends.every((end) => end === 'failed');
     witness.expect(
@@ -82,7 +109,7 @@ export class Payments {
     );
     witness.expect(
       isFirst || story.onCrash === 'rerun',
-      'with onCrash "reject", nothing is done twice',
+      'without onCrash "rerun", nothing is done twice',
       () => bill,
     );
     const mine = ends.push('unknown') - 1;

@@ -26,6 +26,7 @@ export function startProcess(surroundings: Surroundings, machine: Machine): void
   const payments = new Payments(
     surroundings,
     machine,
+    locks,
     (options) => new IdempotencyService({ ...options, clock }),
   );
   const { life } = machine;

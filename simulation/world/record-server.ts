@@ -6,6 +6,7 @@ import type {
   RecordClaim,
   RecordEnding,
   RecordRenewal,
+  StoredResult,
 } from '../../libs/distributed-lock/src/idempotency/index.js';
 import { memoryIdempotencyStore } from '../../libs/distributed-lock/src/stores/memory/index.js';
 import { Machine } from './machine.js';
@@ -24,6 +25,10 @@ interface Truth {
   endsAtMs: number;
   /** It was granted by a message that came too late, or a second time, so that its owner may never know of it. */
   isStray: boolean;
+  /** Whether the work has begun under this claim. */
+  hasBegun: boolean;
+  /** Whether a retry has found it crashed, and nobody has settled it since. */
+  isStopped: boolean;
   /** The result, once the work is done. */
   done: string | undefined;
 }
@@ -58,6 +63,22 @@ export class RecordServer implements Server {
     return this.#truth.get(id)?.ownerId === ownerId;
   }
 
+  noteBegun(id: string, ownerId: string): void {
+    const truth = this.#truth.get(id);
+    if (truth?.ownerId === ownerId) truth.hasBegun = true;
+  }
+
+  /** The payments that wait for an operator, although their work has not begun. */
+  get stoppedUnbegun(): readonly string[] {
+    return [...this.#truth].filter(([, { isStopped, hasBegun }]) => isStopped && !hasBegun).map(([id]) => id);
+  }
+
+  /** The owner of the latest claim, until it has ended that. */
+  ownerOf(id: string): string | undefined {
+    const truth = this.#truth.get(id);
+    return truth?.endsAtMs ? truth.ownerId : undefined;
+  }
+
   /** The result that every call must get from now on. Undefined while the work is not done. */
   resultOf(id: string): string | undefined {
     return this.#truth.get(id)?.done;
@@ -86,8 +107,8 @@ export class RecordServer implements Server {
       claim: (claim) => send('claim', (delivery) => this.#claim(who, claim, delivery)),
       renew: (renewal) => send('renew the claim', () => this.#renew(renewal)),
       settle: (id, ownerId, ending) => send('settle', () => this.#settle(who, id, ownerId, ending)),
-      resolve: (id, result, keepMs) => send('resolve', () => store.resolve(id, result, keepMs, 0)),
-      forget: (id) => send('forget', () => store.forget(id, 0)),
+      resolve: (id, result, keepMs) => send('resolve', () => this.#resolve(who, id, result, keepMs)),
+      forget: (id, _, fence) => send('forget', () => this.#forget(who, id, fence)),
       read: (id) => send('read the record', () => store.read(id, 0)),
       purge: () => Promise.resolve(0),
       close: () => Promise.resolve(),
@@ -127,16 +148,50 @@ export class RecordServer implements Server {
     const response = await this.#store.claim(claim, 0);
     witness.note(this.name, () => `says ${response.kind} to ${who}, who claims ${id}`);
     witness.saw(id, response.kind);
+    const last = this.#truth.get(id);
+    if (last) last.isStopped = response.kind === 'abandoned';
     if (response.kind !== 'claimed') return response;
     const { fence } = response;
-    const last = this.#truth.get(id);
     const isNew = !last || fence > last.fence || last.ownerId === ownerId;
     witness.expect(isNew, 'the fence of a payment only rises', () => `${id}: ${fence}`);
     witness.expect(!last?.done, 'what is done is not done again', () => id);
     const isStray = delivery === 'again' || (delivery === 'undelivered' && this.#givenUp.has(ownerId));
     const sinceMs = this.#machine.clock.monotonicMs();
     const endsAtMs = sinceMs + claim.leaseMs;
-    this.#truth.set(id, { who, ownerId, fence, sinceMs, endsAtMs, isStray, done: undefined });
+    this.#truth.set(id, {
+      who,
+      ownerId,
+      fence,
+      sinceMs,
+      endsAtMs,
+      isStray,
+      hasBegun: false,
+      isStopped: false,
+      done: undefined,
+    });
+    return response;
+  }
+
+  async #resolve(who: string, id: string, result: StoredResult, keepMs: number) {
+    const response = await this.#store.resolve(id, result, keepMs, 0);
+    this.witness.note(this.name, () => `says ${response} to ${who}, who resolves ${id}`);
+    this.witness.saw(id, `resolve ${response}`);
+    const truth = this.#truth.get(id);
+    if (response === 'resolved' && truth)
+      Object.assign(truth, { endsAtMs: 0, isStopped: false, done: result.body });
+    return response;
+  }
+
+  async #forget(who: string, id: string, fence: number | undefined) {
+    const response = await this.#store.forget(id, 0, fence);
+    this.witness.note(this.name, () => `says ${response} to ${who}, who forgets ${id}`);
+    this.witness.saw(id, response);
+    if (response !== 'forgotten') return response;
+    // The note of a stopped call may be written again.
+    if (id.includes('stopped ')) this.#truth.delete(id);
+    const truth = this.#truth.get(id);
+    this.witness.expect(!truth?.done, 'a stored result is never deleted', () => id);
+    if (truth) truth.isStopped = false;
     return response;
   }
 

@@ -20,8 +20,12 @@ export interface Story {
   readonly workShare: number;
   /** How often users pay with `runOnce()` instead of taking a lock. */
   readonly payments: number;
-  /** What happens to a payment whose process has crashed. */
-  readonly onCrash: 'rerun' | 'reject';
+  /** What happens to a payment whose process has crashed. For `stop`, the option is not set. */
+  readonly onCrash: 'stop' | 'rerun' | 'reject';
+  /** Whether all payments take turns under one lock. */
+  readonly paysUnderLock?: boolean;
+  /** Whether payments run as a method without `@CurrentAttempt()` does, which can have no steps. */
+  readonly paysAsMethod?: boolean;
   /** The clocks of two machines differ by up to this share. The core promises to bear 0.01. */
   readonly drift: number;
   /** How many commands the lock server takes from one process at a time. 0: any number. */
@@ -114,6 +118,7 @@ export function storyOf(seed: number): Story {
   const struck = kinds.filter((kind) => kind !== 'clock-jumps' || !kinds.includes('machine-sleeps'));
   const total = struck.reduce((sum, kind) => sum + WEIGHTS[kind], 0);
   const share = dice.spread(0.06, 0.3);
+  const paymentDice = new Dice(seedOf(seed, 80));
   return {
     seed,
     machines: 2 + Math.floor(dice.next() * 3),
@@ -123,7 +128,9 @@ export function storyOf(seed: number): Story {
     latencyMs: dice.spread(0.3, Math.min(40, ttlMs / 15)),
     workShare: dice.chance(0.5) ? dice.spread(0.03, 0.5) : dice.spread(0.5, 3),
     payments: dice.pick([0, 0, 0.3, 1]),
-    onCrash: dice.pick(['rerun', 'reject']),
+    onCrash: dice.pick(['rerun', paymentDice.pick(['stop', 'stop', 'reject'] as const)]),
+    paysUnderLock: paymentDice.chance(0.5),
+    paysAsMethod: paymentDice.chance(0.6),
     drift: struck.includes('machine-sleeps') ? 0.003 : dice.pick([0, 0.009]),
     triesAtOnce: dice.pick([0, 0, 1, 2]),
     tells: dice.chance(0.5),

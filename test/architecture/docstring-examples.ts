@@ -43,14 +43,14 @@ const KNOWN = {
 };
 
 /** The tags of our docstrings. Any other one is a decorator that has cut an example off. */
-const TAGS = ['example', 'param', 'returns', 'throws', 'internal', 'deprecated'];
+const TAGS = ['example', 'param', 'returns', 'throws', 'internal'];
 
 /** Public functions, classes and constants whose docstring has no example. A type needs none. */
 export function namesWithoutExample(): string[] {
   return publicNames().flatMap(({ entryPoint, names }) =>
     names
       .filter(({ kind }) => kind === 'value')
-      .filter((name) => examplesOf(name).length === 0 && !name.declarations.some(ts.getJSDocDeprecatedTag))
+      .filter((name) => examplesOf(name).length === 0)
       .map(({ name }) => `${entryPoint} ${name}`),
   );
 }

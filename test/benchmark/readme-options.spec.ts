@@ -1,14 +1,6 @@
-import { readFileSync } from 'node:fs';
-import { join } from 'node:path';
-import { inspect } from 'node:util';
+import { FOR_ROOT } from '../support/readme.js';
 
-import { README_OPTIONS } from '../../bench/setup/readme-options.mjs';
-import { REPOSITORY } from '../architecture/repository-files.js';
-
-it('measures the options that the README recommends', () => {
-  const readme = readFileSync(join(REPOSITORY, 'README.md'), 'utf8');
-  const [, options = ''] = /DistributedLockModule\.forRoot\(\{\n([^]*?)\}\)/.exec(readme) ?? [];
-  expect(options.match(/(?<=^\+? +)(?!store|namespace)\w+: [^,]+/gm)).toEqual(
-    Object.entries(README_OPTIONS).map(([name, value]) => `${name}: ${inspect(value)}`),
-  );
+// If the README gets another option, give it to each application of the benchmark.
+it('measures the defaults, which the README uses', () => {
+  expect(FOR_ROOT.match(/(?<=^ *|[{,] )\w+(?=: )/gm)).toEqual(['store', 'namespace']);
 });

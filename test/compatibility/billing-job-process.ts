@@ -1,4 +1,4 @@
-// A replica with a monthly billing, other jobs and the dashboard. Its wall clock is manual. It also runs on 0.7.
+// A replica with a monthly billing, other jobs and the dashboard. Its wall clock is manual. It also runs on earlier releases.
 import 'reflect-metadata';
 
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -8,6 +8,8 @@ import { NestFactory } from '@nestjs/core';
 import { Cron, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
 import { DistributedLockModule, Idempotent, Locked, ScheduledJobs } from 'nestjs-distributed-lock';
 import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
+
+import { README_OPTIONS } from './release-options.js';
 
 let nowMs = Date.now();
 Date.now = () => nowMs;
@@ -50,8 +52,8 @@ const commands = {
     @Module({
       imports: [
         ScheduleModule.forRoot(),
-        DistributedLockModule.forRoot({ ...place, name: 'worker-1' }),
-        LockDashboardModule.forRoot({ allowRelease: true }),
+        DistributedLockModule.forRoot({ ...place, ...README_OPTIONS, name: 'worker-1' }),
+        LockDashboardModule.forRoot({ allowRelease: true, guards: [{ canActivate: () => true }] }),
       ],
       providers: [Billing, ...Array.from({ length: jobs - 1 }, (_, i) => dailyExport(`export-${i + 1}`))],
     })

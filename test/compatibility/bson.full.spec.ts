@@ -1,4 +1,4 @@
-// Release 0.7 knows no BSON value but ObjectId. Its replicas share records with this version.
+// Release 0.7 knows no BSON value but ObjectId. This version reads its records.
 import { createRequire } from 'node:module';
 import { join } from 'node:path';
 
@@ -10,7 +10,7 @@ const { Binary, Decimal128, Long, ObjectId, UUID } = createRequire(import.meta.f
 const id = new ObjectId('65f1c2a4b7e8d90123456789');
 const amount = new Decimal128('19.90');
 
-describe('BSON values, beside release 0.7', () => {
+describe('BSON values that release 0.7 has stored', () => {
   let released: typeof present, older: present.IdempotencyService, newer: present.IdempotencyService;
   beforeAll(async () => {
     released = await import(join(sourcesOf('0.7'), 'libs/distributed-lock/src/idempotency/index.ts'));
@@ -24,33 +24,8 @@ describe('BSON values, beside release 0.7', () => {
     expect(present.fingerprintOf(data)).toBe(released.fingerprintOf(data));
   });
 
-  it('replays an ObjectId in both directions', async () => {
+  it('are replayed', async () => {
     await older.runOnce('old', {}, () => id);
-    await newer.runOnce('new', {}, () => id);
-    expect([await newer.runOnce('old', {}, () => 0), await older.runOnce('new', {}, () => 0)]).toStrictEqual([
-      id,
-      id,
-    ]);
-  });
-
-  it('does not run a call again on 0.7, which cannot read its result', async () => {
-    const work = jest.fn(() => amount);
-    await newer.runOnce('result', {}, work);
-    await expect(older.runOnce('result', {}, work)).rejects.toMatchObject({
-      code: 'IDEMPOTENCY_RESULT_OMITTED',
-    });
-    expect(work).toHaveBeenCalledTimes(1);
-  });
-
-  it('leaves a call unfinished on 0.7, which cannot read its step, and finishes it here', async () => {
-    const request = jest.fn(() => amount);
-    const book = jest.fn(async (charged: unknown) => charged).mockRejectedValueOnce(new Error('down'));
-    const pay = (replica: present.IdempotencyService) =>
-      replica.runOnce('steps', {}, async ({ step }) =>
-        book(await step('charge', {}, request, { onUnknown: 'reject' })),
-      );
-    for (const replica of [newer, older])
-      await expect(pay(replica)).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
-    expect([await pay(newer), request.mock.calls.length]).toStrictEqual([amount, 1]);
+    expect(await newer.runOnce('old', {}, () => 0)).toStrictEqual(id);
   });
 });

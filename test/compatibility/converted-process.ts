@@ -1,4 +1,4 @@
-// A payment as 0.4 makes it, and the same one converted to steps as docs/upgrading/older.md says.
+// A payment without steps, which runs on earlier releases, and the same one converted to steps.
 import 'reflect-metadata';
 
 import { type INestApplicationContext, Injectable, Module } from '@nestjs/common';
@@ -15,9 +15,11 @@ import * as library from 'nestjs-distributed-lock';
 import { FencedBy, guardDataSource, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { Column, type DataSource, Entity, type EntityManager, PrimaryColumn } from 'typeorm';
 
-import { databaseAt, idempotencyStoreAt, lockStoreAt } from '../support/store-places.js';
+import { databaseAt, lockStoreAt } from '../support/store-places.js';
+import { optionsWithJournalAt } from './release-options.js';
 
 const LEASE_MS = 1_000;
+const RERUN = { onUnknown: 'rerun', keyTtlMs: 86_400_000 } as const;
 const isConverted = process.argv[2] === 'present';
 /** 0.4 does not export the first. */
 const AttemptOrKey = isConverted ? library.CurrentAttempt : library.IdempotencyKey;
@@ -56,18 +58,18 @@ async function converted(id: string, attempt: Attempt) {
   if ((await isPaid(id)) && !attempt.resumed) return;
   await attempt.step('charge', id, (input, key) => post('transfer', input, key), {
     key: attempt.idempotencyKey,
-    onUnknown: 'rerun',
+    ...RERUN,
     isStoredRefusal: (error) => error instanceof Declined,
   });
   await attempt.transaction('book', (manager: EntityManager) =>
     manager.increment(Invoice, { id, bookings: 0 }, 'bookings', 1),
   );
-  await attempt.step('receipt', id, (input) => post('receipt', input), { onUnknown: 'rerun' });
+  await attempt.step('receipt', id, (input) => post('receipt', input), RERUN);
 }
 
 @Injectable()
 class Billing {
-  @Idempotent('payment:<id>', { leaseMs: LEASE_MS, maxAttempts: 1_000 })
+  @Idempotent('payment:<id>', { leaseMs: LEASE_MS, maxAttempts: 1_000, onCrash: 'rerun' })
   @Locked('invoice:<id>', { ttlMs: LEASE_MS })
   async pay(id: string, @AttemptOrKey() given?: unknown) {
     await (isConverted ? converted(id, given as Attempt) : before(id, given as string));
@@ -80,7 +82,8 @@ const commands = {
     database = await databaseAt(places.database, { entities: [Invoice] }).initialize();
     const locks = DistributedLockModule.forRoot({
       store: lockStoreAt({ place: places.locks }),
-      idempotency: { store: idempotencyStoreAt(places.records) },
+      namespace: 'shop',
+      ...optionsWithJournalAt(places.records),
     });
     @Module({ imports: [locks], providers: [Billing] })
     class Shop {}

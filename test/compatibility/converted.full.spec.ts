@@ -4,14 +4,15 @@ import { type Fault, ProviderServer } from '../guarantees/steps/replicas/provide
 import { eventually, until } from '../support/eventually.js';
 import type { Commands } from './converted-process.js';
 import { deploy, describeOnEachStore, type Deployment } from './deployment.js';
-import { Replica } from './releases.js';
+import { LAST_RELEASE, Replica } from './releases.js';
 
 const APPLICATION = 'test/compatibility/converted-process.ts';
 
-type Version = 'old' | 'new';
+type Version = '0.4' | 'old' | 'new';
 const replicas = {} as Record<Version, Replica<Commands>>;
 beforeAll(() => {
-  replicas.old = new Replica('0.4', APPLICATION);
+  replicas['0.4'] = new Replica('0.4', APPLICATION);
+  replicas.old = new Replica(LAST_RELEASE, APPLICATION);
   replicas.new = new Replica('present', APPLICATION);
 });
 afterAll(() => Promise.all(Object.values(replicas).map((replica) => replica.kill())));
@@ -24,8 +25,11 @@ const TROUBLES: Record<string, Fault | 'transfer' | 'receipt'> = {
   'is rate-limited': 'rate-limit',
 };
 
-/** The troubles of a payment, and then the replica that finishes it. */
+/** The troubles of a payment, and then the replica that finishes it. 0.4 only leaves its record behind. */
 const CASES = [
+  '0.4 gets no response, new',
+  '0.4 is rate-limited, new',
+  '0.4 gets no response, new is rate-limited, new',
   ...Object.keys(TROUBLES).flatMap((trouble) => [`old ${trouble}, new`, `new ${trouble}, old`]),
   'old gets no response, new is rate-limited, old',
   'old gets no response, new is rate-limited, new',
@@ -35,7 +39,7 @@ const CASES = [
   'old is paused after the charge, new is paused after the booking, old',
 ];
 
-describeOnEachStore('a method that was converted to steps, beside a replica of 0.4', (store) => {
+describeOnEachStore('a method that was converted to steps, beside the last release without them', (store) => {
   let deployment: Deployment;
   let provider: ProviderServer;
 
@@ -91,7 +95,7 @@ describeOnEachStore('a method that was converted to steps, beside a replica of 0
         else await eventually(() => replica.do('pay', id));
       }
       for (const replica of paused.keys()) await resume(replica);
-      for (const replica of Object.values(replicas)) await eventually(() => replica.do('pay', id));
+      for (const replica of [replicas.old, replicas.new]) await eventually(() => replica.do('pay', id));
 
       expect(provider.transfers.filter(({ invoice }) => invoice === id)).toHaveLength(1);
       expect(await deployment.sql.query(`SELECT bookings FROM invoice WHERE id = '${id}'`)).toEqual([

@@ -40,8 +40,8 @@ async function record(release: Release, store: Store) {
     const schema = await replica.do('schema', deployment.dialect);
     await deployment.migrate(schema);
     await replica.do('open', deployment.places);
-    if (release !== '0.1') await replica.do('tick', TICK_YEAR);
-    if (release !== '0.1' && store === 'redis') await replica.do('hold', 'permit', { permits: 2 });
+    await replica.do('tick', TICK_YEAR);
+    if (store === 'redis') await replica.do('hold', 'permit', { permits: 2 });
     const responses: Record<string, string> = {};
     for (const [name, call] of Object.entries(CALLS))
       responses[name] = printed(await call(replica, '1', 500));

@@ -1,4 +1,4 @@
-// A replica with one cron job and a manual wall clock. releases.ts runs it for catch-up.full.spec.ts, also on 0.6.
+// A replica with one cron job and a manual wall clock. releases.ts runs it for catch-up.full.spec.ts, also on 1.7.
 import 'reflect-metadata';
 
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -7,6 +7,8 @@ import { Module, type INestApplicationContext } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { Cron, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
 import { DistributedLockModule, Locked, LockService, ScheduledJobs } from 'nestjs-distributed-lock';
+
+import { README_OPTIONS } from './release-options.js';
 
 export interface JobSetup {
   readonly store: string;
@@ -45,7 +47,10 @@ const commands = {
       }
     }
     @Module({
-      imports: [ScheduleModule.forRoot(), DistributedLockModule.forRoot({ store, namespace })],
+      imports: [
+        ScheduleModule.forRoot(),
+        DistributedLockModule.forRoot({ store, namespace, ...README_OPTIONS }),
+      ],
       providers: [Reports],
     })
     class App {}

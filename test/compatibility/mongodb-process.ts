@@ -1,7 +1,9 @@
-// A replica with locks and fenced transactions on MongoDB. It runs on release 0.8 and later.
+// A replica with locks and fenced transactions on MongoDB. It also runs on the last release.
 import { type ClientSession, type Collection, MongoClient } from 'mongodb';
 import { LockService } from 'nestjs-distributed-lock';
 import { FencedMongoDatabase, mongodbStore } from 'nestjs-distributed-lock/mongodb';
+
+import { SERVICE_OPTIONS } from './release-options.js';
 
 let locks: LockService;
 let db: FencedMongoDatabase<ClientSession>;
@@ -12,6 +14,7 @@ const commands = {
   async open(url: string) {
     const database = await MongoClient.connect(url);
     locks = new LockService({
+      ...SERVICE_OPTIONS,
       stores: { default: mongodbStore({ database }) },
       defaults: { ttlMs: 120_000, waitMs: 120_000 },
     });

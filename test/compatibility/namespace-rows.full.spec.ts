@@ -1,16 +1,16 @@
-/* The replicas and the command line of earlier releases work on a `lock_fence` that has our signatures. */
+/* The replicas and the command line of the last release work on a `lock_fence` that has our signatures. */
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 
 import { describeWithServers } from '../support/servers/index.js';
 import { deploy } from './deployment.js';
-import { type Release, Replica, REPOSITORY, sourcesOf } from './releases.js';
+import { LAST_RELEASE, Replica, REPOSITORY, sourcesOf } from './releases.js';
 
-const runOldCommand = (release: Release, ...args: string[]) =>
+const runOldCommand = (...args: string[]) =>
   promisify(execFile)(process.execPath, [
     join(REPOSITORY, 'test/support/processes/run-typescript.mjs'),
-    join(sourcesOf(release), 'libs/distributed-lock/src/cli/main.ts'),
+    join(sourcesOf(LAST_RELEASE), 'libs/distributed-lock/src/cli/main.ts'),
     ...args,
   ]);
 
@@ -20,9 +20,9 @@ describeWithServers(['postgres'], 'the signatures of a namespace', () => {
     for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
   });
 
-  it.each(['0.7', '1.2'] as const)('do not disturb %s, which leaves them as they are', async (release) => {
+  it('are shared with the last release', async () => {
     const deployment = await deploy('postgres');
-    const [old, present] = [new Replica(release), new Replica('present')];
+    const [old, present] = [new Replica(LAST_RELEASE), new Replica('present')];
     cleanups.push(
       () => deployment.stop(),
       () => old.kill(),
@@ -41,9 +41,8 @@ describeWithServers(['postgres'], 'the signatures of a namespace', () => {
 
     const token = await old.do('hold', '1', { writer: 'stale' });
     const flags = ['--store', places.locks, '--namespace', 'shop', '--fence', places.database];
-    await runOldCommand(release, 'doctor', ...flags);
+    await runOldCommand('doctor', ...flags);
     await runOldCommand(
-      release,
       'release',
       'account:1',
       '--token',
@@ -60,6 +59,7 @@ describeWithServers(['postgres'], 'the signatures of a namespace', () => {
     expect(await signatures()).toEqual([
       { key: '\\@keys account:<>', owner_id: 'shop' },
       { key: '\\@lock of public.account', owner_id: 'account:<id>' },
+      { key: expect.stringMatching(/^\\@passed reads /), owner_id: '' },
       { key: '\\@table public.account', owner_id: 'shop' },
     ]);
   });

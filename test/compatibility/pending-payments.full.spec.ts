@@ -1,15 +1,15 @@
-/* The pending-payments module of an earlier release and the present one work on the same rows, as during a deploy. */
+/* The pending-payments module reads the rows of 0.6, and shares rows with the last release's copy during a deploy. */
 import { execFileSync } from 'node:child_process';
 
 import { exportsOf, poll } from '../guarantees/payments/recipe-files.js';
 import { DAY, MINUTE, page, start } from '../guarantees/payments/withdrawals.js';
 import { type DatabaseKind, describeOnEachDialect } from '../support/databases.js';
 import { seededRandom } from '../support/seed.js';
-import { COMMITS, type Release, releasesSince, REPOSITORY } from './releases.js';
+import { COMMITS, LAST_RELEASE, type Release, REPOSITORY } from './releases.js';
 
 const FLOW = 'apps/demo-billing/src/pending-payments/payment-flow.ts';
 
-async function deploy(release: Release = '0.6', kind?: DatabaseKind) {
+async function deploy(release: Release = LAST_RELEASE, kind?: DatabaseKind) {
   const source = execFileSync('git', ['show', `${COMMITS[release]}:${FLOW}`], {
     cwd: REPOSITORY,
     encoding: 'utf8',
@@ -37,7 +37,7 @@ it('sends a request once, whichever release gets the retry', async () => {
     expect((await second.start(request)).id).toBe(id);
   }
   await expect(old.start({ subjectId: 'w', requestId: 'a', cents: 1 })).rejects.toMatchObject({
-    status: 409,
+    status: 422,
   });
   await expect(flow.start({ subjectId: 'w', requestId: 'a', cents: 300, added: 1 })).rejects.toMatchObject({
     response: { statusCode: 422, status: 'PENDING' },
@@ -45,25 +45,39 @@ it('sends a request once, whichever release gets the retry', async () => {
   expect(bank.send).toHaveBeenCalledTimes(2);
 });
 
+it('does not send a request again that 0.6 has sent', async () => {
+  const { old, flow, bank } = await deploy('0.6');
+  const request = { subjectId: 'w', requestId: 'a', cents: 300 };
+  const { id } = await old.start(request);
+  expect((await flow.start(request)).id).toBe(id);
+  await expect(flow.start({ ...request, added: 1 })).rejects.toMatchObject({
+    response: { statusCode: 422, status: 'PENDING' },
+  });
+  expect(bank.send).toHaveBeenCalledTimes(1);
+});
+
 it.each([
   ['UNKNOWN', 'unknown-status'],
   ['PENDING', 'overdue'],
-])('lets 0.6 keep and then book a row that was %s and is listed as %s', async (status, problem) => {
-  const { old, withdraw, transfers, after, skip, cents, problems } = await deploy();
-  const { id } = await withdraw();
-  transfers.set(id, status);
-  await after(DAY);
-  transfers.clear();
-  await old.settle(id);
-  expect([await cents(), await old.problems()]).toMatchObject([700, [{ problem }]]);
-  transfers.set(id, 'FAILED');
-  skip(61 * MINUTE);
-  await poll(old);
-  expect([await cents(), await problems()]).toEqual([1_000, []]);
-});
+])(
+  'lets the last release keep and then book a row that was %s and is listed as %s',
+  async (status, problem) => {
+    const { old, withdraw, transfers, after, skip, cents, problems } = await deploy();
+    const { id } = await withdraw();
+    transfers.set(id, status);
+    await after(DAY);
+    transfers.clear();
+    await old.settle(id);
+    expect([await cents(), await old.problems()]).toMatchObject([700, [{ problem }]]);
+    transfers.set(id, 'FAILED');
+    skip(61 * MINUTE);
+    await poll(old);
+    expect([await cents(), await problems()]).toEqual([1_000, []]);
+  },
+);
 
 it('lists a paid row that 0.6 has released for an unknown status', async () => {
-  const { old, withdraw, transfers, after, problems } = await deploy();
+  const { old, withdraw, transfers, after, problems } = await deploy('0.6');
   const { id } = await withdraw();
   transfers.set(id, 'in_review');
   await old.settle(id);
@@ -74,25 +88,22 @@ it('lists a paid row that 0.6 has released for an unknown status', async () => {
 
 const bug = () => Promise.reject(new Error('a bug'));
 
-it.each(releasesSince('0.6'))(
-  'lets %s list, protect and book a row whose booking has failed',
-  async (release) => {
-    const { old, flow, withdraw, transfers, problems } = await deploy(release);
-    const { id } = await withdraw();
-    transfers.set(id, 'SUCCEEDED');
-    old.confirm = flow.confirm = bug;
-    for (const each of [flow, old]) await expect(each.settle(id)).rejects.toThrow('a bug');
-    await expect(old.resolve(id, 'FAILED')).rejects.toThrow('SUCCEEDED');
-    expect(await old.problems()).toMatchObject([{ problem: 'booking-failed' }]);
-    old.confirm = jest.fn();
-    for (const each of [old, flow, old]) await each.settle(id);
-    expect([await problems(), old.confirm.mock.calls.length]).toEqual([[], 1]);
-  },
-);
+it('lets the last release list, protect and book a row whose booking has failed', async () => {
+  const { old, flow, withdraw, transfers, problems } = await deploy();
+  const { id } = await withdraw();
+  transfers.set(id, 'SUCCEEDED');
+  old.confirm = flow.confirm = bug;
+  for (const each of [flow, old]) await expect(each.settle(id)).rejects.toThrow('a bug');
+  await expect(old.resolve(id, 'FAILED')).rejects.toThrow('SUCCEEDED');
+  expect(await old.problems()).toMatchObject([{ problem: 'booking-failed' }]);
+  old.confirm = jest.fn();
+  for (const each of [old, flow, old]) await each.settle(id);
+  expect([await problems(), old.confirm.mock.calls.length]).toEqual([[], 1]);
+});
 
-describeOnEachDialect('the copies of 0.7 and of today', (_, kind) => {
+describeOnEachDialect('the copies of the last release and of today', (_, kind) => {
   it('book each payment once, under random retries, polls, failing hooks and decisions by hand', async () => {
-    const { old, flow, bank, transfers, skip, cents, problems } = await deploy('0.7', kind);
+    const { old, flow, bank, transfers, skip, cents, problems } = await deploy(LAST_RELEASE, kind);
     const random = seededRandom('two copies');
     const pick = <T>(...choices: T[]) => choices[Math.floor(random() * choices.length)]!;
     const { release } = flow;

@@ -3,7 +3,6 @@ import { once } from 'node:events';
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { dirname, join, posix } from 'node:path';
 
-import { inRotation } from '../support/rotation.js';
 import type { Commands as SharedCommands } from './replica-process.js';
 
 export const COMMITS = {
@@ -24,18 +23,28 @@ export const COMMITS = {
   '1.4': '802a6507',
   '1.5': '595458cb',
   '1.6': '300b380d',
+  '1.7': '06acb479',
 };
 export type Release = keyof typeof COMMITS;
-export const RELEASES = Object.keys(COMMITS) as Release[];
-export const LAST_RELEASE = RELEASES.at(-1)!;
 
-export const releasesSince = (oldest: Release) => RELEASES.slice(RELEASES.indexOf(oldest));
+/** The one release that runs beside this version. */
+export const LAST_RELEASE = '1.7' satisfies Release;
 
-/** The releases that run beside this version: the last one always, and the older ones in rotation. */
-export const neighboursSince = (oldest: Release) => [
-  ...inRotation(releasesSince(oldest).slice(0, -1)),
-  LAST_RELEASE,
-];
+/** The order in which the last release and this version touch the same data: an upgrade, and a rollback. */
+export const DIRECTIONS = [
+  [LAST_RELEASE, 'present'],
+  ['present', LAST_RELEASE],
+] as const;
+export type Neighbour = (typeof DIRECTIONS)[number][number];
+
+const SAME_FORMAT_AS_BEFORE: readonly Release[] = ['1.2', '1.4', '1.5', '1.6'];
+
+/** The releases whose stored data is tested: the first of each format, and the last release. */
+export const RECORDED_RELEASES = (Object.keys(COMMITS) as Release[]).filter(
+  (release) => !SAME_FORMAT_AS_BEFORE.includes(release),
+);
+
+export const recordedSince = (oldest: Release) => RECORDED_RELEASES.slice(RECORDED_RELEASES.indexOf(oldest));
 
 export const REPOSITORY = join(import.meta.dirname, '../..');
 const APPLICATION = 'test/compatibility/replica-process.ts';
@@ -77,8 +86,8 @@ export class Replica<Commands extends Record<string, (...args: never[]) => unkno
     this.#child.kill(signal);
   }
 
-  async kill() {
-    this.#child.kill('SIGKILL');
+  async kill(signal: 'SIGKILL' | 'SIGTERM' = 'SIGKILL') {
+    this.#child.kill(signal);
     await this.#exited;
   }
 }
@@ -109,7 +118,7 @@ function checkOut(release: Release, application: string) {
   // The browser code of a release is not checked out. Its dashboard serves its data, and an empty page.
   const assets = join(root, 'libs/distributed-lock/src/dashboard/assets.ts');
   if (existsSync(assets)) writeFileSync(assets, "export const pageAssets = { html: '', css: '', js: '' };");
-  for (const file of [application, 'test/support/store-places.ts']) {
+  for (const file of [application, 'test/support/store-places.ts', 'test/compatibility/release-options.ts']) {
     const sourceOf = (name: string) => posix.relative(dirname(file), paths[name][0]);
     mkdirSync(dirname(join(root, file)), { recursive: true });
     writeFileSync(

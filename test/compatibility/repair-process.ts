@@ -1,4 +1,4 @@
-// A replica with the billing loop of the manual, and the dashboard. Its wall clock is manual. It also runs on 0.8.
+// A replica with the billing loop of the manual, and the dashboard. Its wall clock is manual. It also runs on 1.7.
 import 'reflect-metadata';
 
 import { once } from 'node:events';
@@ -19,6 +19,8 @@ import {
   type Attempt,
 } from 'nestjs-distributed-lock';
 import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
+
+import { README_OPTIONS } from './release-options.js';
 
 export interface Faults {
   /** Customer 5 is declined, and the twenty after it meet an outage. */
@@ -45,7 +47,7 @@ class Billing {
     for (let id = 1; id <= CUSTOMERS; id += 1) {
       if (id === HALFWAY && faults.halfway && !seen.isHalfway) await stall();
       lease.signal.throwIfAborted();
-      app!.get(LockService).shutdownSignal?.throwIfAborted(); // 0.8 has none
+      app!.get(LockService).shutdownSignal.throwIfAborted();
       try {
         await (hasSteps ? this.billInSteps(id) : this.bill(id));
       } catch (error) {
@@ -88,11 +90,13 @@ const commands = {
     await commands.stop();
     [nowMs, hasSteps, faults] = [atMs, steps, {}];
     seen = { charged: [], caught: [], log: [], isHalfway: false };
+    const isOnRedis = options.store.startsWith('redis:');
+    const store = isOnRedis ? { url: options.store, requirePersistence: false } : options.store;
     @Module({
       imports: [
         ScheduleModule.forRoot(),
-        DistributedLockModule.forRoot(options),
-        LockDashboardModule.forRoot({ allowRelease: true }),
+        DistributedLockModule.forRoot({ ...options, store, ...README_OPTIONS }),
+        LockDashboardModule.forRoot({ allowRelease: true, guards: [{ canActivate: () => true }] }),
       ],
       providers: [Billing],
     })

@@ -1,4 +1,4 @@
-// One application, written against the API that all releases share. releases.ts runs it on the sources of each.
+// One application, which releases.ts runs on the sources of the last release and of this version.
 import 'reflect-metadata';
 import { randomUUID } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
@@ -21,7 +21,6 @@ import { NestFactory } from '@nestjs/core';
 import { Cron, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
 import { Decimal as PrismaDecimal } from '@prisma/client/runtime/client';
 import { Decimal } from 'decimal.js';
-import Libsql from 'libsql';
 import {
   DistributedLockModule,
   IdempotencyService,
@@ -43,6 +42,7 @@ import { tap } from 'rxjs';
 import { Column, Entity, PrimaryColumn, type DataSource } from 'typeorm';
 
 import { databaseAt, idempotencyStoreAt, lockStoreAt } from '../support/store-places.js';
+import { README_OPTIONS } from './release-options.js';
 
 class Amount {
   constructor(readonly cents: number) {}
@@ -66,7 +66,7 @@ class Account {
   @LockTokenColumn() lockToken!: number;
 }
 
-/** Results that releases before 0.4 do not store. */
+/** Results that are more than plain data. */
 const INSTANCES = {
   entity: () => Object.assign(new Account(), { id: randomUUID() }),
   decimals: () => [new Decimal('0.1'), new PrismaDecimal('0.2')],
@@ -143,7 +143,7 @@ class Routes {
    * the handler's return value.
    */
   @Post('job/:id')
-  @Idempotent(process.argv[2] === 'present' ? { replayHeaders: ['X-Job-Id'] } : {})
+  @Idempotent({ replayHeaders: ['X-Job-Id'] })
   async job(
     @Param('id') id: string,
     @Res({ passthrough: true }) response: { header(name: string, value: string): void },
@@ -180,17 +180,14 @@ function untilPause<T>(name: string, work: (pause: (value: T) => Promise<void>) 
 const commands = {
   /** The tables and the trigger, as this release creates them. */
   schema: (dialect: 'postgres' | 'mysql' | 'sqlite') => [
-    ...createLockTablesSql(dialect, { idempotency: true }),
+    ...createLockTablesSql(dialect),
     `CREATE TABLE account (id varchar(80) PRIMARY KEY, writer varchar(80) NOT NULL, ${dialect === 'mysql' ? 'lockToken' : '"lockToken"'} bigint NOT NULL DEFAULT 0)`,
     ...(dialect === 'sqlite' ? [] : installWriteTriggerSql(dialect, 'account')),
   ],
 
-  async open(places: { locks: string; records?: string; database?: string }, strict?: '1.0' | '1.7') {
-    // Use libsql for SQLite. Release 0.1 sends numbered SQL parameters, which the stricter driver of the other tests
-    // rejects.
-    const driver = places.database?.startsWith('/') ? { driver: Libsql } : {};
+  async open(places: { locks: string; records?: string; database?: string }) {
     database = places.database
-      ? await databaseAt(places.database, { entities: [Account], ...driver }).initialize()
+      ? await databaseAt(places.database, { entities: [Account] }).initialize()
       : undefined;
     const dataSource = places.locks === places.database ? database : undefined;
     const reverse = (text: string) => [...text].reverse().join('');
@@ -198,10 +195,10 @@ const commands = {
       name: 'replica',
       store: dataSource ? typeormStore({ dataSource }) : lockStoreAt({ place: places.locks }),
       namespace: 'shop',
-      ...(strict && { strict }),
-      [process.argv[2] === '0.1' ? 'scope' : 'tenant']: () => 'Nord & Süd',
+      ...README_OPTIONS,
+      tenant: () => 'Nord & Süd',
       idempotency: {
-        ...(strict && { caller: (request: { user: { id: string } }) => request.user.id }),
+        caller: (request: { user?: { id: string } }) => request.user?.id ?? 'guest',
         store: dataSource
           ? typeormIdempotencyStore({ dataSource })
           : places.records

@@ -1,4 +1,4 @@
-// Compares the serializer with that of release 0.7. Replicas of both share records, so each byte has to be the same.
+// Compares the serializer with that of release 0.7. Its records and fingerprints are still read, so each byte has to be the same.
 import { join } from 'node:path';
 import { inspect } from 'node:util';
 
@@ -7,7 +7,12 @@ import { calls, CLASSES, Entity, largeValue, nested, randomValue } from './rando
 import { REPOSITORY, sourcesOf } from './releases.js';
 
 type Serializer = Record<
-  'fingerprintOf' | 'toTypedJson' | 'fromTypedJson' | 'serializeIfReturnable' | 'isReturnable',
+  | 'fingerprintOf'
+  | 'fingerprintFor'
+  | 'toTypedJson'
+  | 'fromTypedJson'
+  | 'serializeIfReturnable'
+  | 'isReturnable',
   (...args: unknown[]) => unknown
 >;
 
@@ -54,7 +59,12 @@ function outcomeOf(use: () => unknown) {
 describe('the serializer, beside that of release 0.7', () => {
   let present: Serializer, released: Serializer;
   beforeAll(async () => {
-    present = await serializerIn(REPOSITORY);
+    const serializer = await serializerIn(REPOSITORY);
+    // As after a call's first step, where data that cannot be compared whole is not rejected.
+    present = {
+      ...serializer,
+      fingerprintOf: (value, rules = {}) => serializer.fingerprintFor(value, rules),
+    };
     released = await serializerIn(sourcesOf('0.7'));
   });
 

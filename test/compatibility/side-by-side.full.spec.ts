@@ -3,27 +3,16 @@ import { describeWithServers, startRedis } from '../support/servers/index.js';
 import { redisCommand } from '../support/servers/redis-command.js';
 import { lockServers, sessionLocks } from '../support/stores.js';
 import { CALLS, deploy, describeOnEachStore, KEYED_CALLS, type Deployment } from './deployment.js';
-import { printed, TICK_YEAR } from './fixtures.js';
-import { neighboursSince, Replica, type Release } from './releases.js';
+import { fixtureOf, printed, TICK_YEAR } from './fixtures.js';
+import { DIRECTIONS, LAST_RELEASE, Replica, type Neighbour } from './releases.js';
 
-const NEIGHBOURS = neighboursSince('0.1');
-const replicas = {} as Record<Release | 'present', Replica>;
+const replicas = {} as Record<Neighbour, Replica>;
 beforeAll(() => {
-  // 0.2 creates the tables, and 0.3 is the first release that takes turns.
-  for (const version of new Set(['0.2', '0.3', ...NEIGHBOURS, 'present'] as const))
-    replicas[version] = new Replica(version);
+  for (const [version] of DIRECTIONS) replicas[version] = new Replica(version);
 });
 afterAll(() => Promise.all(Object.values(replicas).map((replica) => replica.kill())));
 
-const DIRECTIONS = NEIGHBOURS.flatMap((release) => [
-  [release, 'present'] as const,
-  ['present', release] as const,
-]);
-const BEFORE_0_4 = ['0.1', '0.2', '0.3'];
 const INSTANCES = ['entity', 'decimals', 'cycle'] as const;
-/** Matches the test cases that release 0.1 cannot handle. docs/upgrading/older.md lists these limits. */
-const UNKNOWN_TO_0_1 = /registered class|capitals|accent/;
-const UNCOMPARED_BY_0_1 = /written key on a route|fingerprint of its own/;
 
 async function expectExclusion(first: Replica, second: Replica, id: string) {
   const ttlMs = 30_000; // every store accepts it
@@ -39,7 +28,7 @@ describeOnEachStore('a rolling deploy', (store) => {
 
   beforeAll(async () => {
     deployment = await deploy(store);
-    await deployment.migrate(await replicas['0.2'].do('schema', deployment.dialect));
+    await deployment.migrate((await fixtureOf('0.2', store)).schema); // tables that were never migrated
     for (const replica of Object.values(replicas)) await replica.do('open', deployment.places);
   });
   afterAll(async () => {
@@ -64,24 +53,19 @@ describeOnEachStore('a rolling deploy', (store) => {
   describe.each(DIRECTIONS.map(([from, to], i) => ({ from, to, id: String(i) })))(
     'first $from, then $to',
     ({ from, to, id }) => {
-      const known = (calls: typeof CALLS) =>
-        Object.entries(calls).filter(([name]) => to !== '0.1' || !UNKNOWN_TO_0_1.test(name));
       let first: Replica;
       let second: Replica;
       beforeAll(() => void ([first, second] = [replicas[from], replicas[to]]));
 
-      it.each(known(CALLS))('replays a call with %s', async (_, call) => {
+      it.each(Object.entries(CALLS))('replays a call with %s', async (_, call) => {
         const response = await call(first, id, 500);
         expect(printed(await call(second, id, 500))).toBe(printed(response));
       });
 
-      it.each(known(KEYED_CALLS).filter(([name]) => to !== '0.1' || !UNCOMPARED_BY_0_1.test(name)))(
-        'rejects another payload for %s',
-        async (_, call) => {
-          await call(first, `9${id}`, 500);
-          await expect(call(second, `9${id}`, 501)).rejects.toThrow('IDEMPOTENCY_KEY_REUSED');
-        },
-      );
+      it.each(Object.entries(KEYED_CALLS))('rejects another payload for %s', async (_, call) => {
+        await call(first, `9${id}`, 500);
+        await expect(call(second, `9${id}`, 501)).rejects.toThrow('IDEMPOTENCY_KEY_REUSED');
+      });
 
       it('keeps a duplicate out of a running call, and then replays it', async () => {
         await first.do('begin', `slow-${id}`);
@@ -89,46 +73,25 @@ describeOnEachStore('a rolling deploy', (store) => {
         expect(await first.do('resume', `slow-${id}`)).toEqual(await second.do('runOnce', `slow-${id}`));
       });
 
-      // Releases from 0.4 on store a result that is a class instance. Release 0.1 stored it as a plain object, unless
-      // it had a cycle.
-      const storesInstances = [from, to].every((version) => !BEFORE_0_4.includes(version));
-      const isReplayed = (kind: string) => storesInstances || (from === '0.1' && kind !== 'cycle');
-
-      for (const kind of INSTANCES.filter(isReplayed))
+      for (const kind of INSTANCES)
         it(`replays a call whose result is: ${kind}`, async () => {
           expect(await first.do('instance', kind, id)).toMatchObject({ ran: true });
           expect(await second.do('instance', kind, id)).toMatchObject({ ran: false });
         });
 
-      for (const kind of INSTANCES.filter((kind) => !isReplayed(kind)))
-        it(`treats a call as done whose result is: ${kind}`, async () => {
-          expect(await first.do('instance', kind, id)).toMatchObject({ ran: true });
-          await expect(second.do('instance', kind, id)).rejects.toThrow('IDEMPOTENCY_RESULT_OMITTED');
-        });
+      it('replays a request whose entity came after a timeout', async () => {
+        expect(await first.do('post', 'late', `late-${id}`, 500)).toMatchObject({ status: 408 });
+        expect(await second.do('post', 'late', `late-${id}`, 500)).toMatchObject({ status: 201 });
+      });
 
-      if (storesInstances)
-        it('replays a request whose entity came after a timeout', async () => {
-          expect(await first.do('post', 'late', `late-${id}`, 500)).toMatchObject({ status: 408 });
-          expect(await second.do('post', 'late', `late-${id}`, 500)).toMatchObject({ status: 201 });
-        });
-      else if (from === 'present')
-        it('treats a request as done whose entity came after a timeout', async () => {
-          expect(await first.do('post', 'late', `late-${id}`, 500)).toMatchObject({ status: 408 });
-          await expect(second.do('post', 'late', `late-${id}`, 500)).rejects.toThrow(
-            'IDEMPOTENCY_RESULT_OMITTED',
-          );
-        });
-
-      if (storesInstances)
-        it.each(['plain', 'entity'])(
-          'replays the further headers that a record has, for %s data',
-          async (kind) => {
-            const response = await first.do('postJob', `${kind}-${id}`);
-            expect(response).toMatchObject({ status: 201, jobId: expect.any(String) });
-            const jobId = from === 'present' ? response.jobId : null;
-            expect(await second.do('postJob', `${kind}-${id}`)).toEqual({ ...response, jobId });
-          },
-        );
+      it.each(['plain', 'entity'])(
+        'replays the further headers that a record has, for %s data',
+        async (kind) => {
+          const response = await first.do('postJob', `${kind}-${id}`);
+          expect(response).toMatchObject({ status: 201, jobId: expect.any(String) });
+          expect(await second.do('postJob', `${kind}-${id}`)).toEqual(response);
+        },
+      );
 
       it('gives the provider the same key', async () => {
         const idempotencyKey = await first.do('fail', `failed-${id}`);
@@ -153,8 +116,6 @@ describeOnEachStore('a rolling deploy', (store) => {
           { writer: 'successor' },
         ]);
       });
-
-      if (from === '0.1' || to === '0.1') return; // it has no ticks, lists or permits
 
       it('runs a tick once', async () => {
         const year = TICK_YEAR + Number(id);
@@ -193,14 +154,14 @@ describe('locks that live with a session or a quorum', () => {
   const others = lockServers.filter(({ kind }) => ['etcd', 'zookeeper', 'consul'].includes(kind));
   for (const { kind, start, place } of [...others, ...sessionLocks.filter((each) => each.kind !== 'mysql')])
     describeWithServers([kind], `on ${kind}`, () => {
-      it('exclude each release, in both directions', async () => {
+      it('exclude the last release, in both directions', async () => {
         const server = await start();
         await expectExclusionOn(place(server.port)).finally(() => server.stop());
       });
     });
 
   describeWithServers(['redis'], 'with Redlock', () => {
-    it('exclude each release, in both directions', async () => {
+    it('exclude the last release, in both directions', async () => {
       const servers = await Promise.all([1, 2, 3].map(() => startRedis({ appendOnly: true })));
       await expectExclusionOn(`redlock:${servers.map(({ url }) => url).join()}`).finally(() =>
         Promise.all(servers.map((server) => server.stop())),
@@ -210,9 +171,9 @@ describe('locks that live with a session or a quorum', () => {
 });
 
 describeWithServers(['redis'], 'a busy key on Redis', () => {
-  it('is taken in turns by 0.3 and the present version', async () => {
+  it('is taken in turns by the last release and this version', async () => {
     const server = await startRedis();
-    const [holder, ...waiters] = [replicas['0.2'], replicas['0.3'], replicas.present];
+    const [holder, ...waiters] = [new Replica(LAST_RELEASE), replicas[LAST_RELEASE], replicas.present];
     try {
       for (const replica of [holder, ...waiters]) await replica.do('open', { locks: server.url });
       await holder.do('hold', 'hot');
@@ -228,11 +189,12 @@ describeWithServers(['redis'], 'a busy key on Redis', () => {
         .sort((a, b) => a - b)
         .map((token) => tokens[0]!.includes(token));
       const handOffs = order.filter((isOlder, i) => i > 0 && isOlder !== order[i - 1]);
-      // If the two replicas took strict turns, the lock would pass between them 39 times. The bound is lower because a
+      // If the two replicas always took turns, the lock would pass between them 39 times. The bound is lower because a
       // process that stalls for half a second misses turns.
       expect(handOffs.length).toBeGreaterThanOrEqual(10);
     } finally {
-      for (const replica of [holder, ...waiters]) await replica.do('close');
+      await holder.kill();
+      for (const replica of waiters) await replica.do('close');
       await server.stop();
     }
   });

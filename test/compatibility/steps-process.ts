@@ -1,4 +1,4 @@
-// A test application with payments that use steps, written for 0.5 and 0.6. A test can make a payment fail at named
+// A test application with payments that use steps, which runs on 0.5 and later. A test can make a payment fail at named
 // points in its code.
 import 'reflect-metadata';
 
@@ -16,7 +16,8 @@ import {
 import { FencedBy, guardDataSource, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 import { Column, type DataSource, Entity, type EntityManager, PrimaryColumn } from 'typeorm';
 
-import { databaseAt, idempotencyStoreAt, lockStoreAt } from '../support/store-places.js';
+import { databaseAt, lockStoreAt } from '../support/store-places.js';
+import { ONLY_WRITES, optionsWithJournalAt } from './release-options.js';
 
 @Entity('invoice')
 @FencedBy('invoice:<id>')
@@ -33,10 +34,12 @@ class SoldOut extends Error {}
 
 export type Flow = 'reserve first' | 'fall back' | 'set up first' | 'refund if sold out';
 
+/** The journals of older releases may lack it. */
+const KEY_TTL = ONLY_WRITES ? {} : { keyTtlMs: 86_400_000 };
+
 let app: INestApplicationContext;
 let database: DataSource;
 let provider: string;
-let failedRecoveries = 0;
 /** Maps an invoice id to the names of the points at which its payment throws in this process, separated by commas. */
 const failures = new Map<string, string | undefined>();
 
@@ -60,6 +63,7 @@ async function pay(id: string, flow: Flow, card: string, { step, transaction }: 
       },
       {
         onUnknown: 'rerun',
+        ...KEY_TTL,
         isRefusal: (error) => error instanceof Declined || error instanceof RateLimited,
         isStoredRefusal: (error) => error instanceof Declined,
       },
@@ -120,7 +124,7 @@ const commands = {
     const locks = DistributedLockModule.forRoot({
       store: lockStoreAt({ place: places.locks }),
       namespace: 'shop',
-      idempotency: { store: idempotencyStoreAt(places.records), encryption },
+      ...optionsWithJournalAt(places.records, { encryption }),
     });
     const guard = {
       provide: 'guard',
@@ -130,10 +134,6 @@ const commands = {
     @Module({ imports: [locks], providers: [guard, Billing, { provide: 'billing', useExisting: Billing }] })
     class Shop {}
     app = await NestFactory.createApplicationContext(Shop, { logger: false, abortOnError: false });
-    failedRecoveries = 0;
-    app
-      .get(IdempotencyService)
-      .subscribe(({ type }) => void (failedRecoveries += Number(type === 'recovery-failed')));
   },
 
   async close() {
@@ -152,8 +152,6 @@ const commands = {
         (error) => error.code ?? error.constructor.name,
       );
   },
-
-  failedRecoveries: async () => failedRecoveries,
 
   unfinished: () => app.get(IdempotencyService).unfinished(),
 };

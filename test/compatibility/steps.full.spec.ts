@@ -3,7 +3,7 @@ import { createLockTablesSql } from 'nestjs-distributed-lock/typeorm';
 import { ProviderServer } from '../guarantees/steps/replicas/provider-server.js';
 import { eventually } from '../support/eventually.js';
 import { deploy, type Deployment, describeOnEachStore } from './deployment.js';
-import { neighboursSince, releasesSince, Replica } from './releases.js';
+import { DIRECTIONS, LAST_RELEASE, recordedSince, Replica } from './releases.js';
 import type { Commands, Flow } from './steps-process.js';
 
 const APPLICATION = 'test/compatibility/steps-process.ts';
@@ -12,8 +12,7 @@ const LIMIT_MS = 120_000;
 /** For a replica whose recoveries a test awaits. */
 const SWEEP_MS = 300;
 
-const EARLIER = releasesSince('0.5');
-const NEIGHBOURS = neighboursSince('0.5');
+const EARLIER = recordedSince('0.5');
 type Version = (typeof EARLIER)[number] | 'present';
 const replicas = {} as Record<Version, Replica<Commands>>;
 beforeAll(() => {
@@ -63,11 +62,6 @@ const CASES = Object.entries<Case>({
   },
 });
 
-const directionsWith = (earlier: Version): [Version, Version][] => [
-  [earlier, 'present'],
-  ['present', earlier],
-];
-
 describeOnEachStore('calls with steps', (store) => {
   let deployment: Deployment;
   let places: Parameters<Commands['open']>[0];
@@ -108,10 +102,9 @@ describeOnEachStore('calls with steps', (store) => {
     ]);
   }
 
-  // A journal is stored data, so this version recovers those of every release in each run.
-  const deploys = EARLIER.flatMap(directionsWith).filter(
-    ([, to]) => to === 'present' || NEIGHBOURS.includes(to),
-  );
+  // A journal is stored data, so this version recovers those of every format in each run.
+  const upgrades = EARLIER.map((earlier): [Version, Version] => [earlier, 'present']);
+  const deploys: typeof upgrades = [...upgrades, ['present', LAST_RELEASE]];
   describe.each(deploys)('that %s began are recovered by %s after a deploy', (from, to) => {
     const ids = new Map<Case, string>();
     beforeAll(async () => {
@@ -138,28 +131,25 @@ describeOnEachStore('calls with steps', (store) => {
     );
   });
 
-  it(
-    'keep a caught error from a replica of 0.6, which would book the refunded payment',
-    async () => {
-      const [flow, old, present] = ['refund if sold out', replicas['0.6'], replicas.present] as const;
-      await present.do('open', places, true);
-      const id = await begin(present, {
-        flow,
+  it.each(DIRECTIONS)(
+    'that %s has refunded after a caught error are not booked by %s',
+    async (from, to) => {
+      await replicas[from].do('open', places, true);
+      const id = await begin(replicas[from], {
+        flow: 'refund if sold out',
         card: 'good',
         failure: 'inside book, response of refund',
         keys: [],
       });
-      await present.do('close');
+      await replicas[from].do('close');
 
-      await old.do('open', places, true, SWEEP_MS);
-      await eventually(async () => expect(await old.do('failedRecoveries')).toBeGreaterThan(0), LIMIT_MS);
-      expect(await old.do('pay', id, flow, 'good')).toBe(UNFINISHED);
-
-      await present.do('open', places, true, SWEEP_MS);
+      await replicas[to].do('open', places, true, SWEEP_MS);
       await eventually(async () => {
-        expect((await present.do('unfinished')).filter(({ key }) => key === `payment:${id}`)).toEqual([]);
+        expect((await replicas[to].do('unfinished')).filter(({ key }) => key === `payment:${id}`)).toEqual(
+          [],
+        );
       }, LIMIT_MS);
-      await Promise.all([old.do('close'), present.do('close')]);
+      await replicas[to].do('close');
       const cards = provider.transfers.filter(({ invoice }) => invoice === id).map(({ card }) => card);
       const rows = await deployment.sql.query(`SELECT booked FROM invoice WHERE id = '${id}'`);
       expect([cards, rows]).toEqual([['good', 'refund'], [{ booked: 0 }]]);
@@ -167,12 +157,12 @@ describeOnEachStore('calls with steps', (store) => {
     3 * LIMIT_MS,
   );
 
-  describe.each(NEIGHBOURS)('beside a replica of %s', (earlier) => {
-    const both = () => [replicas[earlier], replicas.present];
+  describe('beside the last release', () => {
+    const both = () => [replicas[LAST_RELEASE], replicas.present];
     beforeAll(() => Promise.all(both().map((replica) => replica.do('open', places, false))));
     afterAll(() => Promise.all(both().map((replica) => replica.do('close'))));
 
-    describe.each(directionsWith(earlier))('that %s began are finished by retries at %s', (from, to) => {
+    describe.each(DIRECTIONS)('that %s began are finished by retries at %s', (from, to) => {
       it.each(CASES)('with %s', async (_, one) => {
         const { flow, card, failure, told } = one;
         const id = await begin(replicas[from], one);

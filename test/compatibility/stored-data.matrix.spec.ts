@@ -1,12 +1,12 @@
 import { CALLS, deploy, describeOnEachStore, KEYED_CALLS, type Deployment } from './deployment.js';
 import { fixtureOf, printed, restore, TICK_YEAR, type Fixture } from './fixtures.js';
-import { RELEASES, Replica } from './releases.js';
+import { RECORDED_RELEASES, Replica } from './releases.js';
 
 let present: Replica;
 beforeAll(() => void (present = new Replica('present')));
 afterAll(() => present.kill());
 
-for (const release of RELEASES)
+for (const release of RECORDED_RELEASES)
   describeOnEachStore(`the data of ${release}`, (store) => {
     let fixture: Fixture;
     let deployment: Deployment;

@@ -1,42 +1,38 @@
-import { removeWriteTriggerSql } from 'nestjs-distributed-lock/orm';
-
 import { Bank } from '../orm/bank.js';
 import { driver } from '../orm/libraries.js';
 import { install } from '../orm/write-trigger/outcome.js';
 import { describeOnDatabases, describeOnEachDatabase } from '../support/databases.js';
 import { Invoice } from '../support/invoices.js';
 import { Owners, seed } from '../support/owners.js';
-import { Replica } from './releases.js';
+import { LAST_RELEASE, Replica } from './releases.js';
 import type { Commands } from './write-trigger-process.js';
 
 const APPLICATION = 'test/compatibility/write-trigger-process.ts';
 let old: Replica<Commands>;
+let last: Replica<Commands>;
 let present: Replica<Commands>;
 beforeAll(() => {
   old = new Replica('0.8', APPLICATION);
+  last = new Replica(LAST_RELEASE, APPLICATION);
   present = new Replica('present', APPLICATION);
 });
-afterAll(() => Promise.all([old.kill(), present.kill()]));
+afterAll(() => Promise.all([old.kill(), last.kill(), present.kill()]));
 
-describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'beside 0.8', (_start, dialect, kind) => {
+describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'beside the last release', (_start, dialect, kind) => {
   const bank = new Bank(kind, driver);
   const deposit = async (replica: Replica<Commands>) =>
     replica.do('deposit', bank.url, (await bank.account()).id);
 
   it('a fenced transaction sends no further statement', async () => {
-    const [underOuterLock = 0, underInnerLock] = await deposit(old);
-    const saved = dialect === 'postgres' ? 1 : 0; // the statement that sets the limits also pins the key
-    expect(await deposit(present)).toEqual([underOuterLock - saved, underInnerLock]);
+    expect(await deposit(present)).toEqual(await deposit(last));
   });
 
-  it('a trigger with a key replaces that of 0.8, and rejects 0.8 until it is removed', async () => {
+  it('a trigger with a key replaces that of 0.8, and accepts both versions', async () => {
     for (const sql of await old.do('triggerSql', dialect, 'account')) await bank.admin.query(sql);
     await expect(deposit(present)).rejects.toThrow('did not come through the guards');
     await install(bank, 'account', { key: 'account:<id>' });
     await deposit(present);
-    await expect(deposit(old)).rejects.toThrow('UNFENCED_WRITE');
-    for (const sql of removeWriteTriggerSql(dialect, 'account')) await bank.admin.query(sql);
-    await deposit(old);
+    await deposit(last);
   });
 });
 

@@ -230,7 +230,7 @@ describe('a hurried program is rejected', () => {
         lockModule: (dataSource) =>
           DistributedLockModule.forRoot({
             store: 'memory:',
-            strict: '0.5',
+            namespace: 'shop',
             idempotency: { store: typeormIdempotencyStore({ dataSource }) },
           }),
       });
@@ -479,7 +479,7 @@ describe('the docs name the harm', () => {
         lockModule: (dataSource) =>
           DistributedLockModule.forRoot({
             store: 'memory:',
-            strict: '0.5',
+            namespace: 'shop',
             idempotency: { store: typeormIdempotencyStore({ dataSource }) },
           }),
       },

@@ -1,6 +1,6 @@
 // The application's patches. Import this file before the library, so that those of Nest's classes come first.
 
-import { BaseExceptionFilter, MetadataScanner, NestContainer } from '@nestjs/core';
+import { BaseExceptionFilter, MetadataScanner, NestApplicationContext, NestContainer } from '@nestjs/core';
 import { BaseExceptionFilterContext } from '@nestjs/core/exceptions/base-exception-filter-context.js';
 import { ExceptionsHandler } from '@nestjs/core/exceptions/exceptions-handler.js';
 import { GuardsConsumer } from '@nestjs/core/guards/guards-consumer.js';
@@ -34,6 +34,7 @@ const ScheduleExplorer: Untyped = ScheduleModule.forRoot().providers!.find(
 
 /** One for each method of Nest that the library wraps once per process. */
 export const NEST_PATCHES = [
+  patch(NestApplicationContext.prototype, 'callInitHook'),
   patch(NestContainer.prototype, 'bindGlobalScope'),
   patch(Injector.prototype, 'lookupComponentInParentModules'),
   patch(ExceptionsHandler.prototype, 'setCustomFilters'),

@@ -1,17 +1,17 @@
+import { cpSync, mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 
-import { LAST_RELEASE, REPOSITORY, sourcesOf } from '../compatibility/releases.js';
+import { REPOSITORY } from '../architecture/repository-files.js';
 
-/** The hooks that the last release does not have. */
-const NEW_HOOKS: string[] = [];
+const SOURCES = 'libs/distributed-lock/src';
 
 /** Boots an application that needs each hook in Nest's classes, except the one for message handlers. */
 async function bootCopyIn(root: string): Promise<void> {
   const { Controller } = await import('@nestjs/common');
   const { ScheduleModule } = await import('@nestjs/schedule');
   const { Test } = await import('@nestjs/testing');
-  const { DistributedLockModule } = await import(join(root, 'libs/distributed-lock/src/index.ts'));
-  const { LockTesting } = await import(join(root, 'libs/distributed-lock/src/testing/index.ts'));
+  const { DistributedLockModule } = await import(join(root, SOURCES, 'index.ts'));
+  const { LockTesting } = await import(join(root, SOURCES, 'testing/index.ts'));
   LockTesting.install();
   await LockTesting.uninstall();
 
@@ -24,21 +24,29 @@ async function bootCopyIn(root: string): Promise<void> {
   await (await app.init()).close();
 }
 
-describe(`This version and ${LAST_RELEASE} in one process`, () => {
-  it.each(['older', 'newer'])('wrap Nest once, if the %s copy boots first', async (first) => {
-    jest.resetModules();
-    const roots = [sourcesOf(LAST_RELEASE), REPOSITORY];
-    if (first === 'newer') roots.reverse();
-    const { NEST_PATCHES } = await import('./patches.js');
-    const methods = () => NEST_PATCHES.map(({ object, name }) => object[name]);
+// A program that both imports and requires the package loads it twice.
+describe('two copies of the library in one process', () => {
+  let copy: string;
 
-    await bootCopyIn(roots[0]!);
-    const added = first === 'older' ? NEW_HOOKS : [];
+  beforeAll(() => {
+    const cache = join(REPOSITORY, '.cache');
+    mkdirSync(cache, { recursive: true });
+    copy = mkdtempSync(join(cache, 'second-copy-'));
+    const filter = (path: string) => !path.endsWith('.spec.ts');
+    cpSync(join(REPOSITORY, SOURCES), join(copy, SOURCES), { recursive: true, filter });
+  });
+  afterAll(() => rmSync(copy, { recursive: true }));
+
+  it('wrap Nest once', async () => {
+    jest.resetModules();
+    const { NEST_PATCHES } = await import('./patches.js');
+
+    await bootCopyIn(REPOSITORY);
     const unhooked = NEST_PATCHES.filter(({ object, name, method }) => object[name] === method);
-    expect(unhooked.map(({ name }) => name)).toEqual(['createContext', ...added]);
-    const before = methods();
-    await bootCopyIn(roots[1]!);
+    expect(unhooked.map(({ name }) => name)).toEqual(['createContext']);
+    const before = NEST_PATCHES.map(({ object, name }) => object[name]);
+    await bootCopyIn(copy);
     const changed = NEST_PATCHES.filter(({ object, name }, index) => object[name] !== before[index]);
-    expect(changed.map(({ name }) => name)).toEqual(added);
+    expect(changed.map(({ name }) => name)).toEqual([]);
   });
 });

@@ -74,7 +74,7 @@ export const JOB_MISTAKES = [
     name: 'the only replica leaves its interrupted tick',
     ...UNFINISHED,
     file: 'core/scheduling/tick-run.ts',
-    instead: 'if (hasThrown) tick.recoverHere?.();',
+    instead: 'else if (hasThrown) tick.recoverHere?.();',
     write: '',
     test: 'is recovered by the only replica',
   },

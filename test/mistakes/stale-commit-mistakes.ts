@@ -31,11 +31,11 @@ export const STALE_COMMIT_MISTAKES = [
     test: 'after a rollback to a savepoint',
   },
   {
-    name: 'stale commit: an older set of rules does not report it',
+    name: 'stale commit: observing mode does not report it',
     file: COMMIT_FENCES,
     instead: "outcome === 'committed'",
     write: 'false',
     ...RULE,
-    test: 'commits and warns',
+    test: 'commit in observing mode, and warns',
   },
 ];

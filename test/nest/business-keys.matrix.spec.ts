@@ -171,10 +171,10 @@ describe("a TypeError in one of the application's functions", () => {
     @Idempotent(userId)
     async recordKey(_job: Job) {}
 
-    @Idempotent('payout', { caller: userId })
+    @Idempotent('by-caller', { caller: userId })
     async caller(_job: Job) {}
 
-    @Idempotent('payout', { fingerprint: userId })
+    @Idempotent('by-fingerprint', { fingerprint: userId })
     async fingerprint(_job: Job) {}
 
     @AcceptFencingToken('payout', { from: userId })

@@ -73,7 +73,10 @@ describeOnEachDialect('An end-to-end suite', (start, dialect) => {
     @Global()
     @Module({ providers: [{ provide: DataSource, useValue: source }], exports: [DataSource] })
     class Database {}
-    const locks = DistributedLockModule.forRoot({ store: store === 'memory' ? 'memory:' : urlOf(database) });
+    const locks = DistributedLockModule.forRoot({
+      store: store === 'memory' ? 'memory:' : urlOf(database),
+      namespace: 'shop',
+    });
     const builder = Test.createTestingModule({
       imports: [Database, locks, DistributedLockTypeOrmModule.forRoot()],
       providers: [Billing],

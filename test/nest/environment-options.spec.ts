@@ -27,7 +27,9 @@ describe('Options from the environment', () => {
   });
 
   async function boot(options: object, providers: (new () => object)[] = []) {
-    const imports = [DistributedLockModule.forRootAsync({ useFactory: () => options })];
+    const imports = [
+      DistributedLockModule.forRootAsync({ useFactory: () => ({ store: 'memory:', ...options }) }),
+    ];
     app = await Test.createTestingModule({ imports, providers }).compile();
     return app.init();
   }
@@ -67,12 +69,10 @@ describe('Options from the environment', () => {
 
   it.each([
     ['false', 0],
-    ['OFF', 0],
+    ['FALSE', 0],
     ['0', 0],
     ['true', 1],
-    ['Y', 1],
-    ['disabled', 0],
-    ['', 0],
+    ['1', 1],
   ])('reads campaign: %j', async (campaign, roles) => {
     @Injectable()
     class Feed {
@@ -83,40 +83,46 @@ describe('Options from the environment', () => {
   });
 
   it.each(['', ' ', '""'])('treats the store URL %j as unset', async (store) => {
-    expect((await boot({ store })).get(LockService).kindOf()).toBe('memory');
-    jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'production' });
-    await expect(boot({ store })).rejects.toThrow('NODE_ENV is "production"');
+    await expect(boot({ store })).rejects.toThrow('No store is set.');
   });
 
   it.each([
     [{ namspace: 'a' }, 'Did you mean "namespace"?'],
     [{ ttlMs: 1 }, 'Did you mean "defaults.ttlMs"?'],
-    [{ defaults: { ttl: 1 } }, '"defaults.ttl" is unknown and has no effect. Did you mean "defaults.ttlMs"?'],
+    [{ defaults: { ttl: 1 } }, '"defaults.ttl" is unknown. Did you mean "defaults.ttlMs"?'],
     [{ idempotency: { retentionMs: 1 } }, 'Did you mean "idempotency.defaults.retentionMs"?'],
     [{ idempotency: { onEvent: 'log' } }, '"idempotency.onEvent" must be a function.'],
-    [{ campaign: 'undefined' }, '"campaign" is neither true nor false, so its default applies.'],
-    [{ filter: '' }, '"filter" is empty. Write true or false, or leave it out.'],
-    [{ password: 'hunter2' }, '"password" is unknown and has no effect.'],
-  ])('boots with %j, and warns', async (options, warning) => {
-    await boot(options);
-    expect(warnings.map((message) => message.slice(-warning.length))).toEqual([warning]);
+    [{ campaign: 'undefined' }, '"campaign" is neither true nor false.'],
+    [{ filter: '' }, '"filter" is neither true nor false.'],
+    [{ campaign: 'off' }, '"campaign" is neither true nor false.'],
+    [{ tenant: 'acme' }, '"tenant" must be a function.'],
+    [{ password: 'hunter2' }, '"password" is unknown.'],
+  ])('rejects %j', async (options, mistake) => {
+    const booting = boot(options);
+    await expect(booting).rejects.toMatchObject({
+      code: 'LOCK_CONFIG_INVALID',
+      message: expect.stringContaining(mistake),
+    });
+    await expect(booting).rejects.not.toThrow('hunter2');
   });
 
-  it('warns about the options of decorators, and names the method', async () => {
-    @Injectable()
-    class Billing {
-      @Locked('invoice', { onBusy: 'Skip' as 'throw' })
-      @Idempotent('payment', { retention: 5 } as object)
-      async pay() {}
-    }
-    await boot({}, [Billing]);
-    expect(warnings).toEqual([
-      expect.stringMatching(/^@Idempotent on Billing.pay.*Did you mean "retentionMs"/),
-      expect.stringMatching(/^@Locked on Billing.pay.*Did you mean "skip"/),
-    ]);
-  });
-
-  it('rejects a tenant that is no function at boot', async () => {
-    await expect(boot({ tenant: 'acme' })).rejects.toThrow('tenant must be a function');
-  });
+  it.each([
+    [
+      Idempotent('payment', { retention: 5 } as object),
+      /^@Idempotent on Billing.pay.*Did you mean "retentionMs"/,
+    ],
+    [Locked('invoice', { onBusy: 'Skip' as 'throw' }), /^@Locked on Billing.pay.*Did you mean "skip"/],
+  ])(
+    'rejects the options of decorator %# when its class loads, and names the method',
+    (Decorator, mistake) => {
+      const load = () => {
+        class Billing {
+          @Decorator
+          async pay() {}
+        }
+        return Billing;
+      };
+      expect(load).toThrow(mistake);
+    },
+  );
 });

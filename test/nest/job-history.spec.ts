@@ -17,8 +17,6 @@ import {
 import { LockMetricsModule } from 'nestjs-distributed-lock/metrics';
 import { Registry } from 'prom-client';
 
-import { NEWEST_STRICT } from '../support/strict.js';
-
 const MINUTE = 60_000;
 const HOUR = 60 * MINUTE;
 const DAILY = '0 6 * * *';
@@ -45,7 +43,6 @@ async function replica(...providers: Provider[]) {
         store,
         idempotency: { store: records },
         namespace: 'shop',
-        strict: NEWEST_STRICT,
       }),
       LockMetricsModule.forRoot({ registry }),
     ],
@@ -476,7 +473,7 @@ describe('a job without history', () => {
       for (const spy of [lookups, reads]) spy.mockClear();
     };
     const { jobs } = await bootAt('03-01T07:00:01', report(CATCH_UP, time));
-    expectFew(6, 140);
+    expectFew(6, 220); // The search for waiting ticks reads one marker for each of up to 90 periods.
     await jobs.list();
     expectFew(4, 30);
     await expect(jobs.repeat('report', utc('03-01T06:00'))).rejects.toThrow('not recorded');

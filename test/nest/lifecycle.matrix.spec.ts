@@ -22,6 +22,7 @@ import {
   LockService,
   memoryStore,
   type LockStore,
+  type DistributedLockOptions,
 } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 import request from 'supertest';
@@ -71,10 +72,10 @@ interface Booted {
   readonly closed: jest.Mock;
 }
 
-async function boot(shutdownGraceMs = 60_000, asynchronous = false): Promise<Booted> {
+async function boot(more: DistributedLockOptions = {}, asynchronous = false): Promise<Booted> {
   const store = memoryStore();
   const closed = jest.fn(() => Promise.resolve());
-  const options = { store: Object.assign(store, { close: closed }), shutdownGraceMs };
+  const options = { store: Object.assign(store, { close: closed }), shutdownGraceMs: 60_000, ...more };
   const locks = asynchronous
     ? DistributedLockModule.forRootAsync({ useFactory: () => options })
     : DistributedLockModule.forRoot(options);
@@ -96,8 +97,8 @@ async function rejectsCalls(app: INestApplication): Promise<boolean> {
 }
 
 describe('an application that closes', () => {
-  it('lets running work finish, acquires no new locks, releases all locks and closes its stores', async () => {
-    const { app, closed } = await boot();
+  it('with finishOnShutdown: false lets running work finish, acquires no new locks, and closes its stores', async () => {
+    const { app, closed } = await boot({ finishOnShutdown: false });
     const work = app.get(Work);
     let letItEnd!: () => void;
     work.mayEnd = new Promise<void>((resolve) => (letItEnd = resolve));
@@ -117,7 +118,7 @@ describe('an application that closes', () => {
   });
 
   it('releases what is still held after the grace period, and notifies its holder', async () => {
-    const { app, store } = await boot(20);
+    const { app, store } = await boot({ shutdownGraceMs: 20 });
     const work = app.get(Work);
     let letItEnd!: () => void;
     work.mayEnd = new Promise<void>((resolve) => (letItEnd = resolve));
@@ -134,7 +135,7 @@ describe('an application that closes', () => {
   it.each([false, true])(
     'closes twice without harm (asynchronous registration: %s)',
     async (asynchronous) => {
-      const { app, closed } = await boot(60_000, asynchronous);
+      const { app, closed } = await boot({}, asynchronous);
       app.enableShutdownHooks();
       await Promise.all([app.close(), app.close()]);
       await app.close();
@@ -169,7 +170,7 @@ describe('an application that closes', () => {
 
   it('leaves no timer and no handle behind', async () => {
     const openHandles = watchHandles();
-    const { app } = await boot(20);
+    const { app } = await boot({ shutdownGraceMs: 20 });
     await Promise.all(
       Array.from({ length: 20 }, (_, i) => app.get(LockService).withLock(`key:${i}`, () => sleep(1))),
     );
@@ -207,11 +208,12 @@ describe('an application that closes', () => {
   });
 });
 
-describe('an application that nothing closes at a deploy', () => {
+describe('process 1, which nothing closes at a deploy', () => {
   const LATER_MS = 10_000;
-  const { NODE_ENV } = process.env;
-  beforeEach(() => void (process.env['NODE_ENV'] = 'production'));
-  afterEach(() => void (process.env['NODE_ENV'] = NODE_ENV));
+  const { pid } = process;
+  const setPid = (value: number) => void Object.defineProperty(process, 'pid', { value });
+  beforeEach(() => setPid(1));
+  afterEach(() => setPid(pid));
 
   /** The warnings of an application that acquires one lock at once, and two more later. */
   async function warningsOf(
@@ -246,9 +248,10 @@ describe('an application that nothing closes at a deploy', () => {
     ]);
   });
 
-  it('does not warn in development, where nothing is deployed', async () => {
-    delete process.env['NODE_ENV'];
+  it('does not warn as another process, and leaves no listener there', async () => {
+    setPid(pid);
     expect(await warningsOf(create)).toEqual([]);
+    expect(process.listenerCount('SIGTERM')).toBe(0);
   });
 
   it('does not warn with shutdown hooks, with a signal listener of its own, or in tests', async () => {

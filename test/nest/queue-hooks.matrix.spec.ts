@@ -62,9 +62,9 @@ describeWithServers(['redis'], 'The hooks in queue libraries', () => {
     return { providers: [{ provide: AmqpConnectionManager, useValue }] };
   }
 
-  async function boot({ imports = [], providers }: ModuleMetadata, strict: '0.6' | '0.7') {
+  async function boot({ imports = [], providers }: ModuleMetadata) {
     const app = await Test.createTestingModule({
-      imports: [DistributedLockModule.forRoot({ store: 'memory:', strict }), ...imports],
+      imports: [DistributedLockModule.forRoot({ store: 'memory:' }), ...imports],
       providers,
     }).compile();
     const log = (message: unknown) => void logged.push(String(message));
@@ -90,28 +90,24 @@ describeWithServers(['redis'], 'The hooks in queue libraries', () => {
     const text = `This version of ${library} has no ${member}`;
 
     it(`boots in silence with ${member}`, async () => {
-      await boot(application(), '0.7');
+      await boot(application());
       expect(logged).toEqual([]);
     });
 
-    it(`warns without ${member}`, async () => {
-      await boot(application(member), '0.6');
-      expect(logged).toEqual([expect.stringContaining(text)]);
-      expect(logged[0]).toContain(
+    it(`fails the boot without ${member}`, async () => {
+      const booting = boot(application(member));
+      await expect(booting).rejects.toMatchObject({
+        code: 'LOCK_CONFIG_INVALID',
+        message: expect.stringContaining(`[QUEUE_HOOK_MISSING] ${text}`),
+      });
+      await expect(booting).rejects.toThrow(
         `Install ${library} ${TESTED_VERSIONS[library as keyof typeof TESTED_VERSIONS]}.`,
       );
-    });
-
-    it(`fails the boot without ${member} under strict: '0.7'`, async () => {
-      await expect(boot(application(member), '0.7')).rejects.toMatchObject({
-        code: 'LOCK_CONFIG_INVALID',
-        message: expect.stringContaining(`rejects QUEUE_HOOK_MISSING. ${text}`),
-      });
     });
   });
 
   it('warns of a worker that is registered after the boot', async () => {
-    const app = await boot(bullMq('processFn', true), '0.7');
+    const app = await boot(bullMq('processFn', true));
     expect(logged).toEqual([]);
     app.get(BullRegistrar).register();
     expect(logged).toEqual([expect.stringContaining('bullmq has no processFn')]);
@@ -119,7 +115,7 @@ describeWithServers(['redis'], 'The hooks in queue libraries', () => {
 
   it('needs no hooks in a queue that a test has mocked', async () => {
     const useValue = { add: jest.fn(), process: jest.fn(), emit: jest.fn() };
-    await boot({ providers: [{ provide: getQueueToken('letters'), useValue }] }, '0.7');
+    await boot({ providers: [{ provide: getQueueToken('letters'), useValue }] });
     expect(logged).toEqual([]);
   });
 });

@@ -64,7 +64,7 @@ beforeEach(async () => {
     imports: [
       ScheduleModule.forRoot(),
       DistributedLockModule.forRoot({ store: memoryStore(), namespace: 'shop' }),
-      LockDashboardModule.forRoot({ allowRelease: true }),
+      LockDashboardModule.forRoot({ allowRelease: true, guards: [{ canActivate: () => true }] }),
     ],
     providers: [Reports],
   }).compile();

@@ -119,15 +119,12 @@ describe('the identity of a job', () => {
   });
 
   it.each([[[Cards]], [[Cards, Wires]]])(
-    'shares locks and markers with version 0.2: %p',
+    'reads and writes the done marker under the name of 0.2: %p',
     async (providers) => {
       const key = (minute: number) => `report Settlement.run @ 2026-03-02T09:0${minute}:00.000Z`;
-      const oldReplica = await outsider.acquire(key(1));
-      await replica(...providers);
-      await advance(10_000);
       await outsider.acquire(`${key(1)} done`);
-      await oldReplica.release();
-      await advance(10_000);
+      await replica(...providers);
+      await advance(20_000);
       expect(runs).toEqual([]);
       await advance(MINUTE);
       expect(runs).toHaveLength(providers.length);
@@ -152,10 +149,12 @@ describe('a run that is due', () => {
   });
 
   it('is not recovered by a replica on which the job is stopped', async () => {
-    const old = await replica(job(hang));
+    const lock = { onCrash: 'rerun' } as const;
+    const old = await replica(job(hang, lock));
     await advance(6_000);
     await stop(old);
-    for (const one of (await replica(job())).get(SchedulerRegistry).getCronJobs().values()) await one.stop();
+    for (const one of (await replica(job(undefined, lock))).get(SchedulerRegistry).getCronJobs().values())
+      await one.stop();
     await advance(5_000);
     expect(runs).toEqual([1]);
   });
@@ -167,13 +166,13 @@ describe('a run that is due', () => {
     const paid = new Set<number>();
     class Payouts {
       @Cron('0 1 * * * *')
-      @Locked('payouts')
+      @Locked('payouts', { onCrash: 'rerun' })
       async run() {
         runs.push(1);
         for (let id = 0; id < 20; id += 1) await this.pay(id).catch(() => undefined);
       }
 
-      @Idempotent('payout:<id>')
+      @Idempotent('payout:<id>', { onCrash: 'rerun' })
       async pay(id: number) {
         const app = [...apps][0] as TestingModule;
         await sleep(paymentMs);
@@ -270,10 +269,11 @@ describe('a job that calls a locked method', () => {
   }
 
   it('runs once per tick with oncePerTick(), and is recovered', async () => {
-    const old = await dynamic(hang);
+    const options = { onCrash: 'rerun' };
+    const old = await dynamic(hang, options);
     await advance(6_000);
     await stop(old);
-    for (let i = 0; i < 3; i += 1) await dynamic((writer, minute) => writer.write(minute));
+    for (let i = 0; i < 3; i += 1) await dynamic((writer, minute) => writer.write(minute), options);
     await advance(2 * MINUTE);
     expect(runs).toEqual([1, 2, 3]);
   });
@@ -340,7 +340,7 @@ describe('an idempotent step of a job', () => {
   function billing(options: IdempotentOptions, afterStep: () => unknown = () => undefined) {
     class Billing {
       @Cron(EACH_MINUTE)
-      @Locked('fees')
+      @Locked('fees', { onCrash: 'rerun' })
       async daily() {
         await this.charge('42');
         await this.charge('42');
@@ -412,16 +412,6 @@ describe('an idempotent step of a job', () => {
     await advance(MINUTE + 10_000);
     expect(runs.sort()).toEqual(['fixed', 'ticking', 'ticking']);
     expect(log).toEqual([expect.stringMatching(/RUN_REPLAYED.*Jobs.fixed/)]);
-  });
-
-  it('warns at boot if the scheduled method has @Idempotent instead of @Locked', async () => {
-    class Jobs {
-      @Cron(EACH_MINUTE)
-      @Idempotent()
-      async report() {}
-    }
-    await replica(Jobs);
-    expect(log).toEqual([expect.stringMatching(/JOB_IDEMPOTENT_NOT_LOCKED.*Jobs.report/)]);
   });
 });
 

@@ -113,13 +113,9 @@ describe('a scheduled method with @Locked', () => {
   });
 
   it('runs for the time of its tick, in both orders of the decorators and beneath those of others', () => {
-    const tickOf = (job: string): RegExp => new RegExp(`^${job} Jobs\\.${job} @ \\d{4}-.*:\\d\\d\\.\\d00Z$`);
+    const tickOf = (job: string): RegExp => new RegExp(`^${job} \\(.+\\) @ \\d{4}-.*:\\d\\d\\.\\d00Z$`);
     for (const job of ['above', 'below', 'beneath', 'interval'])
-      expect(jobs.seen[job]?.[0]).toEqual([
-        job,
-        expect.stringMatching(/ \(.+\) @ /),
-        expect.stringMatching(tickOf(job)),
-      ]);
+      expect(jobs.seen[job]?.[0]).toEqual([job, expect.stringMatching(tickOf(job))]);
   });
 
   it('always runs when it is called by hand, also through its job', async () => {

@@ -14,13 +14,13 @@ afterEach(async () => {
 async function boot<T>(service: Type<T>): Promise<T> {
   warnings = [];
   const warn = (line: string) => void warnings.push(line);
-  app = await Test.createTestingModule({
+  const module = await Test.createTestingModule({
     imports: [DistributedLockModule.forRoot({ store: 'memory:' })],
     providers: [service],
   })
     .setLogger({ log: () => undefined, warn, error: warn })
     .compile();
-  await app.init();
+  app = await module.init();
   return app.get(service);
 }
 
@@ -62,8 +62,9 @@ describe('a key that names a property of a destructured parameter', () => {
   });
 
   it('gets that advice if it is written as a route parameter', async () => {
-    await boot(invoicesWith('invoices/:invoiceId'));
-    expect(warnings).toEqual([expect.stringContaining("Write 'invoices/<1.invoiceId>'.")]);
+    await expect(boot(invoicesWith('invoices/:invoiceId'))).rejects.toThrow(
+      /^\[KEY_PLACEHOLDER_MISSED\] .* Write 'invoices\/<1\.invoiceId>'\.$/,
+    );
   });
 });
 

@@ -72,22 +72,19 @@ afterEach(async () => {
 });
 
 describe('a store that is undefined', () => {
-  it('is the memory of the process while you develop, also for idempotent calls', async () => {
-    const app = await boot({ store: process.env['NO_SUCH_VARIABLE'] }, Billing);
-    expect([await app.get(Billing).charge('1'), await app.get(Billing).charge('1')]).toEqual([
-      'charged 1',
-      'charged 1',
-    ]);
-    expect(app.get(Billing).charged).toBe(1);
-  });
+  it.each([{}, { store: undefined }])(
+    'fails the boot, and the error names the choices: %p',
+    async (options) => {
+      await expect(boot(options)).rejects.toThrow(/No store is set.*redis:\/\/localhost:6379.*memory:/);
+    },
+  );
+});
 
-  it('fails the boot in production, where replicas would not see the locks of each other', async () => {
-    await inProduction(async () => {
-      await expect(boot({})).rejects.toThrow(/store is undefined.*redis:\/\/localhost:6379.*memory:/);
-      const app = await boot({ store: 'memory:' }, Billing);
-      expect(await app.get(Billing).settle('1')).toBe('settled 1');
-    });
-  });
+it('memory: serves a single process, also for idempotent calls', async () => {
+  const billing = (await boot({ store: 'memory:' }, Billing)).get(Billing);
+  expect(await billing.settle('1')).toBe('settled 1');
+  expect([await billing.charge('1'), await billing.charge('1')]).toEqual(['charged 1', 'charged 1']);
+  expect(billing.charged).toBe(1);
 });
 
 describeWithServers(['redis', 'etcd'], 'the address of a server', () => {

@@ -40,7 +40,13 @@ describeOnDatabases(['postgres'], 'The audit of an application with tenants', (s
     }
     const useFactory = (locks: LockService) =>
       fence
-        ? new FencedDatabase({ adapter: pgAdapter(pool), database: database.place, locks, ...fence })
+        ? new FencedDatabase({
+            adapter: pgAdapter(pool),
+            database: database.place,
+            locks,
+            ...fence,
+            unguardedKeys: fence.keys,
+          })
         : {};
     @Module({
       imports: [DistributedLockModule.forRoot({ store: 'memory:', tenant: () => undefined })],

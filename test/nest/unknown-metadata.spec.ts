@@ -1,9 +1,9 @@
 // What the boot reports if a version of Nest has renamed the metadata that the library reads.
 
-import { Injectable, Logger } from '@nestjs/common';
+import { Controller, Injectable, Logger, Post, type Type } from '@nestjs/common';
 import { Cron, Interval, ScheduleModule, Timeout } from '@nestjs/schedule';
 import { Test } from '@nestjs/testing';
-import { DistributedLockModule, Locked, memoryStore } from 'nestjs-distributed-lock';
+import { DistributedLockModule, Idempotent, Locked } from 'nestjs-distributed-lock';
 
 import { warningsIn } from '../../libs/distributed-lock/test/spied-warnings.js';
 
@@ -24,6 +24,13 @@ class Jobs {
   async once() {}
 }
 
+@Controller()
+class Orders {
+  @Post()
+  @Idempotent({ caller: 'anybody' })
+  async place() {}
+}
+
 /** The class with which the scheduler reads its own metadata. The package does not export it. */
 function accessorClass() {
   const providers = Reflect.getMetadata('providers', ScheduleModule) as {
@@ -35,10 +42,11 @@ function accessorClass() {
 
 afterEach(() => jest.restoreAllMocks());
 
-async function errorsOfBoot(scheduler = ScheduleModule.forRoot()) {
+async function errorsOfBoot(scheduler = ScheduleModule.forRoot(), controllers: Type[] = []) {
   const module = await Test.createTestingModule({
-    imports: [DistributedLockModule.forRoot({ store: memoryStore() }), scheduler],
+    imports: [DistributedLockModule.forRoot({ store: 'memory:' }), scheduler],
     providers: [Jobs],
+    controllers,
   }).compile();
   await module.init();
   await module.close();
@@ -50,42 +58,46 @@ beforeEach(() => void (errors = jest.spyOn(Logger.prototype, 'error').mockImplem
 
 describe('the boot', () => {
   it('logs no error with the installed Nest', async () => {
-    expect(await errorsOfBoot()).toEqual([]);
+    expect(await errorsOfBoot(undefined, [Orders])).toEqual([]);
   });
 
   it.each([
-    ['__guards__', /@UseGuards\(\).*another user's response.*Install version/],
-    ['__interceptors__', /@UseInterceptors\(\).*uploaded files/],
+    ['__interceptors__', /@UseInterceptors\(\).*uploaded files.*Install version/],
     ['path', /@Post\(\).*run twice/],
     ['__routeArguments__', /@Body\(\).*wrong arguments/],
-  ])('names the lost guarantee if Nest has renamed %s', async (renamed, message) => {
+  ])('fails with an idempotent route if Nest has renamed %s', async (renamed, message) => {
     const define = Reflect.defineMetadata as (...args: unknown[]) => void;
     jest
       .spyOn(Reflect, 'defineMetadata')
       .mockImplementation((key, ...rest: unknown[]) => define(key === renamed ? 'renamed' : key, ...rest));
-    expect(await errorsOfBoot()).toEqual([expect.stringMatching(message)]);
-    expect(warningsIn(errors, 'NEST_METADATA_UNKNOWN')).toHaveLength(1);
+    expect(await errorsOfBoot()).toEqual([]);
+    await expect(errorsOfBoot(undefined, [Orders])).rejects.toThrow(message);
   });
 
   it.each([
     ['SCHEDULE_CRON_OPTIONS', 'getCronMetadata', 'yearly'],
     ['SCHEDULE_INTERVAL_OPTIONS', 'getIntervalMetadata', 'daily'],
-  ] as const)('names the job if the scheduler has renamed %s', async (renamed, getter, job) => {
+  ] as const)('fails, and names the job, if the scheduler has renamed %s', async (renamed, getter, job) => {
     const stored: unknown = Reflect.getMetadata(renamed, Jobs.prototype[job]);
     jest.spyOn(accessorClass().prototype, getter).mockReturnValue(stored);
     Reflect.deleteMetadata(renamed, Jobs.prototype[job]);
-    const logged = await errorsOfBoot().finally(() =>
+    const booting = errorsOfBoot().finally(() =>
       Reflect.defineMetadata(renamed, stored, Jobs.prototype[job]),
     );
-    expect(logged).toEqual([expect.stringMatching(`SCHEDULE_UNREADABLE.*Jobs.${job}.*each process runs it`)]);
+    await expect(booting).rejects.toMatchObject({
+      code: 'LOCK_CONFIG_INVALID',
+      message: expect.stringContaining(`stores the schedule of Jobs.${job} in an unknown way`),
+    });
   });
 
-  it('logs an error if the scheduler finds its jobs in an unknown way', async () => {
+  it('logs an error and fails if the scheduler finds its jobs in an unknown way', async () => {
     const scheduler = ScheduleModule.forRoot();
     const providers = scheduler.providers?.filter(
       (provider) => !('name' in provider && provider.name === 'ScheduleExplorer'),
     );
-    await errorsOfBoot({ ...scheduler, providers });
+    await expect(errorsOfBoot({ ...scheduler, providers })).rejects.toThrow(
+      'Jobs.yearly is scheduled, but will not run once per tick',
+    );
     expect(warningsIn(errors, 'SCHEDULER_UNKNOWN')).toHaveLength(1);
   });
 });

@@ -105,7 +105,7 @@ it.each(CHANGES)('boots, runs a call and closes beside a provider that %s', asyn
 
   const app = await boot({
     imports: [
-      DistributedLockModule.forRoot({ store: 'memory:', finishOnShutdown: true }),
+      DistributedLockModule.forRoot({ store: 'memory:' }),
       TypeOrmModule.forRoot({ type: 'better-sqlite3', synchronize: true, database: database.place }),
       DistributedLockTypeOrmModule.forRoot(),
     ],

@@ -1,9 +1,12 @@
-import { Injectable, type OnModuleInit } from '@nestjs/common';
+import { Injectable, type OnModuleInit, type Provider } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import {
   DistributedLockModule,
+  Locked,
   LockEvents,
+  lockKey,
   LockService,
+  memoryStore,
   type ApplicationEvent,
 } from 'nestjs-distributed-lock';
 
@@ -18,12 +21,23 @@ class Alerts implements OnModuleInit {
   }
 }
 
-async function boot(options: object) {
+class Reports {
+  @Locked('report:<0>', { ttlMs: 600 })
+  async write(_id: string) {}
+}
+
+/** Provokes `KEY_WRITTEN_BY_HAND`. */
+async function lockByHand(locks: LockService, prefix: string, id = 'a:b') {
+  await locks.withLock(lockKey(`${prefix}:<id>`)({ id }), () => undefined);
+  await locks.withLock(`${prefix}:${id}`, () => undefined);
+}
+
+async function boot(providers: Provider[] = []) {
   const lines: string[] = [];
   const note = (line: string) => void lines.push(line);
   const app = await Test.createTestingModule({
-    imports: [DistributedLockModule.forRoot({ store: 'memory:', ...options })],
-    providers: [Alerts],
+    imports: [DistributedLockModule.forRoot({ store: 'memory:' })],
+    providers: [Alerts, ...providers],
   })
     .setLogger({ log: () => undefined, warn: note, error: note })
     .compile();
@@ -37,36 +51,32 @@ describe('a warning', () => {
   afterEach(() => jest.restoreAllMocks());
 
   it('from before the first application reaches its logger', async () => {
-    const early = new LockService({ stores: {}, defaults: { early: 1 } as object });
-    const { app, lines } = await boot({});
+    const early = new LockService({ stores: { default: memoryStore() } });
+    await lockByHand(early, 'early');
+    const { app, lines } = await boot();
     await Promise.all([app.close(), early.close()]);
 
-    expect(lines).toEqual([expect.stringMatching(/^\[OPTION_UNKNOWN\] .*"early"/)]);
+    expect(lines).toEqual([expect.stringMatching(/^\[KEY_WRITTEN_BY_HAND\] .*"early:a:b"/)]);
   });
 
-  it('of the boot reaches the logger, a later subscriber, and the process under its released code', async () => {
-    const { app, lines, events } = await boot({ namespce: 'billing' });
+  it('of the boot reaches the logger and a later subscriber, but not the process', async () => {
+    const { app, lines, events } = await boot([Reports]);
     await app.close();
 
-    const message = 'DistributedLockModule: the option "namespce" is unknown and has no effect.';
-    const fix = 'Did you mean "namespace"?';
-    expect(lines).toEqual([`[OPTION_UNKNOWN] ${message} ${fix}`]);
-    expect(events).toEqual([
-      expect.objectContaining({ code: 'OPTION_UNKNOWN', level: 'warn', message, fix }),
-    ]);
-    expect(processWarnings.mock.calls).toEqual([
-      [`${message} ${fix}`, expect.objectContaining({ type: 'LockOptions', code: 'LOCK_CONFIG_INVALID' })],
-    ]);
+    expect(events).toEqual([expect.objectContaining({ code: 'TTL_TOO_SHORT', level: 'warn' })]);
+    const [{ message, fix }] = events as [ApplicationEvent & { message: string; fix: string }];
+    expect(lines).toEqual([`[TTL_TOO_SHORT] ${message} ${fix}`]);
+    expect(processWarnings).not.toHaveBeenCalled();
   });
 
   it('of a running application is logged once, escaped, and not sent to a closed application', async () => {
-    const closed = await boot({});
+    const closed = await boot();
     await closed.app.close();
-    const { app, lines, events, locks } = await boot({});
-    for (const key of ['a', 'b']) await locks.withLock(key, { 'wait\nMs': 1 } as object, () => undefined);
+    const { app, lines, events, locks } = await boot();
+    for (let i = 0; i < 2; i += 1) await lockByHand(locks, 'late', 'a:\u2028b');
     await app.close();
 
-    expect(lines).toEqual([expect.stringContaining('"wait\\u000aMs"')]);
+    expect(lines).toEqual([expect.stringContaining('"late:a:\\u2028b"')]);
     expect(events).toHaveLength(1);
     expect(closed.events).toEqual([]);
   });

@@ -13,7 +13,7 @@ import {
   type Provider,
 } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
-import { Cron, Interval, ScheduleModule, Timeout } from '@nestjs/schedule';
+import { Cron, Interval, ScheduleModule, SchedulerRegistry, Timeout } from '@nestjs/schedule';
 import { CronJob } from 'cron';
 import {
   CurrentAttempt,
@@ -69,13 +69,16 @@ async function stop(app: INestApplicationContext) {
   await closed;
 }
 
-/** A job that records the replica of each attempt. `body` gets the number of the attempt, across all replicas. */
+/**
+ * A job that records the replica of each attempt. `body` gets the number of the attempt, across all replicas. With
+ * `onCrash: 'rerun'`, the marker `done` is written only at the end.
+ */
 function job(name: string, above: MethodDecorator[], body: (attempt: number) => unknown, options = {}) {
   const Above: MethodDecorator = (...place) => above.toReversed().forEach((one) => one(...place));
   class Reports {
     @Cron(HOURLY)
     @Above
-    @Locked('report', options)
+    @Locked('report', { onCrash: 'rerun', ...options })
     async write() {
       return await body(runs.push(name));
     }
@@ -96,7 +99,7 @@ beforeEach(() => {
   outsider = new LockService({ stores: { default: store } });
   for (const level of ['warn', 'error'] as const)
     jest.spyOn(Logger.prototype, level).mockImplementation((...[text]: unknown[]) => {
-      if (!String(text).includes('SHUTDOWN_HOOKS_OFF')) log.push(String(text));
+      log.push(String(text));
     });
 });
 
@@ -113,6 +116,14 @@ describe('a retry above @Locked', () => {
     expect([runs, await isDone()]).toEqual([['a', 'a'], false]);
     await advance(60_000);
     expect([runs, await isDone(), log]).toEqual([['a', 'a', 'a'], true, []]);
+  });
+
+  it("also repeats it with onCrash: 'stop', and its success counts", async () => {
+    for (const name of 'abc')
+      await replica([job(name, [Retry(3, 5_000)], (n) => n < 3 && fail(), { onCrash: 'stop' })]);
+    await advance(70_000);
+    const [status] = await [...apps][0]!.get(ScheduledJobs).list();
+    expect([runs, status?.lastTick?.state, log]).toEqual([['a', 'a', 'a'], 'done', []]);
   });
 
   it('logs the error once when all attempts have failed', async () => {
@@ -392,20 +403,18 @@ describe('the boot', () => {
   ] as const;
   const ours = () => log.filter((line) => line.startsWith('['));
 
-  it.each(unarmed)('warns that %p has no job', async (type, message) => {
-    await replica([type], { strict: '0.6' });
-    expect(ours()).toEqual([expect.stringMatching(message)]);
-  });
-
-  it.each(unarmed)("fails for %p under strict: '0.7'", async (type) => {
-    await expect(replica([type], { strict: '0.7' })).rejects.toThrow('rejects JOB_NOT_ARMED');
+  it.each(unarmed)('fails because %p has no job', async (type, message) => {
+    await expect(replica([type])).rejects.toMatchObject({
+      code: 'LOCK_CONFIG_INVALID',
+      message: expect.stringMatching(message),
+    });
   });
 
   it.each([
     ['absent', []],
     ['off', [ScheduleModule.forRoot({ cronJobs: false, intervals: false })]],
   ])('accepts them if the scheduler is %s', async (_, scheduler) => {
-    await replica([Base, ...unarmed.map(([type]) => type)], { strict: '0.7', scheduler });
+    await replica([Base, ...unarmed.map(([type]) => type)], { scheduler });
     expect(ours().filter((line) => line.includes('JOB_'))).toEqual([]);
   });
 
@@ -424,7 +433,7 @@ describe('the boot', () => {
 
   it.each([Base, FollowsAdvice, Inherits, WrappedByClassDecorator])('arms %p', async (type) => {
     for (const instrument of [undefined, { instanceDecorator }, { instanceDecorator }])
-      await replica([type], { strict: '0.7', instrument });
+      await replica([type], { instrument });
     await advance(10_000);
     expect([runs, log]).toEqual([['base'], []]);
   });
@@ -441,7 +450,7 @@ describe('the boot', () => {
       @Locked('once')
       async once() {}
     }
-    await replica([Others], { strict: '0.7' });
+    await replica([Others]);
     expect(log).toEqual([]);
   });
 });
@@ -458,11 +467,41 @@ describe('jobs that are created at run time', () => {
       );
   }
 
-  it('log one error if they share a name and drop runs', async () => {
+  it('fail each tick that another job of their name has taken', async () => {
     const start = await starter();
     for (const shop of 'xyz') start('report', shop);
     await advance(70_000);
-    expect(log).toEqual([expect.stringMatching(/JOB_NAME_SHARED.*"report".*own name/)]);
+    const failure = expect.stringMatching(/named "report".*did not run.*own name/);
+    expect([runs, log]).toEqual([['x', 'x'], Array(4).fill(failure)]);
+  });
+
+  describe('at boot', () => {
+    type Planned = readonly [name: string, time: string, isStarted?: boolean];
+
+    function boot(...planned: Planned[]) {
+      const useFactory = (jobs: ScheduledJobs, registry: SchedulerRegistry) => ({
+        onModuleInit() {
+          for (const [index, [name, time, isStarted = true]] of planned.entries()) {
+            const onTick = jobs.oncePerTick(name, () => runs.push(index));
+            registry.addCronJob(`job ${index}`, new CronJob(time, onTick, null, isStarted));
+          }
+        },
+      });
+      return replica([{ provide: 'jobs', inject: [ScheduledJobs, SchedulerRegistry], useFactory }]);
+    }
+
+    it('are rejected if two started ones have one name and schedule', () =>
+      expect(boot(['report', HOURLY], ['report', HOURLY])).rejects.toThrow(/named "report".*own name/));
+
+    it.each<[string, Planned, number[]]>([
+      ['its own name', ['summary', HOURLY], [0, 1]],
+      ['another schedule', ['report', '5 0 * * * *'], [0, 1]],
+      ['not been started', ['report', HOURLY, false], [0]],
+    ])('run if the second one has %s', async (_, second, expected) => {
+      await boot(['report', HOURLY], second);
+      await advance(70_000);
+      expect([runs.sort(), log]).toEqual([expected, []]);
+    });
   });
 
   it('log nothing if one replaces a stopped one within a tick', async () => {
@@ -479,7 +518,7 @@ describe('jobs that are created at run time', () => {
 
   it.each([
     ['is cleared', true, []],
-    ['goes on', false, [expect.stringContaining('JOB_NAME_SHARED')]],
+    ['goes on', false, Array(3).fill(expect.stringContaining('named "report"'))],
   ])('tell whether an interval %s when another one takes its name', async (_, isCleared, expected) => {
     const jobs = (await replica([])).get(ScheduledJobs);
     const onTick = (): (() => unknown) => jobs.oncePerTick('report', () => undefined, { everyMs: 10_000 });

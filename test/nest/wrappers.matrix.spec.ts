@@ -79,7 +79,7 @@ beforeEach(() => {
   for (const level of ['warn', 'error'] as const)
     jest.spyOn(Logger.prototype, level).mockImplementation((...[text]: unknown[]) => {
       // Ignore these two warnings. The audit logs them for these small methods with or without a wrapper.
-      if (!/SHUTDOWN_HOOKS_OFF|ONE_LOCK_FOR_ALL/.test(String(text))) log.push(String(text));
+      if (!String(text).includes('ONE_LOCK_FOR_ALL')) log.push(String(text));
     });
 });
 
@@ -101,7 +101,6 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
     return () =>
       DistributedLockModule.forRoot({
         store,
-        strict: '0.7',
         idempotency: { store: records, caller: 'anybody' },
       });
   }

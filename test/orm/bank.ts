@@ -11,7 +11,6 @@ import type { ManualClock } from 'nestjs-distributed-lock/testing';
 import type { DataSource } from 'typeorm';
 
 import { type DatabaseKind, databases, type TestDatabase } from '../support/databases.js';
-import { NEWEST_STRICT } from '../support/strict.js';
 import type { Client, Library } from './libraries.js';
 
 export interface Replica {
@@ -76,12 +75,12 @@ export class Bank {
     recordsUrl = this.url,
     recordsClock,
     poolSize = 2,
+    keys = ['account:<id>'],
     ...options
   }: ReplicaOptions = {}): Promise<Replica> {
     const locks = new LockService({
       stores: { default: this.#store },
       defaults: { ttlMs: 120_000 },
-      strict: NEWEST_STRICT,
       ...service,
     });
     const events: LockEvent[] = [];
@@ -92,7 +91,6 @@ export class Bank {
       clock: recordsClock,
       namespace: service?.namespace,
       fences: locks.fences,
-      strict: locks.strict.version,
     });
     const client = await this.library(clientUrl, this.kind, poolSize);
     this.afterTest(() => Promise.all([locks.close(0), idempotency.close({ graceMs: 0 }), client.close()]));
@@ -100,7 +98,8 @@ export class Bank {
     const db = new FencedDatabase({
       adapter: client.adapter,
       database,
-      keys: ['account:<id>'],
+      keys,
+      unguardedKeys: keys,
       locks,
       idempotency,
       ...options,
@@ -118,6 +117,11 @@ export class Bank {
     const balance = async () =>
       (await this.admin.query(`SELECT balance FROM account WHERE id = ${id}`))[0].balance;
     return { id, key: `account:${id}`, balance };
+  }
+
+  /** From now on, the lock store responds to no renewal. */
+  failRenewals(): void {
+    this.#store.renew = () => Promise.reject(new Error('no response'));
   }
 
   /** Ends the lease in the store. Its owner does not notice. */

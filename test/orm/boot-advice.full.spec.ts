@@ -16,7 +16,13 @@ describeWithServers(['postgres'], 'FencedDatabase over postgres.js', () => {
     const client = await kyselyOnPostgresJs(url, 'postgres', 1);
     const locks = new LockService({ stores: { default: memoryStore() } });
     const boot = (database: SqlSource) => {
-      const db = new FencedDatabase({ adapter: client.adapter, database, keys: ['account:<id>'], locks });
+      const db = new FencedDatabase({
+        adapter: client.adapter,
+        database,
+        keys: ['account:<id>'],
+        unguardedKeys: ['account:<id>'],
+        locks,
+      });
       return db.onModuleInit().finally(() => db.close());
     };
     try {

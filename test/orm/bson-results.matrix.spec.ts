@@ -10,7 +10,7 @@ const HEX = '65f1c2a4b7e8d90123456789';
 const UUID = '09190f70-3d30-41e5-8814-0f4df9a59c41';
 
 async function replayOf(result: unknown) {
-  const calls = new IdempotencyService({ store: memoryIdempotencyStore() });
+  const calls = new IdempotencyService({ store: memoryIdempotencyStore(), namespace: 'shop' });
   await calls.runOnce('key', {}, () => result);
   return calls.runOnce<unknown>('key', {}, () => 'ran again').finally(() => calls.close());
 }

@@ -42,14 +42,19 @@ describeWithServers(['postgres', 'pgbouncer'], 'a fenced transaction behind PgBo
     const next = await bank.replica(pooled);
     const { id, key, balance } = await bank.account();
     const lease = await acquireShort(locks, key, 3_000);
+    let successor: Promise<unknown> | undefined;
     const idle = async (tx: unknown) => {
       await bank.expire(lease);
-      await next.locks.withLock(key, () => next.db.transaction((own) => deposit(next.client, own, id, 100)));
+      successor = next.locks.withLock(key, () =>
+        next.db.transaction((own) => deposit(next.client, own, id, 100)),
+      );
+      await successor;
       await client.write(tx, id, 1);
     };
     await expect(db.transaction(idle, { leases: [lease] })).rejects.toMatchObject({
       name: 'SessionEndedError',
     });
+    await successor; // The ended transaction does not wait for its work.
     expect(await balance()).toBe(100);
   });
 });

@@ -126,6 +126,30 @@ function pausedOwners(bank: Bank): void {
 }
 
 export function transactions(bank: Bank): void {
+  it.each([
+    ['commits', false, 'committed', 2],
+    ['is rejected after a newer owner', true, 'FENCED_OUT', 100],
+  ])('under an uncertain lease, a transaction %s', async (_, isTakenOver, outcome, total) => {
+    const clock = new ManualClock();
+    const [{ locks, db, client }, next] = [await bank.replica({ service: { clock } }), await bank.replica()];
+    const { id, key, balance } = await bank.account();
+    const lease = await locks.acquire(key);
+    bank.failRenewals();
+    await clock.advance(81_000);
+    expect(lease.state.kind).toBe('uncertain');
+    if (isTakenOver) {
+      await bank.expire(lease);
+      await next.locks.withLock(key, () => next.db.transaction((tx) => deposit(next.client, tx, id, 100)));
+    }
+    const told = await db
+      .transaction((tx) => deposit(client, tx, id, 2), { leases: [lease] })
+      .then(
+        () => 'committed',
+        ({ code }) => code,
+      );
+    expect([told, await balance()]).toEqual([outcome, total]);
+  });
+
   it('rejects a stale owner of any of several keys', async () => {
     const [{ locks, db, client, events }, next] = [await bank.replica(), await bank.replica()];
     const accounts = [await bank.account(), await bank.account(), await bank.account()];
@@ -146,6 +170,23 @@ export function transactions(bank: Bank): void {
     expect(await Promise.all(accounts.map(({ balance }) => balance()))).toEqual([3, 3, 3]);
     expect(events.filter(({ type }) => type === 'stale-write-refused')).toHaveLength(3);
   });
+
+  it.each(['before', 'during'])(
+    'counts a transaction once whose owner learns of its loss %s it',
+    async (when) => {
+      const clock = new ManualClock();
+      const { locks, db, client, events } = await bank.replica({ service: { clock }, idleLimitMs: false });
+      const { id, key, balance } = await bank.account();
+      const call = locks.withLock(key, { ttlMs: 60_000 }, async (lease) => {
+        const lose = () => (clock.block(60_000), expect(() => lease.assertHeld()).toThrow('was lost'));
+        if (when === 'before') lose();
+        await db.transaction((tx) => deposit(client, tx, id, 1).then(lose));
+      });
+      await expect(call).rejects.toMatchObject({ code: 'LEASE_LOST' });
+      expect(await balance()).toBe(0);
+      expect(events.filter(({ type }) => type === 'stale-write-refused')).toMatchObject([{ key }]);
+    },
+  );
 
   it('rolls back all branches of failed work, and restores the session', async () => {
     const { locks, db, client } = await bank.replica({ poolSize: 1 });

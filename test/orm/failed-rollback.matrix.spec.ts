@@ -75,6 +75,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'After a failed ROLLBACK',
       adapter: client.adapter,
       database: url,
       keys: ['account:<id>'],
+      unguardedKeys: ['account:<id>'],
       locks,
       idleLimitMs,
     });

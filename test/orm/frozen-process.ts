@@ -4,7 +4,6 @@ import { FencedDatabase, type TransactionAdapter } from 'nestjs-distributed-lock
 import { sqlStore } from 'nestjs-distributed-lock/sql';
 
 import type { DatabaseKind } from '../support/databases.js';
-import { NEWEST_STRICT } from '../support/strict.js';
 import { type Client, driver, LIBRARIES, type MikroOrmClient } from './libraries.js';
 
 export type Moment = 'before' | 'inside' | 'at the end' | 'without tx';
@@ -20,7 +19,6 @@ const { url, kind, libraries } = JSON.parse(process.argv[2]!) as FrozenOrder;
 const locks = new LockService({
   stores: { default: sqlStore({ database: url }) },
   defaults: { ttlMs: 600_000, waitMs: 120_000 },
-  strict: NEWEST_STRICT,
 });
 
 console.log = console.error; // Knex logs a broken connection, and the standard output is for the result
@@ -68,7 +66,8 @@ for (const [i, { name, ...accounts }] of libraries.entries()) {
   const client = await (LIBRARIES[name] ?? driver)(url, kind, 3);
   // The successor ends sessions of the first pool. A write without tx could fail on one of them, or hang in postgres.js 3.
   const root = await (LIBRARIES[name] ?? driver)(url, kind, 1);
-  const options = { database: url, keys: [`account:${i}:<id>`], locks, idleLimitMs: 3_000, poolSize: 1 };
+  const keys = [`account:${i}:<id>`];
+  const options = { database: url, keys, unguardedKeys: keys, locks, idleLimitMs: 3_000, poolSize: 1 };
   const db = new FencedDatabase({ adapter: freezingAtEnd(client.adapter), ...options });
   await db.open();
   const deposit = (id: number, moment?: Moment) =>

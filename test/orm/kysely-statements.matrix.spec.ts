@@ -23,10 +23,21 @@ describeOnDatabases(['postgres'], 'An idempotent call in an older Kysely transac
     await bank.admin.query(
       "CREATE OR REPLACE FUNCTION credit(int) RETURNS int LANGUAGE sql AS 'UPDATE account SET balance = balance + 100 WHERE id = $1 RETURNING 1'",
     );
-    const credit = (tx: unknown) => idempotency.runOnce(key, {}, async () => void (await call(tx as Tx, id)));
+    const credit = (tx: unknown) =>
+      idempotency.runOnce(key, { onCrash: 'rerun' }, async () => void (await call(tx as Tx, id)));
     await expect(db.transaction((tx) => credit(tx).then(fail), OUTER)).rejects.toBe(DECLINED);
     await db.transaction(credit, OUTER);
     expect(await balance()).toBe(100);
+  });
+
+  it('stops by default after such a rollback, because the function may only have read', async () => {
+    const [{ db, idempotency }, { key }] = [await bank.replica(), await bank.account()];
+    await bank.admin.query("CREATE OR REPLACE FUNCTION rate() RETURNS int LANGUAGE sql AS 'SELECT 1'");
+    const work = jest.fn(async (tx: unknown) => void (await sql`SELECT rate()`.execute(tx as Tx)));
+    const mail = (tx: unknown) => idempotency.runOnce(key, {}, () => work(tx));
+    await expect(db.transaction((tx) => mail(tx).then(fail), OUTER)).rejects.toBe(DECLINED);
+    await expect(db.transaction(mail, OUTER)).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+    expect(work).toHaveBeenCalledTimes(1);
   });
 
   it('does not run again if it has only called built-in functions', async () => {

@@ -25,7 +25,6 @@ import { describeWithServers, startProxy } from '../support/servers/index.js';
 import { startMongoReplicaSet } from '../support/servers/mongodb-server.js';
 import type { TcpProxy } from '../support/servers/tcp-proxy.js';
 import { databaseAt } from '../support/store-places.js';
-import { NEWEST_STRICT } from '../support/strict.js';
 import { urlOf } from './bank.js';
 import { type Client, driver, kyselyOnPostgresJs, librariesOn, type Library, runsOn } from './libraries.js';
 import { generatedPrismaClient } from './prisma-client.js';
@@ -92,7 +91,6 @@ afterEach(async () => {
 const lockModule = (bootWaitMs = 80_000) =>
   DistributedLockModule.forRoot({
     store: 'memory:',
-    strict: NEWEST_STRICT,
     tenant: () => 'acme',
     bootWaitMs,
   });
@@ -133,7 +131,7 @@ async function healedDuring<T>(proxy: TcpProxy, booting: Promise<T>): Promise<T>
 
 function fenced(adapter: TransactionAdapter<unknown>, database: SqlSource, tenant?: string): Create {
   return (locks) => {
-    const db = new FencedDatabase({ adapter, database, keys: KEYS, locks, tenant });
+    const db = new FencedDatabase({ adapter, database, keys: KEYS, unguardedKeys: KEYS, locks, tenant });
     cleanUps.push(() => db.close());
     return db;
   };

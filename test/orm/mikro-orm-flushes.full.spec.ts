@@ -13,6 +13,7 @@ interface Payment {
   details: { attempts: number };
   createdAt: Date;
   related: Collection<Payment>;
+  refunds?: Payment;
 }
 
 type Context = 'request' | 'global' | 'fork';
@@ -20,7 +21,7 @@ const CONTEXTS: Context[] = ['request', 'global', 'fork'];
 
 const banksWithTables = new WeakSet<Bank>();
 
-async function setUp(bank: Bank, version: 6 | 7, context: Context, service: { strict?: '0.7' } = {}) {
+async function setUp(bank: Bank, version: 6 | 7, context: Context) {
   const mikro = await mikroOrmPackage(version);
   const Payment: InstanceType<typeof mikro.EntitySchema<Payment>> = new mikro.EntitySchema<Payment>({
     name: 'Payment',
@@ -30,6 +31,7 @@ async function setUp(bank: Bank, version: 6 | 7, context: Context, service: { st
       details: { type: 'json' },
       createdAt: { type: 'Date' },
       related: { kind: 'm:n', entity: () => Payment, owner: true },
+      refunds: { kind: 'm:1', entity: () => Payment, nullable: true, deleteRule: 'set null' },
     },
   });
   const drivers = {
@@ -48,7 +50,7 @@ async function setUp(bank: Bank, version: 6 | 7, context: Context, service: { st
   if (!banksWithTables.has(bank)) await orm.schema.execute(await orm.schema.getCreateSchemaSQL());
   banksWithTables.add(bank);
   await bank.admin.query('DELETE FROM payment');
-  const replica = await bank.replica({ adapter: mikroOrmAdapter(orm), service });
+  const replica = await bank.replica({ adapter: mikroOrmAdapter(orm) });
   const em = context === 'fork' ? orm.em.fork() : orm.em;
   const { key } = await bank.account();
   return {
@@ -72,6 +74,7 @@ const pay = (payment: Payment) => Object.assign(payment, { status: 'PAID' });
 const SAVED: Record<string, Program> = {
   'loaded again': ({ db, load }, payment) => db.transaction((tx) => load(tx, payment).then(pay)),
   persisted: ({ em }, payment) => em.persist(pay(payment)).flush(),
+  'reached by a cascade': async ({ em, create }, payment) => void (create(em).refunds = pay(payment)),
   'persisted in the next transaction': ({ db }, payment) => db.transaction((tx) => tx.persist(pay(payment))),
   'flushed before the transaction': async ({ db, em, load }, payment) => {
     pay(await load(em, payment));
@@ -88,14 +91,10 @@ const SAVED: Record<string, Program> = {
     db.transaction(async (tx) => (await load(tx, payment)).related.add(create(tx, 'PAID'))),
 };
 
-const UNSAVED: [name: string, subject: string, contexts: Context[], program: Program][] = [
-  ['a flush after the transaction', 'Payment.status', CONTEXTS, ({ em }, one) => (pay(one), em.flush())],
-  [
-    'a change in the next transaction',
-    'Payment.status',
-    CONTEXTS,
-    ({ db }, one) => db.transaction(() => pay(one)),
-  ],
+type Case = [name: string, subject: string, contexts: Context[], program: Program];
+
+const FLUSHED: Case[] = [
+  ['a changed column', 'Payment.status', CONTEXTS, ({ em }, one) => (pay(one), em.flush())],
   [
     'a change inside JSON',
     'Payment.details',
@@ -107,6 +106,16 @@ const UNSAVED: [name: string, subject: string, contexts: Context[], program: Pro
     'Payment.related',
     ['request'],
     ({ em }, one) => (one.related.add(one), em.flush()),
+  ],
+];
+
+/** These show only after a COMMIT, which must not look failed. */
+const UNSAVED: Case[] = [
+  [
+    'a change in the next transaction',
+    'Payment.status',
+    CONTEXTS,
+    ({ db }, one) => db.transaction(() => pay(one)),
   ],
   [
     'an entity created before the transaction',
@@ -163,6 +172,14 @@ function unsavedChanges(bank: Bank, version: 6 | 7): void {
     }
   });
 
+  for (const [name, subject, contexts, program] of FLUSHED)
+    it.each(contexts)(`rejects a flush that would drop ${name}, with a %s manager`, async (context) => {
+      await expect(run(await setUp(bank, version, context), program)).rejects.toMatchObject({
+        code: 'LOCK_CONFIG_INVALID',
+        message: expect.stringContaining(subject),
+      });
+    });
+
   for (const [name, subject, contexts, program] of UNSAVED)
     it.each(contexts)(`warns once of ${name}, with a %s manager`, async (context) => {
       const app = await setUp(bank, version, context);
@@ -171,13 +188,12 @@ function unsavedChanges(bank: Bank, version: 6 | 7): void {
       expect([await app.paid(), ...app.warnings()]).toEqual([0, warning('ENTITY_CHANGE_NOT_SAVED', subject)]);
     });
 
-  it('warns of a change that the request flushes after the lock', async () => {
-    const { db, em, create, inContext, locked, warnings } = await setUp(bank, version, 'request');
+  it('rejects a change that the request flushes after the lock', async () => {
+    const { db, em, create, inContext, locked } = await setUp(bank, version, 'request');
     await inContext(async () => {
       pay((await locked(() => db.transaction((tx) => create(tx)))) as Payment);
-      await em.flush();
+      await expect(em.flush()).rejects.toThrow('Load the entity again in a new db.transaction()');
     });
-    expect(warnings()).toEqual([warning('ENTITY_CHANGE_NOT_SAVED')]);
   });
 }
 
@@ -206,23 +222,6 @@ function locksBesideFlushes(bank: Bank, version: 6 | 7): void {
       await finish();
     });
     expect([await app.paid(), ...app.warnings()]).toEqual([3]);
-  });
-
-  it('warns of a lock that commits em.begin() if it ends in the next one, but not beside a flush', async () => {
-    const app = await setUp(bank, version, 'fork', { strict: '0.7' });
-    let finish!: () => Promise<void>;
-    await app.em.begin();
-    await app.locked(async () => {
-      await app.em.commit();
-      finish = await pausedFlush(app);
-    });
-    await finish();
-    expect(app.warnings()).toEqual([]);
-
-    await app.em.begin();
-    await app.locked(() => app.em.commit().then(() => app.em.begin()));
-    await app.em.rollback();
-    expect(app.warnings()).toEqual([warning('TRANSACTION_UNTRACKED')]);
   });
 
   it('warns of a lock in a hook of the flush', async () => {

@@ -136,7 +136,7 @@ function unitOfWork(bank: Bank, version: 6 | 7): void {
 
   it('does not replay an inner idempotent call whose unflushed change was rolled back', async () => {
     const { db, idempotency, key, add, balance } = await setUp();
-    const credit = () => idempotency.runOnce(key, {}, add);
+    const credit = () => idempotency.runOnce(key, { onCrash: 'rerun' }, add);
     await expect(db.transaction(() => credit().then(fail), OUTER)).rejects.toBe(DECLINED);
     await db.transaction(credit, OUTER);
     await db.transaction(credit, OUTER);

@@ -118,7 +118,6 @@ const typeorm: Wire = async (servers, connectionName) => {
         inject: [getTransactionHostToken(connectionName)],
         useFactory: (host: TransactionHost<TransactionalAdapterTypeOrm>) => ({
           idleLimitMs,
-          resume: 'explicit',
           currentManager: () => host.tx,
         }),
       }),
@@ -145,7 +144,8 @@ export const adapted =
       poolSize,
     );
     const { adapter, main } = client;
-    const options = { adapter, database: url, keys: ['account:<id>'], idleLimitMs };
+    const keys = ['account:<id>'];
+    const options = { adapter, database: url, keys, unguardedKeys: keys, idleLimitMs };
     let db: FencedDatabase<unknown>;
     const useFactory = (locks: LockService, idempotency: IdempotencyService) =>
       (db = new FencedDatabase({ ...options, locks, ...(servers.hasTransactionalCalls && { idempotency }) }));
@@ -214,6 +214,7 @@ export async function startModule(servers: Servers, wiring: Wiring, connectionNa
     imports: [
       DistributedLockModule.forRoot({
         store: () => servers.lockStore,
+        namespace: 'shop',
         defaults: { ttlMs: TTL_MS },
         idempotency: { store: wiring.recordStore ?? servers.url, defaults: { leaseMs: TTL_MS } },
       }),
@@ -238,7 +239,12 @@ export async function startPaymentApp(
   const connectionName = newConnectionName();
   const wiring = await ORMS[orm]!(servers, connectionName);
   const Lock = Locked('account:<0>');
-  const Once = Idempotent('payment:<0>', { fingerprint: false, onCrash: 'reject', waitMs: 0 });
+  const Once = Idempotent('payment:<0>', {
+    sharedKey: true,
+    fingerprint: false,
+    onCrash: 'reject',
+    waitMs: 0,
+  });
   const paid = (work: Promise<void>) => work.then(() => 'paid');
 
   @Injectable()

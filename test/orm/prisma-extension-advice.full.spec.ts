@@ -14,6 +14,7 @@ import { describeOnDatabases } from '../support/databases.js';
 import { installPinned } from '../support/pinned-packages.js';
 import { Bank } from './bank.js';
 import { driver } from './libraries.js';
+import { install } from './write-trigger/outcome.js';
 
 const PAGE = 'docs/fencing/prisma.md';
 const PACKAGES = {
@@ -117,6 +118,7 @@ describeOnDatabases(['postgres'], 'the advice on extensions of Prisma', () => {
     const { config } = ts.readConfigFile(join(REPOSITORY, 'tsconfig.json'), (path) => ts.sys.readFile(path));
     options = ts.parseJsonConfigFileContent(config, ts.sys, REPOSITORY).options;
     await bank.admin.query('CREATE TABLE note (id int PRIMARY KEY, owner int NOT NULL, text text NOT NULL)');
+    await install(bank, 'account', { key: 'account:<id>' });
   }, 600_000);
   beforeEach(() => bank.admin.query('DELETE FROM note'));
   afterAll(() => project && rmSync(project, { recursive: true }));

@@ -2,7 +2,7 @@
 // these tests on a real pool.
 import timers from 'node:timers';
 
-import { type LockOptions, type LockService, memoryStore, type Timer } from 'nestjs-distributed-lock';
+import { type LockOptions, type LockService, memoryStore } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { type DatabaseKind, describeOnDatabases } from '../support/databases.js';
@@ -73,7 +73,9 @@ export function raisesUnderSaturation(kind: DatabaseKind, start: () => Promise<A
     jest
       .spyOn(timers, 'setTimeout')
       .mockImplementation((run, delayMs = 0) => clock.schedule(delayMs, run) as never);
-    jest.spyOn(timers, 'clearTimeout').mockImplementation((timer) => (timer as unknown as Timer).cancel());
+    jest
+      .spyOn(timers, 'clearTimeout')
+      .mockImplementation((timer) => (timer as unknown as { cancel(): void }).cancel());
     const tokens: number[] = [];
     const call = (options: LockOptions = {}) =>
       app.locks.withLock(

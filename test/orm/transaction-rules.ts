@@ -9,8 +9,6 @@ const OUTER = { requireLock: false, isolation: 'READ COMMITTED' } as const;
 const PINS =
   "SELECT FROM pg_locks WHERE relation = 'lock_fence'::regclass AND mode = 'RowShareLock' AND " +
   'database = (SELECT oid FROM pg_database WHERE datname = current_database())';
-/** Turns `strict` off, for tests of warnings and of calls that resume a lock through their async context. */
-const WITHOUT_STRICT = { service: { strict: false } } as const;
 const DECLINED = new Error('declined');
 const fail = () => Promise.reject(DECLINED);
 
@@ -48,13 +46,17 @@ export function innerCalls(bank: Bank): void {
   });
 
   it('lets a nested transaction() join under an inner lock, but not bypass the transaction that retains it', async () => {
-    const { db, locks, client, id, key, pay, balance } = await setUp(bank, WITHOUT_STRICT);
-    const nested = () => locks.withLock(key, () => db.transaction((tx) => deposit(client, tx, id, 1)));
-    await db.transaction(() => nested().then(nested), OUTER);
-    const bypass = () =>
-      locks.withLock(key, () => db.transaction((own) => client.read(own, id), { independent: true }));
-    await expect(db.transaction((tx) => pay(tx).then(bypass), OUTER)).rejects.toMatchObject({
-      code: 'OUTSIDE_TRANSACTION',
+    const { db, locks, client, id, key, pay, balance } = await setUp(bank);
+    const nested = (transaction: unknown) =>
+      locks.withLock(key, { transaction: transaction as object }, () =>
+        db.transaction((tx) => deposit(client, tx, id, 1)),
+      );
+    await db.transaction((tx) => nested(tx).then(() => nested(tx)), OUTER);
+    const bypass = (transaction: unknown) =>
+      locks.withLock(key, { transaction: transaction as object }, () =>
+        db.transaction((own) => client.read(own, id), { independent: true }),
+      );
+    await expect(db.transaction((tx) => pay(tx).then(() => bypass(tx)), OUTER)).rejects.toMatchObject({
       message: expect.stringMatching(/independent.*pass its lease/),
     });
     expect(await balance()).toBe(2);
@@ -90,20 +92,17 @@ export function innerCalls(bank: Bank): void {
       expect(await balance()).toBe(0);
     });
 
-  it('rejects a fenced write under an older snapshot, and warns of another', async () => {
-    const { db, locks, client, id, key, pay, balance } = await setUp(bank, WITHOUT_STRICT);
-    const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
-    bank.afterTest(async () => warn.mockRestore());
+  it('rejects a write under an older snapshot, also if its lock is not fenced', async () => {
+    const { db, locks, client, id, key, pay, balance } = await setUp(bank);
     const options = { requireLock: false, isolation: 'REPEATABLE READ' } as const;
     const afterRead = (work: (tx: unknown) => Promise<unknown>) =>
       db.transaction((tx) => client.read(tx, id).then(() => work(tx)), options);
     await db.transaction(pay, options);
     await afterRead((tx) => locks.withLock(key, () => client.read(tx, id)));
     await expect(afterRead(pay)).rejects.toMatchObject({ code: 'LOCK_INSIDE_TRANSACTION' });
-    const warnings = () => warn.mock.calls.filter(([text]) => String(text).includes('snapshot is older'));
-    expect(warnings()).toHaveLength(0);
-    await afterRead((tx) => locks.withLock('report', () => deposit(client, tx, id, 10)));
-    expect([await balance(), warnings().length]).toEqual([11, 1]);
+    const unfenced = afterRead((tx) => locks.withLock('report', () => deposit(client, tx, id, 10)));
+    await expect(unfenced).rejects.toMatchObject({ code: 'LOCK_INSIDE_TRANSACTION' });
+    expect(await balance()).toBe(1);
   });
 
   it('completes an inner record after COMMIT, and frees it after a rollback', async () => {
@@ -138,7 +137,11 @@ export function innerCalls(bank: Bank): void {
           : "SET LOCAL lock_timeout = '9s';"
         : 'SET STATEMENT max_statement_time = 9 FOR';
     const credit = (tx: unknown) =>
-      idempotency.runOnce(key, {}, async () => void (await client.execute(tx, `${prefix} ${update}`)));
+      idempotency.runOnce(
+        key,
+        { onCrash: 'rerun' },
+        async () => void (await client.execute(tx, `${prefix} ${update}`)),
+      );
     await expect(db.transaction((tx) => credit(tx).then(fail), OUTER)).rejects.toBe(DECLINED);
     await db.transaction(credit, OUTER);
     expect(await balance()).toBe(100);
@@ -166,7 +169,9 @@ export function innerCalls(bank: Bank): void {
     const { db, idempotency, client, id, key, balance } = await setUp(bank);
     let mails = 0;
     const mail = (tx: unknown) =>
-      idempotency.runOnce(`mail:${id}`, {}, () => client.read(tx, id).then(() => (mails += 1)));
+      idempotency.runOnce(`mail:${id}`, { onCrash: 'rerun' }, () =>
+        client.read(tx, id).then(() => (mails += 1)),
+      );
     await expect(db.transaction((tx) => mail(tx).then(fail), OUTER)).rejects.toBe(DECLINED);
     await db.transaction(mail, OUTER);
     const misplaced = (tx: unknown) =>

@@ -27,7 +27,7 @@ const appModule = (head: string, imports: string) => ({
     ${head}
 
     @Module({
-      imports: [DistributedLockModule.forRoot({ store: process.env.LOCK_STORE, strict: '0.8' }), ${imports}],
+      imports: [DistributedLockModule.forRoot({ store: process.env.LOCK_STORE }), ${imports}],
       providers: [Accounts],
     })
     export class AppModule {}

@@ -5,7 +5,13 @@ import { ClsPluginTransactional, getTransactionHostToken } from '@nestjs-cls/tra
 import { TransactionalAdapterPrisma } from '@nestjs-cls/transactional-adapter-prisma';
 import fc from 'fast-check';
 import { ClsModule } from 'nestjs-cls';
-import { DistributedLockModule, IdempotencyService, LockService, memoryStore } from 'nestjs-distributed-lock';
+import {
+  DistributedLockModule,
+  IdempotencyService,
+  LockService,
+  memoryIdempotencyStore,
+  memoryStore,
+} from 'nestjs-distributed-lock';
 import { FencedDatabase, FencedTransactionalAdapter } from 'nestjs-distributed-lock/orm';
 
 import { describeOnDatabases } from '../support/databases.js';
@@ -28,6 +34,7 @@ async function start(bank: Bank, library: Library, isFenced: boolean): Promise<A
       adapter: client.adapter,
       database: bank.url,
       keys: ['account:<id>'],
+      unguardedKeys: ['account:<id>'],
       locks,
       idleLimitMs: 120_000,
     });
@@ -49,7 +56,7 @@ async function start(bank: Bank, library: Library, isFenced: boolean): Promise<A
   const ignore = () => undefined;
   const module = await Test.createTestingModule({
     imports: [
-      DistributedLockModule.forRoot({ store: memoryStore(), defaults: { ttlMs: 120_000 } }),
+      DistributedLockModule.forRoot({ store: 'memory:', defaults: { ttlMs: 120_000 } }),
       { module: class DatabaseModule {}, global: true, providers, exports: providers },
       ClsModule.forRoot({ plugins: [new ClsPluginTransactional({ connectionName, adapter })] }),
     ],
@@ -61,10 +68,19 @@ async function start(bank: Bank, library: Library, isFenced: boolean): Promise<A
   return {
     connectionName,
     host: module.get(getTransactionHostToken(connectionName)),
-    locks: module.get(LockService),
-    idempotency: module.get(IdempotencyService),
+    ...(isFenced
+      ? { locks: module.get(LockService), idempotency: module.get(IdempotencyService) }
+      : standaloneServices(bank)),
     write: (tx, label) => client.execute(tx, `INSERT INTO note VALUES ('${label}')`),
   };
+}
+
+/** Those of the module would reject a call in a transaction of the reference adapter. These do not see it. */
+function standaloneServices(bank: Bank) {
+  const locks = new LockService({ stores: { default: memoryStore() }, defaults: { ttlMs: 120_000 } });
+  const idempotency = new IdempotencyService({ store: memoryIdempotencyStore(), locks });
+  bank.afterTest(() => Promise.all([idempotency.close(), locks.close()]));
+  return { locks, idempotency };
 }
 
 describeOnDatabases(

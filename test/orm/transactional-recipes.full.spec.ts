@@ -13,6 +13,7 @@ import { untilSessionsWait } from '../support/waiting-sessions.js';
 import { Bank } from './bank.js';
 import { driver } from './libraries.js';
 import { APPLICATIONS } from './transactional-applications.js';
+import { install } from './write-trigger/outcome.js';
 
 interface Accounts {
   deposit(id: number, amount: number): Promise<void>;
@@ -65,6 +66,7 @@ describeWithServers(['postgres', 'redis'], 'the recipes for @Transactional()', (
     'runs $recipe with locks on $locks and @Locked $order it, and closes its pools',
     async ({ recipe, locks, order }) => {
       await bank.replica(); // creates the fence table
+      await install(bank, 'account', { key: 'account:<id>' });
       await bank.admin.query('ALTER TABLE account ADD IF NOT EXISTS "lockToken" bigint NOT NULL DEFAULT 0');
       const redis = locks === 'redis' ? await startRedis({ appendOnly: true }) : undefined;
       bank.afterTest(async () => redis?.stop());

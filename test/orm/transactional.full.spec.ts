@@ -70,7 +70,7 @@ class Accounts {
     await this.add(id, 1);
   }
 
-  @Idempotent('credit:<id>')
+  @Idempotent('credit:<id>', { onCrash: 'rerun' }) // MikroORM cannot tell whether a rolled-back call has written.
   async credit(id: number): Promise<string> {
     await this.add(id, 100);
     return 'credited';
@@ -113,7 +113,11 @@ async function startApplication(bank: Bank, library: Library, databaseToken = 'd
     providers: [
       { provide: 'client', useValue: client },
       { provide: 'main', useValue: MAIN_CLIENT },
-      database('db', (idempotency) => ({ keys: ['account:<id>'], idempotency })),
+      database('db', (idempotency) => ({
+        keys: ['account:<id>'],
+        unguardedKeys: ['account:<id>'],
+        idempotency,
+      })),
       database('archive', () => ({})),
     ],
     exports: ['client', 'main', 'db', 'archive'],
@@ -215,6 +219,7 @@ for (const [name, library] of Object.entries({
           adapter: app.client.adapter,
           database: bank.url,
           keys: ['account:<id>'],
+          unguardedKeys: ['account:<id>'],
           locks: successor,
         });
         bank.afterTest(() => fence.close());
@@ -593,16 +598,11 @@ describeOnDatabases(['postgres'], 'the wiring of @Transactional()', () => {
     expect(await balance()).toBe(1);
   });
 
-  it('warns of an option that has no effect', async () => {
+  it('rejects an option that has no effect', async () => {
     const { host } = await startApplication(bank, kysely);
-    const emitWarning = jest.spyOn(process, 'emitWarning').mockImplementation();
-    bank.afterTest(async () => emitWarning.mockRestore());
-    await host.withTransaction({ timeout: 1 } as FencedTransactionalOptions, async () => undefined);
-    expect(emitWarning.mock.calls.map(([message]) => message)).toEqual([
-      expect.stringContaining('"timeout" is unknown'),
-    ]);
-    // The process remembers the unknown option, so the next service that is created with `strict` fails.
-    await expect(bank.replica()).rejects.toThrow('rejects OPTION_UNKNOWN');
+    const begin = async () =>
+      host.withTransaction({ timeout: 1 } as FencedTransactionalOptions, async () => undefined);
+    await expect(begin()).rejects.toThrow('"timeout" is unknown');
   });
 
   it('needs a manager parameter if the adapter is on another database than the records', () =>

@@ -29,7 +29,7 @@ interface Account {
 
 const kysely = (isControlled: boolean): Row => ({
   library: 'Kysely',
-  isProven: isControlled,
+  needsArgument: !isControlled,
   hidesEnd: !isControlled,
   tracker: 'kyselyAdapter',
   async connect({ place }) {
@@ -58,7 +58,6 @@ const kysely = (isControlled: boolean): Row => ({
 export const OTHER_LIBRARIES: Record<string, Row> = {
   Prisma: {
     library: 'Prisma',
-    isProven: false,
     tracker: 'prismaAdapter',
     async connect({ place }) {
       const root = await prismaClientAt(place, 'postgres');
@@ -75,7 +74,6 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
   },
   'Prisma 8': {
     library: 'Prisma',
-    isProven: false,
     tracker: 'prismaAdapter',
     async connect({ place }) {
       const pool = new pg.Pool({ connectionString: place });
@@ -93,7 +91,7 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
   },
   Drizzle: {
     library: 'Drizzle',
-    isProven: false,
+    needsArgument: true,
     hidesEnd: true,
     tracker: 'drizzleAdapter',
     async connect({ place }) {
@@ -111,7 +109,7 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
   },
   'Drizzle over postgres.js': {
     library: 'Drizzle',
-    isProven: false,
+    needsArgument: true,
     hidesEnd: true,
     tracker: 'drizzleAdapter',
     async connect({ place }) {
@@ -131,7 +129,7 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
   "Kysely's startTransaction()": kysely(true),
   'postgres.js': {
     library: 'postgres.js',
-    isProven: false,
+    needsArgument: true,
     hidesEnd: true,
     async connect({ place }) {
       const root = postgres(place);
@@ -146,7 +144,6 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
   },
   Knex: {
     library: 'Knex',
-    isProven: true,
     tracker: 'knexAdapter',
     async connect({ place }) {
       const root = knex({ client: 'pg', connection: place });
@@ -163,7 +160,6 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
   },
   MikroORM: {
     library: 'MikroORM',
-    isProven: true,
     isAmbient: true,
     tracker: 'mikroOrmAdapter',
     async connect({ place }) {
@@ -188,7 +184,6 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
   },
   Sequelize: {
     library: 'Sequelize',
-    isProven: false,
     isAmbient: true,
     tracker: 'sequelizeAdapter',
     async connect({ place }) {

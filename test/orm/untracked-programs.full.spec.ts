@@ -17,7 +17,7 @@ import { describeOnDatabases } from '../support/databases.js';
 import { seededRandom } from '../support/seed.js';
 import { OTHER_LIBRARIES } from './untracked-libraries.js';
 
-/** For each library and strict set. */
+/** For each library. */
 const PROGRAMS = 20;
 
 class UnitOfWork {
@@ -43,9 +43,9 @@ interface Program {
   readonly branches: number;
 }
 
-function programsFor({ isAmbient }: Row): fc.Arbitrary<Program> {
+function programsFor({ library, isAmbient }: Row): fc.Arbitrary<Program> {
   const ways = (Object.keys(WAYS) as Program['way'][]).filter((way) => isAmbient || way !== 'ambient');
-  return fc.record({
+  const programs: fc.Arbitrary<Program> = fc.record({
     order: fc
       .subarray<Decorator>(['locked', 'idempotent'], { minLength: 1 })
       .chain((ours) =>
@@ -56,20 +56,24 @@ function programsFor({ isAmbient }: Row): fc.Arbitrary<Program> {
     body: fc.constantFrom('deposits', 'deposits', 'reads', 'reads, with the option'),
     branches: fc.integer({ min: 1, max: 3 }),
   });
+  // A released client as an argument is rejected if another branch happens to have borrowed it.
+  return programs.filter(
+    ({ handle, way }) => library !== 'pg' || handle !== 'finished' || way !== 'argument',
+  );
 }
 
 /** What the manual promises. */
-function model({ order, handle, body, branches }: Program, row: Row, strict: unknown) {
+function model({ order, handle, way, body, branches }: Program, row: Row) {
   const hasLock = order.includes('locked');
   // In either order of the two decorators, the lock is the inner one.
   const isChecked =
     order.indexOf(hasLock ? 'locked' : 'idempotent') > order.indexOf('passing') &&
     body !== 'reads, with the option';
   const isReported = isChecked && handle === 'open';
-  if (isReported && row.isProven && strict === '0.8')
+  const isEndHidden = isChecked && handle === 'finished' && row.hidesEnd;
+  if ((isReported || isEndHidden) && (way === 'argument' || !row.needsArgument))
     return { errors: Array<string>(branches).fill(REJECTION.code), runs: 0, added: 0, warnings: 1 };
   const runs = hasLock ? branches : 1;
-  const isEndHidden = isChecked && handle === 'finished' && row.hidesEnd;
   // Another branch may have borrowed the finished client.
   const isBorrowed = isChecked && handle === 'finished' && row.library === 'pg';
   return {
@@ -153,24 +157,20 @@ describeOnDatabases(['postgres'], 'generated programs', (start) => {
     beforeAll(async () => void (client = await row.connect(bank.database)));
     afterAll(() => client.close());
 
-    it.each([false, '0.7', '0.8'] as const)('follow the model under strict: %s', async (strict) => {
-      const seed = Math.floor(seededRandom(`${name} ${strict}`)() * 2 ** 31);
+    it('follow the model', async () => {
+      const seed = Math.floor(seededRandom(name)() * 2 ** 31);
       const cases = fc
         .sample(programsFor(row), { seed, numRuns: PROGRAMS, unbiased: true })
         .map((program, index) => ({ program, type: serviceOf(program, `Service${index}`, client) }));
       const providers = cases.map(({ type }) => type);
-      const { module } = await startApplication({ strict, client: client.root, providers });
+      const { module } = await startApplication({ client: client.root, providers });
       const results = [];
       for (const { program, type } of cases)
         results.push({ program, ...(await observe(program, module.get(type))) });
 
-      // Before a call starts, nothing shows that it will only read. So strict 0.8 rejects a reader without the option.
-      const correct = results.filter(({ program }) => 'added' in model(program, row, false));
-      const rejected = correct.filter(({ errors }) => errors.length > 0);
-      expect(rejected.filter(({ program }) => strict !== '0.8' || program.body !== 'reads')).toHaveLength(0);
       for (const { program, ...seen } of results) {
         const text = JSON.stringify(program);
-        expect({ text, ...seen }).toMatchObject({ text, ...model(program, row, strict) });
+        expect({ text, ...seen }).toMatchObject({ text, ...model(program, row) });
       }
     });
   });

@@ -1,4 +1,4 @@
-/* A locked or idempotent call inside the own transaction of an ORM is reported, and each advice makes it safe. */
+/* A locked or idempotent call inside the own transaction of an ORM is rejected or reported, and each advice makes it safe. */
 import knex from 'knex';
 import { FencedDatabase, knexAdapter } from 'nestjs-distributed-lock/orm';
 
@@ -6,6 +6,7 @@ import {
   cleanups,
   eightTimes,
   nothing,
+  REJECTION,
   startApplication,
   warnings,
 } from '../guarantees/transactions/untracked/application.js';
@@ -21,14 +22,15 @@ describeOnDatabases(['mariadb'], 'the advice to use a FencedDatabase', (start) =
   it('adds up where the default is REPEATABLE READ, if the transaction reads before the lock', async () => {
     const root = knex({ client: 'mysql2', connection: bank.database.place });
     cleanups.push(() => root.destroy());
-    const { accounts, locks } = await startApplication({ strict: '0.7' });
-    await root.transaction((trx) => accounts.locked(trx, nothing));
+    const { accounts, locks } = await startApplication();
+    await expect(root.transaction((trx) => accounts.locked(trx, nothing))).rejects.toMatchObject(REJECTION);
     const isolation = /isolation: '(.*?)'/.exec(warnings().join())?.[1] as 'READ COMMITTED' | undefined;
 
     const db = new FencedDatabase({
       adapter: knexAdapter(root),
       database: bank.database.place,
       keys: ['account:<id>'],
+      unguardedKeys: ['account:<id>'],
       locks,
     });
     cleanups.push(() => db.close());

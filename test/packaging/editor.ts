@@ -8,17 +8,8 @@ import { NAME, type Project } from './packed-library.js';
 export interface OpenFile {
   /** The errors in the file, and in the library's declarations. */
   readonly errors: readonly string[];
-  /** The names that are struck through. */
-  readonly deprecated: readonly string[];
   /** The members that are offered after `text`, which ends with a dot. */
-  completionsAfter(text: string): Completions;
-}
-
-interface Completions {
-  readonly current: string[];
-  readonly deprecated: string[];
-  /** Whether the list shows all deprecated members below the others. */
-  readonly deprecatedAreLast: boolean;
+  completionsAfter(text: string): string[];
 }
 
 /** Opens `code` in the TypeScript language service, with the strictest options. */
@@ -45,24 +36,13 @@ export function openInEditor({ folder }: Project, code: string): OpenFile {
   const ours = (service.getProgram()?.getSourceFiles() ?? [])
     .map(({ fileName }) => fileName)
     .filter((path) => path === file || path.includes(`/node_modules/${NAME}/`));
-  const struck = service.getSuggestionDiagnostics(file).filter(({ reportsDeprecated }) => reportsDeprecated);
   return {
     errors: ours
       .flatMap((path) => [...service.getSyntacticDiagnostics(path), ...service.getSemanticDiagnostics(path)])
       .map(({ messageText }) => ts.flattenDiagnosticMessageText(messageText, '\n')),
-    deprecated: [...new Set(struck.map(({ start, length }) => code.slice(start, start + length)))],
     completionsAfter(text) {
       const offered = service.getCompletionsAtPosition(file, code.indexOf(text) + text.length, {});
-      const entries = offered?.entries ?? [];
-      const deprecated = entries.filter(({ kindModifiers }) => kindModifiers?.includes('deprecated'));
-      const current = entries.filter((entry) => !deprecated.includes(entry));
-      return {
-        current: current.map(({ name }) => name),
-        deprecated: deprecated.map(({ name }) => name),
-        deprecatedAreLast: deprecated.every((last) =>
-          current.every(({ sortText }) => sortText < last.sortText),
-        ),
-      };
+      return (offered?.entries ?? []).map(({ name }) => name);
     },
   };
 }

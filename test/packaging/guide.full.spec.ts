@@ -33,7 +33,7 @@ function testGuide(source: () => string): void {
   let project: GuideProject;
 
   beforeAll(async () => {
-    [postgres, redis] = await Promise.all([startPostgres(), startRedis()]);
+    [postgres, redis] = await Promise.all([startPostgres(), startRedis({ appendOnly: true })]);
     const folder = mkdtempSync(join(library.folder, 'guide-'));
     project = new GuideProject('docs/start/guide.md', folder, source(), {
       DATABASE_URL: postgres.url,

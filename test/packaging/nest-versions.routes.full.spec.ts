@@ -7,6 +7,7 @@ import { join } from 'node:path';
 import { transformFileSync } from '@swc/core';
 
 import { Replica, REPOSITORY } from '../compatibility/releases.js';
+import { ALL_FINISHED, BANK, deployUnderEvents } from '../guarantees/deploys/bank-deploy.js';
 import {
   CLEAN_ENDING,
   deployEditor,
@@ -18,6 +19,7 @@ import { deployRentals, NOTHING_LOST, PLATFORMS, RENTALS } from '../guarantees/d
 import { API, describeApi } from '../nest/routes/api-behaviour.js';
 import type { Commands } from '../nest/routes/api-process.js';
 import { CLIENT_STREAMS, describeClientStreams } from '../nest/transports/client-streams.js';
+import { Opened } from '../support/opened.js';
 import { inRotation } from '../support/rotation.js';
 import { describeWithServers } from '../support/servers/index.js';
 import { npm, packLibrary, type PackedLibrary } from './packed-library.js';
@@ -98,12 +100,19 @@ describeWithServers(['redis', 'nats', 'rabbitmq'], 'an existing API', () => {
       expect(await deployRentals([program], { lock: 'ours', platform })).toMatchObject(NOTHING_LOST);
     });
 
+    const opened = new Opened();
+    it('finishes running calls at SIGTERM without shutdown hooks', async () => {
+      const command = [process.execPath, compile(BANK, join(project, 'bank.cjs'))];
+      const { bank } = await deployUnderEvents(opened, command, TRANSPORTS.RabbitMQ);
+      expect(await bank.finish()).toEqual(ALL_FINISHED);
+    });
+
     it.each(inRotation(Object.entries(TRANSPORTS)))(
       'serves or moves the messages of %s',
       async (_, transport) => {
         const { lost, ending } = await deployEditor(
           [compile(EDITOR, join(project, 'editor.cjs'))],
-          '1.7',
+          'ours',
           transport,
         );
         expect(lost).toBeLessThanOrEqual(2 * IN_FLIGHT);

@@ -108,14 +108,21 @@ const FENCE = program(
    const loans = app.get(LoansService);
    const paid = async () => (await manager.findOneByOrFail(Loan, { id: '42' })).paid;
    await manager.insert(Loan, { id: '42', paid: 0 });
-   const older = await loans.review('42');
+   const version = async () => (await manager.findOneByOrFail(Loan, { id: '42' })).version;
+   const older = await version();
    for (const paymentId of ['a', 'b', 'a']) await loans.book('42', paymentId, 50);
-   const stale = [await loans.correct('42', 1, older.token).catch(codeOf), await paid()];
-   await loans.correct('42', 90, (await loans.review('42')).token);
+   const stale = [await loans.correct('42', 1, older).catch(({ status }) => status), await paid()];
+   await loans.correct('42', 90, await version());
    return { stale, current: await paid() };`,
   `import { DataSource } from 'typeorm';
    import { Loan, LoansService } from './loans.js';`,
 );
+
+/** The boot guards fenced entities, so the application that shows the damage pretends to have a guard already. */
+const PRETENDED_GUARD = `
+  import { DataSource } from 'typeorm';
+  Object.assign(DataSource.prototype, { [Symbol.for('nestjs-distributed-lock/has-guard')]: true });
+`;
 
 const orderedAs = (id: unknown) => ({
   responses: [{ status: 201, id }, { status: 201, id }, { status: 422 }],
@@ -215,13 +222,11 @@ describe('a new project', () => {
         addToModule(
           project,
           `import { TypeOrmModule } from '@nestjs/typeorm';
-           import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
            import { ScheduleModule } from '@nestjs/schedule';
            import { Instalment, Loan } from './loans.js';`,
           'imports',
           `TypeOrmModule.forRoot({ type: 'better-sqlite3', database: 'app.db', entities: [Loan, Instalment], synchronize: true }),
-           ScheduleModule.forRoot(),
-           DistributedLockTypeOrmModule.forRoot(),`,
+           ScheduleModule.forRoot(),`,
         );
         addToModule(project, `import { LoansService } from './loans.js';`, 'providers', 'LoansService,');
         // A reader removes the first method. The tests on Redis still call it, so it gets a key of its own.
@@ -243,9 +248,9 @@ describe('a new project', () => {
         expect(printed).toEqual(orderedAs(idOf(printed)));
       });
 
-      it('books each payment once, and accepts only the newest expectedLockToken', () => {
+      it('books each payment once, and accepts only an edit of the newest version', () => {
         expect(project.run('dist/fence.js')).toMatchObject({
-          stale: ['FENCED_OUT', 100],
+          stale: [409, 100],
           current: 90,
         });
         expect(project.audit('dist/app.module.js', {})).toContainEqual(
@@ -266,8 +271,7 @@ describe('a new project', () => {
         project.remove('app.db');
         const module = project.read('src/app.module.ts');
         try {
-          project.change(module.name, /^.*LockTypeOrmModule\.forRoot\(\),.*\n/m, '');
-          project.change(module.name, /strict: '[\d.]+',/, ''); // it would reject the lock
+          project.change(module.name, /^/, PRETENDED_GUARD);
           expect(() => project.test('stale-write')).toThrow(
             /expected 1 to be \+?0|Expected: 0\s+Received: 1/,
           );

@@ -1,6 +1,7 @@
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describePeerRanges } from './peer-ranges.js';
+import { describeReadmeBook } from './readme-book.js';
 import { installTools } from './new-project.js';
 import { minifiedApplication } from './minified-application.js';
 import { ENTRY_POINTS, NAME, packLibrary, run, type PackedLibrary, type Project } from './packed-library.js';
@@ -113,4 +114,5 @@ describe('the published package', () => {
   });
 
   describePeerRanges(() => library);
+  describeReadmeBook(() => library);
 });

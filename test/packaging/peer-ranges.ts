@@ -79,7 +79,7 @@ const APPLICATION = `
   const outage = await check('broken').catch((error) => [error.getStatus(), error.getResponse().error.locks.status]);
   const measured = /hold_duration_seconds_count.* [1-9]/.test(await register.metrics());
   let warnsOfReplicas = false;
-  process.on('warning', ({ message }) => (warnsOfReplicas ||= message.includes('defaultMode')));
+  app.useLogger({ log() {}, error() {}, warn: (message) => (warnsOfReplicas ||= message.includes('defaultMode')) });
   const replication = { master: { url: process.env.DATABASE }, slaves: [], defaultMode: 'master' };
   const replicated = await new DataSource({ type: 'postgres', replication, entities: [Invoice] }).initialize();
   guardDataSource(replicated, app.get(LockService));

@@ -9,7 +9,7 @@ import { ENTRY_POINTS, NAME, type PackedLibrary, type Project } from './packed-l
 /** Each export has an inferred type, which `declaration: true` must write down. */
 const PROGRAM = `
   ${ENTRY_POINTS.map((name) => `import '${name}';`).join('\n')}
-  import { Locked, type ApplicationEvent, type LockService, type RedisPlace, type ScheduledJobs } from '${NAME}';
+  import { Locked, type ApplicationEvent, type Clock, type LockService, type ScheduledJobs, type StoreAddress, type StoresAt } from '${NAME}';
   import { transactionAdapterConformance } from '${NAME}/testing';
   import { LeasedRow } from '${NAME}/typeorm';
 
@@ -17,7 +17,9 @@ const PROGRAM = `
   export const warnings = (events: ApplicationEvent[]) => events.filter((event) => event.type === 'warning');
   export const fences = (locks: LockService) => locks.fences;
   export const withLock = (locks: LockService) => locks.withLock.bind(locks);
-  export const copy = (place: RedisPlace) => ({ ...place });
+  export const copy = (address: StoreAddress) => address.kind === 'redis' && address.place;
+  export const reports = (stores: StoresAt) => stores.inspect?.({ keeps: 'locks' });
+  export const timer = (clock: Clock) => clock.schedule(1, () => undefined);
   export const cases = () => transactionAdapterConformance.map((one) => one);
 
   export class Worker {
@@ -109,7 +111,7 @@ class PublishedTypes {
     return Object.fromEntries([...this.#exports].map(([name, symbols]) => [name, namesOf(symbols).sort()]));
   }
 
-  /** Follows the members, parameters, results and type arguments of all public names, except deprecated members. */
+  /** Follows the members, parameters, results and type arguments of all public names. */
   walk(): { visited: number; unnameable: string[] } {
     const checker = this.#checker;
     const paths = new Map<ts.Type, string>();
@@ -144,11 +146,9 @@ class PublishedTypes {
     if (type.isUnionOrIntersection()) return [...parts, ...type.types.map((one): Use => [one, ''])];
     // The members of a generic class or interface are visited once, with its type parameters.
     if (!(type.flags & ts.TypeFlags.Object) || (isReference && target !== type)) return parts;
-    const members = type.getProperties().filter((one) => isDeclaredByUs(one) && !isDeprecated(one));
+    const members = type.getProperties().filter((one) => isDeclaredByUs(one));
     // A declaration refers to a class by `typeof`, and never writes out its constructor.
-    const signatures = type
-      .getCallSignatures()
-      .filter((one) => one.declaration && isOurs(one.declaration) && !isDeprecated(one));
+    const signatures = type.getCallSignatures().filter((one) => one.declaration && isOurs(one.declaration));
     return [
       ...parts,
       ...members.map((one): Use => [checker.getTypeOfSymbol(one), `.${one.name}`]),
@@ -167,5 +167,3 @@ class PublishedTypes {
 
 const isOurs = (node: ts.Node): boolean => node.getSourceFile().fileName.includes(`/node_modules/${NAME}/`);
 const isDeclaredByUs = ({ declarations = [] }: ts.Symbol): boolean => declarations.some(isOurs);
-const isDeprecated = (one: ts.Symbol | ts.Signature): boolean =>
-  one.getJsDocTags().some(({ name }) => name === 'deprecated');

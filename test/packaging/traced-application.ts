@@ -87,10 +87,10 @@ const START_AGENTS = `
 
 const BILLING = `
   import { Body, Controller, Injectable, Param, Post } from '@nestjs/common';
-  import { type Attempt, CurrentAttempt, Idempotent, Locked } from 'nestjs-distributed-lock';
+  import { type Attempt, CurrentAttempt, Idempotent, LockContext, Locked } from 'nestjs-distributed-lock';
   import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
   import { Column, Entity, EntityManager, PrimaryColumn } from 'typeorm';
-  import { LoansService } from './loans.js';
+  import { Loan } from './loans.js';
 
   @Entity()
   @FencedBy('invoice:<id>')
@@ -143,14 +143,14 @@ const BILLING = `
 
   @Controller('loans/:id')
   export class LoansController {
-    constructor(private readonly loans: LoansService) {}
+    constructor(private readonly manager: EntityManager, private readonly lock: LockContext) {}
 
-    @Post('review') review(@Param('id') id: string) {
-      return this.loans.review(id);
+    @Post('review') @Locked('loan:<id>') async review(@Param('id') id: string) {
+      return { token: this.lock.token };
     }
 
-    @Post('correction') correct(@Param('id') id: string, @Body('token') token: number) {
-      return this.loans.correct(id, 50, token).catch(({ code }) => ({ code }));
+    @Post('correction') correct(@Param('id') id: string, @Body('token') expectedLockToken: number) {
+      return this.manager.save(Loan, { id, paid: 50 }, { data: { expectedLockToken } }).catch(({ code }) => ({ code }));
     }
   }
 `;
@@ -162,7 +162,6 @@ const MODULES = `
   DistributedLockModule.forRoot({
     store: process.env.REDIS_URL,
     namespace: 'shop',
-    strict: '1.7',
     idempotency: { store: process.env.DATABASE_URL },
   }),
   DistributedLockTypeOrmModule.forRoot(),`;

@@ -32,7 +32,7 @@ export interface Cashier {
 export class SavingCashier implements Cashier {
   constructor(@InjectRepository(Account) private readonly accounts: Repository<Account>) {}
 
-  @Idempotent('payment:<payment.id>')
+  @Idempotent('payment:<payment.id>', { onCrash: 'rerun' })
   @Locked('account:<payment.accountId>')
   async pay(payment: Payment): Promise<Receipt> {
     const account = await this.accounts.findOneByOrFail({ id: payment.accountId });
@@ -55,7 +55,7 @@ export class FencingCashier implements Cashier {
   ) {}
 
   pay(payment: Payment): Promise<Receipt> {
-    return this.idempotency.runOnce(`payment:${payment.id}`, {}, () =>
+    return this.idempotency.runOnce(`payment:${payment.id}`, { onCrash: 'rerun' }, () =>
       this.locks.withLock(`account:${payment.accountId}`, () =>
         fencedTransaction(async (manager) => {
           const account = await manager.findOneByOrFail(Account, { id: payment.accountId });

@@ -14,7 +14,7 @@ export interface BrokenStore {
 export function spoiltHarness(spoil: BrokenStore['spoil'] = () => ({})): IdempotencyStoreHarness {
   const honest = bareStore(memoryIdempotencyStore());
   const spoilt = { ...honest, ...spoil(honest) };
-  return { connect: () => Promise.resolve(spoilt), purgesItself: false };
+  return { connect: () => Promise.resolve(spoilt), purgesItself: false, lacks: ['journal'] };
 }
 
 const LISTEN_MS = 1_000;

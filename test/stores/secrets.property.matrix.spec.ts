@@ -4,17 +4,12 @@ import { pipeline } from 'node:stream';
 import { inspect } from 'node:util';
 
 import fc from 'fast-check';
-import {
-  parseStoreAddress,
-  storesAt,
-  withoutPassword,
-  type LockStore,
-  type StoreUrlOptions,
-} from 'nestjs-distributed-lock';
+import { parseStoreAddress, storesAt, type LockStore, type StoreUrlOptions } from 'nestjs-distributed-lock';
 import { consulStore } from 'nestjs-distributed-lock/consul';
 import { etcdStore } from 'nestjs-distributed-lock/etcd';
 import { redisStore } from 'nestjs-distributed-lock/redis';
 
+import { withoutPassword } from '../../libs/distributed-lock/test/setup-internals.js';
 import { Opened } from '../support/opened.js';
 import { certificates } from '../support/servers/certificates.js';
 import { describeWithServers, startMariaDb, startPostgres } from '../support/servers/index.js';

@@ -1,7 +1,5 @@
 import { LockService, type Clock, type LockStore } from 'nestjs-distributed-lock';
 
-import { NEWEST_STRICT, type StrictOption } from './strict.js';
-
 /** Collects the resources that a test opens, and closes them in reverse order after the test, even if it has failed. */
 export class Opened {
   readonly #ends: (() => Promise<unknown>)[] = [];
@@ -29,8 +27,8 @@ export class Opened {
   }
 
   /** Creates a `LockService` that is closed after the test, together with its store. */
-  service(store: LockStore, clock?: Clock, { strict = NEWEST_STRICT }: StrictOption = {}): LockService {
-    const service = new LockService({ stores: { default: store }, clock, strict });
+  service(store: LockStore, clock?: Clock): LockService {
+    const service = new LockService({ stores: { default: store }, clock });
     this.atEnd(() => service.close(0));
     return service;
   }

@@ -19,7 +19,6 @@ import {
 
 import type { TestDatabase } from './databases.js';
 import { Invoice, InvoiceLine, Label } from './invoices.js';
-import { NEWEST_STRICT, type StrictOption } from './strict.js';
 
 /** One simulated process: its connections, its locks, and the events that it has emitted. */
 export interface Owner {
@@ -30,7 +29,7 @@ export interface Owner {
   stop(): Promise<void>;
 }
 
-export interface OwnerOptions extends GuardOptions, StrictOption {
+export interface OwnerOptions extends GuardOptions {
   /** Leaves the DataSource without the guard. */
   readonly plain?: boolean;
   readonly clock?: Clock;
@@ -81,13 +80,13 @@ export class Owners {
   }
 
   async add(
-    { plain, clock, strict = NEWEST_STRICT, ...options }: OwnerOptions = {},
+    { plain, clock, ...options }: OwnerOptions = {},
     source: Partial<DataSourceOptions> = {},
   ): Promise<Owner> {
     const dataSource = await this.database.connect({ entities: [...this.entities], ...source });
-    // Without the guard no transaction is tracked, so `strict` would reject the programs that serve as a reference.
+    // Without the guard no transaction is tracked, so the service would reject the programs that serve as a reference.
     const outerTransaction = plain ? 'ignore' : undefined;
-    const locks = new LockService({ stores: { default: this.store }, clock, strict, outerTransaction });
+    const locks = new LockService({ stores: { default: this.store }, clock, outerTransaction });
     const events: LockEvent[] = [];
     locks.events.subscribe((event) => void events.push(event));
     if (!plain) guardDataSource(dataSource, locks, options);

@@ -48,9 +48,9 @@ async function run(imports: DynamicModule[]): Promise<void> {
   await dataSource.destroy();
 }
 
-const locks = () => DistributedLockModule.forRoot({ store: 'memory:', namespace: 'test', strict: '1.7' });
+const locks = () => DistributedLockModule.forRoot({ store: 'memory:', namespace: 'test' });
 await run([locks(), DistributedLockTypeOrmModule.forRoot()]);
 const { LockTesting } = await import('nestjs-distributed-lock/testing');
-LockTesting.setup({ strict: '1.7', afterEach: () => undefined });
+LockTesting.setup({ afterEach: () => undefined });
 await run([]);
 await LockTesting.uninstall();

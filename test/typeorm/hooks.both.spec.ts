@@ -34,8 +34,8 @@ function rename(type: { prototype: object }, method: string, callers: readonly s
   }
 }
 
-/** Without `strict`, a missing hook only logs an error. */
-const LENIENT = { strict: false } as const;
+/** In observing mode, a missing hook only logs an error. */
+const OBSERVING = { mode: 'observe' } as const;
 
 const silence = (method: string) =>
   jest.spyOn(Broadcaster.prototype as unknown as Methods, method).mockImplementation();
@@ -59,7 +59,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
   afterEach(() => jest.restoreAllMocks());
 
   async function warningsOfFirstLock(owner?: Owner) {
-    const { locks } = owner ?? (await owners.add(LENIENT));
+    const { locks } = owner ?? (await owners.add(OBSERVING));
     await locks.withLock('invoice:1', () => undefined);
     return warnings.mock.calls.map(([text]) => String(text)).filter((text) => /Install .*TypeORM/.test(text));
   }
@@ -109,11 +109,10 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
     expect(warningsIn(warnings, 'TYPEORM_HOOK_MISSING')).toEqual([expect.stringContaining(guarantee)]);
   });
 
-  it("fails the first lock only under strict: '1.7' if TypeORM sends its SELECTs in another way", async () => {
+  it('fails the first lock if TypeORM sends its SELECTs in another way', async () => {
     rename(SelectQueryBuilder, 'loadRawResults', ['executeEntitiesAndRawResults']);
 
-    expect(await warningsOfFirstLock(await owners.add({ strict: '1.0' }))).toEqual([]);
-    await expect(warningsOfFirstLock(await owners.add({ strict: '1.7' }))).rejects.toThrow(
+    await expect(warningsOfFirstLock(await owners.add())).rejects.toThrow(
       /did not call select\(\).loadRawResults.*whether a read under a lock was old/,
     );
   });
@@ -129,13 +128,13 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
   });
 
   it('names the lost guarantee if TypeORM reads its query cache in another way', async () => {
-    expect(await warningsOfFirstLock(await owners.add(LENIENT, { cache: true }))).toEqual([]);
+    expect(await warningsOfFirstLock(await owners.add(OBSERVING, { cache: true }))).toEqual([]);
     const prototype = SelectQueryBuilder.prototype as unknown as Methods;
     const load = prototype['loadRawResults']!;
     jest.spyOn(prototype, 'loadRawResults').mockImplementation(function (this: Methods, ...args) {
       return load.apply(this['cache']!(false), args);
     });
-    expect(await warningsOfFirstLock(await owners.add(LENIENT, { cache: true }))).toEqual([
+    expect(await warningsOfFirstLock(await owners.add(OBSERVING, { cache: true }))).toEqual([
       expect.stringContaining('did not call getFromCache, storeInCache. '),
     ]);
   });
@@ -151,7 +150,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
   });
 
   it('names the lost guarantee if statements go past the guard', async () => {
-    const owner = await owners.add(LENIENT);
+    const owner = await owners.add(OBSERVING);
     const { driver } = owner.dataSource;
     owner.dataSource.createQueryRunner = jest.fn((mode = 'master') => {
       const runner = (Object.getPrototypeOf(driver) as typeof driver).createQueryRunner.call(driver, mode);
@@ -163,7 +162,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
   });
 
   it('names the lost guarantee if the driver hides the response to COMMIT', async () => {
-    const { dataSource, locks } = await owners.add(LENIENT);
+    const { dataSource, locks } = await owners.add(OBSERVING);
     const pool = (dataSource.driver as unknown as { master: NodeJS.EventEmitter }).master;
     pool.on('acquire', (client: Methods) => {
       const query = (Object.getPrototypeOf(client) as Methods)['query']!.bind(client);
@@ -199,18 +198,17 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
 
   // These tests come last, because booting a Nest application redirects the process's warnings to that application's
   // logger.
-  it.each<['0.6' | '0.7', GuardOptions['mode'], RegExp]>([
-    ['0.7', 'enforce', /^strict: '0.7' rejects TYPEORM_HOOK_MISSING\. .* did not call afterInsert\. /],
-    ['0.7', 'observe', /^booted$/],
-    ['0.6', 'enforce', /^booted$/],
-  ])('decide the boot under strict: %j in mode %s, if one is missing', async (strict, mode, expected) => {
+  it.each<[GuardOptions['mode'], RegExp]>([
+    ['enforce', /^\[TYPEORM_HOOK_MISSING\] .* did not call afterInsert\. /],
+    ['observe', /^booted$/],
+  ])('decide the boot in mode %s, if one is missing', async (mode, expected) => {
     silence('broadcastAfterInsertEvent');
     const { dataSource } = await owners.add({ plain: true });
     const providers = [{ provide: DataSource, useValue: dataSource }];
     const app = await Test.createTestingModule({
       imports: [
         { module: class Database {}, global: true, providers, exports: [DataSource] },
-        DistributedLockModule.forRoot({ store: 'memory:', strict }),
+        DistributedLockModule.forRoot({ store: 'memory:' }),
         DistributedLockTypeOrmModule.forRoot({ mode }),
       ],
     }).compile();

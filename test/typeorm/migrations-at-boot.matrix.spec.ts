@@ -1,6 +1,12 @@
 // Runs an application's migrations from main.ts, in production, under a lock in the same database.
 import { NestFactory } from '@nestjs/core';
-import { DistributedLockModule, IdempotencyService, LockService, storesAt } from 'nestjs-distributed-lock';
+import {
+  DistributedLockModule,
+  IdempotencyService,
+  LockService,
+  storesAt,
+  memoryStore,
+} from 'nestjs-distributed-lock';
 import {
   addLockTokenColumn,
   createLockTables,
@@ -12,7 +18,6 @@ import { Column, DataSource, Entity, MoreThan, PrimaryColumn, type QueryRunner }
 
 import { describeOnDatabases, type TestDatabase } from '../support/databases.js';
 import { Opened } from '../support/opened.js';
-import { NEWEST_STRICT } from '../support/strict.js';
 
 @Entity('account')
 @FencedBy('account:<id>')
@@ -57,7 +62,6 @@ async function startReplica(database: TestDatabase) {
     imports: [
       DistributedLockModule.forRoot({
         store: { url: database.place, createTables: true },
-        strict: NEWEST_STRICT,
       }),
       DistributedLockTypeOrmModule.forRoot(),
     ],
@@ -127,7 +131,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'migrations at boot', (start) => {
 
   it('are named by the error of a separate idempotency store, with its own option', async () => {
     const idempotency = { store: opened.server(await start()).place };
-    const module = DistributedLockModule.forRoot({ store: 'memory:', idempotency });
+    const module = DistributedLockModule.forRoot({ store: memoryStore(), idempotency });
     await expect(
       NestFactory.createApplicationContext(module, { logger: false, abortOnError: false }),
     ).rejects.toThrow('If you have set idempotency.store, write that there.');

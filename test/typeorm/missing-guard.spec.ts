@@ -1,4 +1,4 @@
-// An application whose fenced entities have no guard says so, in its log and in its audit.
+// The only DataSource of an application is guarded. Otherwise, fenced entities without a guard fail the boot and the audit.
 import { Global, Inject, Module, Scope, type ModuleMetadata, type Type } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { DataSource, EntitySchema, type DataSourceOptions } from 'typeorm';
@@ -15,12 +15,13 @@ import {
   DistributedLockTypeOrmModule,
   guardDataSource,
   lockTokenColumn,
+  unfenced,
 } from 'nestjs-distributed-lock/typeorm';
 
 import { reportOn } from '../../libs/distributed-lock/src/cli/audit.js';
 import { databases, type TestDatabase } from '../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../support/invoices.js';
-import { Owners } from '../support/owners.js';
+import { elsewhere, Owners } from '../support/owners.js';
 
 class Billing {
   constructor(@Inject(DataSource) private readonly dataSource: DataSource) {}
@@ -34,10 +35,10 @@ class Billing {
 class GuardsAtBootstrap {
   constructor(
     @Inject(DataSource) private readonly dataSource: DataSource,
-    @Inject(LockService) private readonly locks: LockService,
+    @Inject(LockService) protected readonly locks: LockService,
   ) {}
 
-  onApplicationBootstrap() {
+  async onApplicationBootstrap() {
     guardDataSource(this.dataSource, this.locks);
   }
 }
@@ -51,25 +52,32 @@ let logged: string[];
 beforeAll(async () => void ({ database } = await Owners.on(await databases.sqlite.start())));
 afterAll(() => database.stop());
 afterEach(async () => {
-  jest.useRealTimers();
   await dataSource.destroy();
 });
 
 async function application(
   { imports = [], providers = [] }: ModuleMetadata = {},
   entities: DataSourceOptions['entities'] = [Invoice, InvoiceLine, Label],
-  strict?: '0.8' | '1.0',
 ): Promise<Type> {
   dataSource = await database.connect({ entities });
   @Global()
   @Module({ providers: [{ provide: DataSource, useValue: dataSource }], exports: [DataSource] })
   class Database {}
   @Module({
-    imports: [Database, DistributedLockModule.forRoot({ store: 'memory:', strict }), ...imports],
+    imports: [Database, DistributedLockModule.forRoot({ store: 'memory:' }), ...imports],
     providers: [Billing, ...providers],
   })
   class Root {}
   return Root;
+}
+
+/** With a second DataSource, nothing is guarded unasked. */
+async function applicationOfTwo(
+  { providers = [] }: ModuleMetadata = {},
+  entities?: DataSourceOptions['entities'],
+) {
+  const second = { provide: 'reports', useValue: await database.connect({ entities: [] }) };
+  return application({ providers: [second, ...providers] }, entities);
 }
 
 function boot(root: Type) {
@@ -81,42 +89,32 @@ function boot(root: Type) {
   });
 }
 
-describe('a fenced entity without a guard', () => {
-  it('is logged once, when its lock is first acquired', async () => {
-    const app = await boot(await application());
-    await app.get(LockService).withLock('report', () => undefined);
-    expect(logged).toEqual([]);
-    await app.get(Billing).pay('1');
-    await app.get(Billing).pay('2');
-    await app.close();
-    expect(logged).toEqual([expect.stringMatching(FENCING_IS_OFF)]);
+describe('a fenced entity without a guard, in one of two DataSources', () => {
+  it('fails the boot', async () => {
+    await expect(boot(await applicationOfTwo())).rejects.toThrow(FENCING_IS_OFF);
   });
 
-  it('is logged a minute after the boot if no lock is acquired, also for an entity schema', async () => {
+  it('fails the boot also as an entity schema', async () => {
     const columns = { id: { type: String, primary: true }, lockToken: lockTokenColumn('order:<id>') };
-    const root = await application({}, [new EntitySchema({ name: 'order', columns })]);
-    jest.useFakeTimers({ advanceTimers: true });
-    const app = await boot(root);
-    jest.advanceTimersByTime(60_000);
-    jest.useRealTimers();
-    await app.close();
-    expect(
-      logged.filter((message) => message.startsWith('[GUARD_MISSING] Fencing is off for order:')),
-    ).toHaveLength(1);
+    const root = await applicationOfTwo({}, [new EntitySchema({ name: 'order', columns })]);
+    await expect(boot(root)).rejects.toThrow('Fencing is off for order:');
   });
 
-  it("fails the boot under strict: '1.0'", async () => {
-    await expect(boot(await application({}, undefined, '1.0'))).rejects.toThrow(FENCING_IS_OFF);
-  });
-
-  it("boots under strict: '0.8', which rejects its lock", async () => {
-    const app = await boot(await application({}, undefined, '0.8'));
-    await expect(app.get(Billing).pay('1')).rejects.toThrow(FENCING_IS_OFF);
-    await app.close();
+  it('has its lock rejected until a lifecycle hook adds the guard', async () => {
+    const outcomes: unknown[] = [];
+    class LocksEarly extends GuardsAtBootstrap {
+      override async onApplicationBootstrap() {
+        for (const key of ['report', 'invoice:1'])
+          outcomes.push(await this.locks.withLock(key, () => 'ran').catch(String));
+        await super.onApplicationBootstrap();
+      }
+    }
+    await (await boot(await applicationOfTwo({ providers: [LocksEarly] }))).close();
+    expect(outcomes).toEqual(['ran', expect.stringMatching(FENCING_IS_OFF)]);
   });
 
   it('fails the audit, which does not suggest another @FencedBy', async () => {
-    const { text, data, isFine } = await reportOn(await application());
+    const { text, data, isFine } = await reportOn(await applicationOfTwo());
     expect(isFine).toBe(false);
     const warnings = text.split('\n').flatMap((line) => (line.startsWith('- ') ? line.slice(2) : []));
     expect(warnings).toEqual([expect.stringMatching(FENCING_IS_OFF)]);
@@ -128,6 +126,7 @@ describe('a fenced entity without a guard', () => {
 
 describe('a fenced entity with a guard', () => {
   const ways = {
+    'forRoot() alone': () => ({}),
     'the module': () => ({ imports: [DistributedLockTypeOrmModule.forRoot()] }),
     'the module in observing mode': () => ({
       imports: [DistributedLockTypeOrmModule.forRoot({ mode: 'observe' })],
@@ -135,16 +134,9 @@ describe('a fenced entity with a guard', () => {
     'a lifecycle hook': () => ({ providers: [GuardsAtBootstrap] }),
   };
 
-  it.each(Object.entries(ways))('from %s is not logged', async (_, metadata) => {
+  it.each(Object.entries(ways))('from %s boots, and is not logged', async (_, metadata) => {
     const app = await boot(await application(metadata()));
     await app.get(Billing).pay('3');
-    await app.close();
-    expect(logged).toEqual([]);
-  });
-
-  it.each(Object.entries(ways))("from %s boots under strict: '1.0'", async (_, metadata) => {
-    const app = await boot(await application(metadata(), undefined, '1.0'));
-    await app.get(Billing).pay('4');
     await app.close();
     expect(logged).toEqual([]);
   });
@@ -153,12 +145,34 @@ describe('a fenced entity with a guard', () => {
     expect(await reportOn(await application(metadata()))).toMatchObject({ isFine: true });
   });
 
-  it('from a call after the boot is not logged', async () => {
-    const app = await boot(await application());
-    guardDataSource(dataSource, app.get(LockService));
-    await app.get(Billing).pay('4');
+  it('from forRoot() alone is shown by the audit', async () => {
+    const { data } = await reportOn(await application());
+    const withModule = await reportOn(await application(ways['the module']()));
+    expect(data).toEqual(withModule.data);
+    expect(JSON.stringify(data)).toMatch(/"guards":\[[^\]]*Invoice/);
+  });
+
+  /** The boot cannot tell that this provider calls `guardDataSource()`. */
+  class GuardsThroughParent extends GuardsAtBootstrap {}
+
+  it.each<[string, Type[]]>([
+    ['forRoot() alone', []],
+    ['a lifecycle hook', [GuardsAtBootstrap]],
+    ['an inherited lifecycle hook', [GuardsThroughParent]],
+  ])('from %s rejects a stale write', async (name, providers) => {
+    const app = await boot(await application({ providers }));
+    const [locks, id] = [app.get(LockService), name.replaceAll(/\W/g, '')];
+    await app.get(Billing).pay(id);
+    const stale = locks.withLock(`invoice:${id}`, async ({ key, token }) => {
+      await elsewhere(() => locks.forceRelease(key, { token, reason: 'a successor begins' }));
+      await dataSource.manager.update(Invoice, { id }, { status: 'VOID' });
+    });
+    await expect(stale).rejects.toMatchObject({ code: expect.stringMatching(/^(?:FENCED_OUT|LEASE_LOST)$/) });
+    await expect(dataSource.manager.update(Invoice, { id }, { status: 'VOID' })).rejects.toMatchObject({
+      code: 'UNFENCED_WRITE',
+    });
+    expect(await dataSource.manager.findOneBy(Invoice, { id })).toMatchObject({ status: 'PAID' });
     await app.close();
-    expect(logged).toEqual([]);
   });
 });
 
@@ -182,7 +196,7 @@ describe('a DataSource that the boot cannot see', () => {
       return dataSource;
     };
     @Module({
-      imports: [DistributedLockModule.forRoot({ store: 'memory:', strict: '1.0' })],
+      imports: [DistributedLockModule.forRoot({ store: 'memory:' })],
       providers: [Billing, { provide: DataSource, scope: Scope.REQUEST, inject: [LockService], useFactory }],
     })
     class Root {}
@@ -190,21 +204,26 @@ describe('a DataSource that the boot cannot see', () => {
     return { app, locks: app.get(LockService) };
   }
 
-  it('is logged once, when it writes a fenced entity under its lock', async () => {
+  it('cannot write a fenced entity under its lock', async () => {
     const { app } = await bootScoped();
-    for (const id of ['5', '6']) await (await app.resolve(Billing)).pay(id);
+    for (const id of ['5', '6'])
+      await expect((await app.resolve(Billing)).pay(id)).rejects.toMatchObject({
+        code: 'LOCK_CONFIG_INVALID',
+        message: expect.stringMatching(/Fencing is off for Invoice.*guardDataSource.*factory/),
+      });
+    expect(await dataSource.manager.countBy(Invoice, [{ id: '5' }, { id: '6' }])).toBe(0);
     await app.close();
-    expect(logged).toEqual([expect.stringMatching(/GUARD_MISSING.* Invoice.*guardDataSource.*factory/)]);
   });
 
-  it('is logged for an entity schema, and without any provider', async () => {
+  it('cannot do so with an entity schema, and without any provider, except in unfenced()', async () => {
     const { app, locks } = await bootScoped({ entities: [Schema] });
-    await locks.withLock('invoice:7', () => dataSource.manager.update(Schema, '7', { status: 'PAID' }));
+    const pay = () => dataSource.manager.update(Schema, '7', { status: 'PAID' });
+    await expect(locks.withLock('invoice:7', pay)).rejects.toThrow('Fencing is off for invoice:');
+    await locks.withLock('invoice:7', () => unfenced('a copy for reports', pay));
     await app.close();
-    expect(logged).toEqual([expect.stringContaining('Fencing is off for invoice:')]);
   });
 
-  it('is not logged if its factory guards it, even if its lock was used before', async () => {
+  it('may write if its factory guards it, even if its lock was used before', async () => {
     const { app, locks } = await bootScoped({ isGuarded: true });
     await locks.withLock('invoice:8', () => undefined);
     await (await app.resolve(Billing)).pay('8');
@@ -212,7 +231,7 @@ describe('a DataSource that the boot cannot see', () => {
     expect(logged).toEqual([]);
   });
 
-  it("is not logged for a read, a seed, an unfenced entity or another application's lock", async () => {
+  it("is accepted for a read, a seed, an unfenced entity or another application's lock", async () => {
     const { app, locks } = await bootScoped();
     const { manager } = dataSource;
     const other = new LockService({ stores: { default: memoryStore() } });
@@ -225,7 +244,7 @@ describe('a DataSource that the boot cannot see', () => {
     expect(logged).toEqual([]);
   });
 
-  it('is not logged if a guard covers the key, as when a test plays another writer', async () => {
+  it('may write if a guard covers the key, as when a test plays another writer', async () => {
     const app = await boot(await application({ imports: [DistributedLockTypeOrmModule.forRoot()] }));
     const other = await database.connect({ entities: [Schema] });
     await app

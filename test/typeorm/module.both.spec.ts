@@ -222,17 +222,20 @@ describeOnEachDatabase('DistributedLockTypeOrmModule', (start) => {
     });
   }
 
-  it.each(['abc', '10 seconds', true, {}, 0])('rejects the idleLimitMs %j', async (idleLimitMs) => {
-    const service = new LockService({ stores: { default: memoryStore() } });
-    const dataSource = await connect();
-    const message = expect.stringMatching(/^idleLimitMs is .*Write a number of milliseconds/);
-    expect(() => guardDataSource(dataSource, service, { idleLimitMs } as object)).toThrow(
-      expect.objectContaining({ code: 'LOCK_CONFIG_INVALID', message }),
-    );
-    await service.close();
-  });
+  it.each(['abc', '10 seconds', '1e4', null, true, {}, 0])(
+    'rejects the idleLimitMs %j',
+    async (idleLimitMs) => {
+      const service = new LockService({ stores: { default: memoryStore() } });
+      const dataSource = await connect();
+      const message = expect.stringMatching(/^idleLimitMs is .*Write a number of milliseconds/);
+      expect(() => guardDataSource(dataSource, service, { idleLimitMs } as object)).toThrow(
+        expect.objectContaining({ code: 'LOCK_CONFIG_INVALID', message }),
+      );
+      await service.close();
+    },
+  );
 
-  it.each(['10s', '1e4', 'false', '', null])('accepts the idleLimitMs %j', async (idleLimitMs) => {
+  it.each(['10s', 'false', ''])('accepts the idleLimitMs %j', async (idleLimitMs) => {
     const service = new LockService({ stores: { default: memoryStore() } });
     const dataSource = await connect();
     expect(() => guardDataSource(dataSource, service, { idleLimitMs } as object)).not.toThrow();

@@ -68,18 +68,17 @@ describeWithServers(['postgres'], 'A DataSource with a primary and a replica', (
     expect(warningsIn(warn, 'DATABASE_UNPROTECTED')).toEqual([expect.stringContaining('defaultMode')]);
   });
 
-  it('gets a warning if its version of TypeORM has no defaultMode', async () => {
-    const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
+  it('is rejected if its version of TypeORM has no defaultMode, unless replica reads are allowed', async () => {
     const dataSource = await connect('master');
     const name = 'defaultReplicationModeForReads';
     const method = Object.getOwnPropertyDescriptor(DataSource.prototype, name)!;
     Reflect.deleteProperty(DataSource.prototype, name);
     try {
-      guard(dataSource);
+      expect(() => guard(dataSource)).toThrow(/ignores replication.defaultMode.*Upgrade TypeORM/);
+      guard(dataSource, { replicaReads: 'allow' });
     } finally {
       Object.defineProperty(DataSource.prototype, name, method);
     }
-    expect(warningsIn(warn, 'REPLICA_MODE_IGNORED')).toHaveLength(1);
   });
 
   it('is guarded when it reads from the primary by default', async () => {

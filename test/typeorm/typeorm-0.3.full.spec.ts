@@ -14,7 +14,7 @@ describeWithTypeOrm03(
   '../guarantees/old-reads/healthy.both',
   '../guarantees/old-reads/surroundings.both',
   '../guarantees/differential/turns.both',
-  '../guarantees/strict/joined-reads',
+  '../guarantees/early-reads/joined-reads',
   'wrappers.both',
   'module.both',
 );

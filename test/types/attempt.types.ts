@@ -15,3 +15,13 @@ export async function untyped(attempt: Attempt): Promise<Attempt> {
   const withManager: Attempt<EntityManager> = attempt;
   return withManager;
 }
+
+/** Only a step that may be sent again must say how long the provider remembers its key. */
+export async function steps({ step }: Attempt, hasKeys: boolean): Promise<number> {
+  const send = (): number => 1;
+  // @ts-expect-error -- keyTtlMs is missing
+  await step('rerun', {}, send, { onUnknown: 'rerun' });
+  await step('reject', {}, send, { onUnknown: 'reject' });
+  await step('either', {}, send, { onUnknown: hasKeys ? 'rerun' : 'reject', keyTtlMs: Infinity });
+  return step('look-up', {}, send, { onUnknown: (key) => (key ? { completed: 1 } : 'rerun') });
+}

@@ -1,5 +1,5 @@
 /* Checked by the compiler (npm run typecheck), never run: the functions that the options of @Idempotent accept. */
-import { DistributedLockModule, Idempotent, type CallerOfRequest } from 'nestjs-distributed-lock';
+import { DistributedLockModule, Idempotent, Locked, type CallerOfRequest } from 'nestjs-distributed-lock';
 
 interface AppRequest<Id> {
   readonly user: { readonly id: Id };
@@ -19,8 +19,7 @@ DistributedLockModule.forRootAsync({
   useFactory: () => ({ idempotency: { caller: (request) => request.user.id } }),
 });
 
-// Functions with `never` parameters must still compile, because an application may have copied those types from an
-// earlier release.
+// Functions with `never` parameters compile too.
 declare const ofRequest: (request: never) => string | undefined;
 declare const ofArguments: (...args: never[]) => string | undefined;
 export const caller: CallerOfRequest = ofRequest;
@@ -35,3 +34,11 @@ Idempotent({ caller: (request: AppRequest<string>) => Promise.resolve(request.us
 DistributedLockModule.forRoot({ idempotency: { caller: (request: AppRequest<string>) => request.user } });
 // @ts-expect-error -- the module's function gets only the request
 DistributedLockModule.forRoot({ idempotency: { caller: (_request: object, id: string) => id } });
+
+Idempotent('payment:<0>', { onCrash: 'stop' });
+Locked('billing', { onCrash: 'rerun' });
+DistributedLockModule.forRoot({ idempotency: { defaults: { onCrash: 'stop' } } });
+// @ts-expect-error -- only a call can ask its provider
+DistributedLockModule.forRoot({ idempotency: { defaults: { onCrash: () => 'rerun' } } });
+// @ts-expect-error -- a tick has no result to ask for
+Locked('billing', { onCrash: () => 'rerun' });

@@ -45,11 +45,12 @@ describe('AppModule', () => {
   });
 
   it.each([
-    [{}, { strict: '1.7', namespace: 'billing' }],
+    [{}, { namespace: 'billing' }],
     [{ LOCK_NAMESPACE: 'billing-staging' }, { namespace: 'billing-staging' }],
-    [{ RECORD_STORE: 'postgres://db.invalid/billing' }, { strict: '1.7' }],
-    [{ RECORD_STORE: 'rediss://cache.invalid' }, { strict: '0.5' }],
-    [{ RECORD_STORE: 'memory:' }, { strict: '0.5' }],
+    [
+      { RECORD_STORE: 'postgres://db.invalid/billing' },
+      { idempotency: { store: 'postgres://db.invalid/billing' } },
+    ],
   ])('reads the lock options from %j', (environment, options) => {
     jest.replaceProperty(process, 'env', { DATABASE_URL, ...environment });
     expect(locksConfig()).toMatchObject(options);

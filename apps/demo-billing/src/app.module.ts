@@ -1,10 +1,9 @@
-// The root module: configuration, database, locks, and the guard that connects the two.
+// The root module: configuration, database, locks, and the features.
 import { Module } from '@nestjs/common';
 import { ConfigModule, type ConfigType } from '@nestjs/config';
 import { ScheduleModule } from '@nestjs/schedule';
 import { TypeOrmModule } from '@nestjs/typeorm';
 import { DistributedLockModule } from 'nestjs-distributed-lock';
-import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 
 import { BankModule } from './bank/bank.module.js';
 import { BillingModule } from './billing/billing.module.js';
@@ -19,8 +18,7 @@ import { SampleDataModule } from './sample-data/sample-data.module.js';
   imports: [
     ConfigModule.forRoot({ isGlobal: true, ignoreEnvFile: true, load: [appConfig] }),
     TypeOrmModule.forRootAsync(databaseConfig.asProvider()),
-    DistributedLockModule.forRootAsync(locksConfig.asProvider()),
-    DistributedLockTypeOrmModule.forRoot(), // the database rejects stale writes to entities with @FencedBy
+    DistributedLockModule.forRootAsync(locksConfig.asProvider()), // it also guards the entities with @FencedBy
     ScheduleModule.forRootAsync({
       inject: [appConfig.KEY],
       useFactory: ({ runJobs }: ConfigType<typeof appConfig>) => ({ cronJobs: runJobs }),

@@ -18,14 +18,13 @@ import {
 } from '../src/gateway/payment-gateway.js';
 
 const TENANT = { 'X-Tenant': 'Gulf Trading Co.' };
-/** Warnings of mistakes that `strict` does not reject. */
+/** Mistakes that only cause a warning. */
 const MISTAKES = [
   'READ_BYPASSED_TRANSACTION',
   'WRITE_OUTLIVED_TRANSACTION',
   'WRITE_IN_OWN_TRANSACTION',
-  'CALLER_GUESSED',
   'ERROR_STORED',
-  'HANDLER_RETURNS_WORK',
+  'STEPS_BEHIND_STOPPING_CALL',
   'TRANSACTION_UNTRACKED',
   'WRITE_BEFORE_STEP',
 ];

@@ -7,7 +7,6 @@ import { ConfigModule } from '@nestjs/config';
 import { Test } from '@nestjs/testing';
 import { TypeOrmModule } from '@nestjs/typeorm';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
-import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
 import { removeDatabaseFolder } from './database-folder.js';
@@ -34,8 +33,7 @@ export async function startBilling(status: Invoice['status'], config: Partial<Ap
         ...SCHEMA,
         migrationsRun: true,
       }),
-      LockTesting.module({ strict: '1.7' }),
-      DistributedLockTypeOrmModule.forRoot(),
+      LockTesting.module(),
       BillingModule,
     ],
   })

@@ -9,8 +9,10 @@ import request from 'supertest';
 
 import { removeDatabaseFolder } from './database-folder.js';
 import { AppModule } from '../src/app.module.js';
+import { appConfig } from '../src/config/app.config.js';
 import { GatewayUnreachableError, PaymentGateway } from '../src/gateway/payment-gateway.js';
 import { MockProvider } from '../src/provider/mock-provider.js';
+import { ProviderClient } from '../src/provider/provider-client.js';
 
 const TENANT = { 'X-Tenant': 'Nordwind' };
 const IBAN = 'DE89370400440532013000';
@@ -66,6 +68,34 @@ describe('checkouts and payouts (e2e)', () => {
     await provider.close();
     jest.restoreAllMocks();
     removeDatabaseFolder(folder);
+  });
+
+  it('shows a page for a checkout that does not exist', () =>
+    api()
+      .get('/checkouts/nope')
+      .expect(404)
+      .expect('Content-Type', /html/)
+      .expect(/There is no such checkout/));
+
+  it('ends a checkout of the built-in mock once that has gone, and not before', async () => {
+    const client = app.get(ProviderClient);
+    const config = jest.replaceProperty(
+      app.get<{ gatewayUrl?: string }>(appConfig.KEY),
+      'gatewayUrl',
+      undefined,
+    );
+    const { body } = await checkout('form').expect(201);
+    const find = jest.spyOn(client, 'find').mockResolvedValue(null); // as the mock of another process responds
+    await api()
+      .get(`/checkouts/${body.id}`)
+      .expect(/Your payment is pending/);
+    await client.onApplicationShutdown();
+    await api()
+      .get(`/checkouts/${body.id}`)
+      .expect(/The mock provider was restarted[^]*Try again/);
+    expect(await status()).toBe('READY');
+    find.mockRestore();
+    config.restore();
   });
 
   it('opens one checkout for a double click, and books it when the provider says so', async () => {

@@ -5,7 +5,7 @@ import type { DashboardView } from '../src/dashboard/view.js';
 import { printable } from '../src/core/errors/printable.js';
 import { callHash, callName, count, duration, processName, roughDuration } from './format.js';
 import { state } from './state.js';
-import { KeyLink, latenessMs, Timeline } from './widgets.js';
+import { KeyLink, Timeline } from './widgets.js';
 
 const ago = (agoMs: number): string => `${roughDuration(Date.now() - state.observedAtMs + agoMs)} ago`;
 
@@ -56,6 +56,7 @@ export function Activity({ view }: { view: DashboardView }): JSX.Element {
                   </a>
                   <span class="soft small">{ago(call.agoMs)}</span>
                 </div>
+                <p class="small">{printable(call.label)}</p>
                 <p class="small soft">{printable(`${call.change}: ${call.reason}`)}</p>
               </li>
             ))}
@@ -147,18 +148,13 @@ function violationItem([json, total]: readonly [string, number]): JSX.Element {
   );
 }
 
-function causeOf(writes: DashboardView['lateWrites']): string {
-  const resumed = 'resumed after their lease had expired';
-  return writes.some(({ reason }) => reason === 'old-read') ? `had read an old row, or ${resumed}` : resumed;
-}
-
 function StaleWrites({ view: { lateWrites, refused, unguarded } }: { view: DashboardView }): JSX.Element {
   const [limit, setLimit] = useState(3);
   return (
     <Section title="Stale writes rejected" total={refused.total}>
       <p class="small">
         {refused.total > 0
-          ? `These holders ${causeOf(lateWrites)}. Their writes were rejected.`
+          ? 'These writes were rejected, last 24 hours.'
           : 'No stale writes in the last 24 hours.'}
       </p>
       {lateWrites.length > 0 && (
@@ -168,7 +164,7 @@ function StaleWrites({ view: { lateWrites, refused, unguarded } }: { view: Dashb
               <div class="pair over">
                 <KeyLink id={write.key} />
                 <span class="soft small">
-                  {latenessMs(write) > 0 && `${roughDuration(latenessMs(write))} late, `}
+                  {write.lateMs !== null && write.lateMs >= 1_000 && `${roughDuration(write.lateMs)} late, `}
                   {ago(write.agoMs)}
                 </span>
               </div>
@@ -183,12 +179,13 @@ function StaleWrites({ view: { lateWrites, refused, unguarded } }: { view: Dashb
         </button>
       )}
       <div class="pair small soft last">
-        <span>Writes that no lock guarded</span>
+        <span>Writes allowed without a lock</span>
         <span>{count(unguarded.total)}</span>
       </div>
       {unguarded.total > 0 && (
         <p class="small soft">
-          {unguarded.sums.map(([entity, total]) => `${entity}: ${count(total)}`).join(', ')}
+          {unguarded.sums.map(([entity, total]) => `${entity}: ${count(total)}`).join(', ')}. The application
+          allows them, as with unfenced() or the option unfencedWrites.
         </p>
       )}
     </Section>

@@ -2,7 +2,7 @@ import type { ForcedReleaseAnswer, LockStatus } from '../src/core/activity/lock-
 import type { LockRow, DashboardQuery, DashboardView } from '../src/dashboard/view.js';
 import type { CallChange, CallView, ChangeReport } from '../src/idempotency/index.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
-import { hashOfCall, keyIn, lockHash } from './format.js';
+import { callHash, callInLogLine, hashOfCall, keyIn, lockHash } from './format.js';
 import { jobsInLogLine } from './job-search.js';
 import { PAGE_SIZE, state, update, type CallQuery } from './state.js';
 
@@ -14,6 +14,8 @@ const isWatching = (): boolean => !state.frozen && !document.hidden;
 
 let stream: EventSource | undefined;
 let lastEventAtMs = 0;
+/** Set from an action until a view shows its result. */
+let onCurrent: (() => void) | undefined;
 
 /**
  * Opens the server's event stream of dashboard updates for the current search and filters, and closes the previous
@@ -23,13 +25,16 @@ export function connect(): void {
   stream?.close();
   if (!isWatching()) return;
   const { query } = state;
-  const parameters = { ...query, find: keyIn(query.find), up: query.up ? '1' : '', limit: `${query.limit}` };
+  const { find, only, sort, up, limit, open } = query;
+  const texts = { find: keyIn(find), up: up ? '1' : '', limit: `${limit}`, changed: onCurrent ? '1' : '' };
+  const parameters = { only, sort, open, ...texts };
   lastEventAtMs = performance.now();
   stream = new EventSource(urlOf(`live?${new URLSearchParams(parameters)}`));
   stream.onmessage = ({ data }: MessageEvent<string>): void => {
     const view = JSON.parse(data) as DashboardView;
     lastEventAtMs = performance.now();
     update({ view, observedAtMs: Date.now() - view.ageMs, openId: query.open, disconnected: false });
+    if (view.isCurrent) onCurrent?.();
     if (!state.opensFirstMatch) return;
     update({ opensFirstMatch: false });
     void openMatch(view);
@@ -44,29 +49,37 @@ async function openMatch(view: DashboardView): Promise<void> {
   const { rows } = view;
   const { find } = state.query;
   if (jobsInLogLine(view, find).length > 0) return; // its row has the details
-  const calls = await searchCalls();
-  if (find !== state.query.find) return;
   const text = keyIn(find);
+  const address = callInLogLine(find);
+  if (address && view.calls) return void (location.hash = callHash(address));
+  const page = text !== '' && view.calls ? await searchCalls(text) : undefined;
+  if (find !== state.query.find) return;
+  const calls = page instanceof Error ? [] : (page?.calls ?? []);
   const isLogLine = text !== find.trim();
   const isExact = ({ id, key }: { id: string; key: string }): boolean =>
     [id, key, readableKey(key)].includes(text);
-  const [call, lock] = [calls.find(isExact), rows.find(isExact)];
-  if (call && (call.unfinished || !lock)) location.hash = hashOfCall(call);
+  const [[call, ...namesakes], lock] = [calls.filter(isExact), rows.find(isExact)];
+  // Several tenants or callers may use one key. The panel of that key then shows them all.
+  if (call && (call.unfinished || !lock))
+    location.hash = namesakes.length > 0 ? callHash({ key: text }) : hashOfCall(call);
   else if (isLogLine) location.hash = lockHash(text);
   else if (rows[0]) location.hash = lockHash((lock ?? rows[0]).id);
   else if (calls[0]) location.hash = hashOfCall(calls[0]);
 }
 
-/** Reads the calls that match the search field. */
-export async function searchCalls(): Promise<readonly CallView[]> {
-  const find = keyIn(state.query.find);
-  if (find === '' || !state.view?.calls) return [];
-  const page = await request<CallPage>(
-    `calls?${new URLSearchParams({ find })}`,
-    'The application did not respond.',
-  );
-  if (find === keyIn(state.query.find)) update({ foundCalls: page instanceof Error ? page : page.calls });
-  return page instanceof Error ? [] : page.calls;
+export function searchCalls(find: string): Promise<CallPage | Error> {
+  return request(`calls?${new URLSearchParams({ find })}`, 'The application did not respond.');
+}
+
+/** Call it after an action. Resolves when the page shows the result, or has waited too long for it. */
+export async function showChange(): Promise<void> {
+  await new Promise<void>((resolve) => {
+    onCurrent = resolve;
+    setTimeout(resolve, STREAM_TIMEOUT_MS);
+    update({ changes: state.changes + 1, frozen: false });
+    connect();
+  });
+  onCurrent = undefined;
 }
 
 export function checkConnection(): void {
@@ -77,8 +90,7 @@ export function checkConnection(): void {
 
 export function changeQuery(changes: Partial<DashboardQuery>): void {
   const query = { ...state.query, limit: PAGE_SIZE, ...changes };
-  const foundCalls = query.find === state.query.find ? state.foundCalls : undefined;
-  update({ query, foundCalls, frozen: false, opensFirstMatch: false });
+  update({ query, frozen: false, opensFirstMatch: false });
   connect();
 }
 

@@ -1,5 +1,5 @@
 import type { JSX } from 'preact';
-import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { useLayoutEffect, useRef } from 'preact/hooks';
 
 import type { CallView } from '../src/idempotency/index.js';
 import type { DashboardView } from '../src/dashboard/view.js';
@@ -8,42 +8,30 @@ import { readableKey } from '../src/core/activity/readable-keys.js';
 import { describeAction, factsOf } from '../src/idempotency/operator/call-texts.js';
 import { findCalls } from './api.js';
 import { callName, classes, duration, lockHash, plural } from './format.js';
-import { state, update, type CallQuery } from './state.js';
+import { usePolled } from './polling.js';
+import { update, type CallQuery } from './state.js';
 import { Time } from './widgets.js';
 
-const REFRESH_MS = 2_000;
 /** The other facts are names and keys, which are set as code. */
-const IN_WORDS = ['Age', 'Steps', 'Expected result', 'Last error', 'Attempts'];
+const IN_WORDS = ['Began', 'Age', 'Steps', 'Expected result', 'Last error', 'Attempts'];
 
 /** The panel of one call. Render it with a `key`, so that each address gets a new one. */
 export function CallDetail({ view, address }: { view: DashboardView; address: CallQuery }): JSX.Element {
-  const [found, setFound] = useState<readonly CallView[] | Error>();
+  const shownIds = useRef(new Set<string>());
+  const found = usePolled('call', async () => {
+    const calls = await findCalls(address);
+    const [id, other] = shownIds.current;
+    return id && !other && !(calls instanceof Error) && calls.length === 0 ? findCalls({ key: id }) : calls;
+  });
   const heading = useRef<HTMLHeadingElement>(null);
   useLayoutEffect(() => heading.current?.focus({ preventScroll: true }), []);
-  useEffect(() => {
-    let timer: number | undefined;
-    let isOpen = true;
-    const refresh = async (isFirst = false): Promise<void> => {
-      const calls = isFirst || !(state.frozen || document.hidden) ? await findCalls(address) : undefined;
-      if (!isOpen) return;
-      if (calls) setFound(calls);
-      // A key without a record makes the server search the journal, so that is not repeated.
-      if (calls instanceof Error || calls?.length !== 0)
-        timer = window.setTimeout(() => void refresh(), REFRESH_MS);
-    };
-    void refresh(true);
-    return () => {
-      isOpen = false;
-      clearTimeout(timer);
-    };
-  }, [state.changes]);
 
   const calls = found instanceof Error ? [] : (found ?? []);
   const name = useRef(readableKey(address.key));
   if (calls[0]?.key) name.current = callName(calls[0]); // A finished call has only its id.
-  const changes = (view.settled ?? []).filter(
-    ({ id }) => id === address.key || calls.some((call) => call.id === id),
-  );
+  // A search by a part of the identity finds only open calls, so the panel remembers whom it has shown.
+  for (const { id } of calls) shownIds.current.add(id);
+  const changes = (view.settled ?? []).filter(({ id }) => id === address.key || shownIds.current.has(id));
   return (
     <section id="detail" aria-labelledby="detail-key">
       <header>
@@ -54,7 +42,10 @@ export function CallDetail({ view, address }: { view: DashboardView; address: Ca
           Close
         </a>
       </header>
-      {calls.length === 0 && <p class="status-line">{describeNone(found)}</p>}
+      {calls.length === 0 && <p class="status-line">{describeNone(found, shownIds.current.size > 0)}</p>}
+      {calls.length > 1 && (
+        <p class="advice look">{calls.length} calls have this key. Check the caller and the tenant.</p>
+      )}
       {calls.map((call) => (
         <Call key={call.id} call={call} view={view} />
       ))}
@@ -71,9 +62,14 @@ export function CallDetail({ view, address }: { view: DashboardView; address: Ca
   );
 }
 
-function describeNone(found: readonly CallView[] | Error | undefined): string {
+function describeNone(found: readonly CallView[] | Error | undefined, wasShown: boolean): string {
   if (!found) return 'Loading…';
-  return found instanceof Error ? found.message : 'It has no record. A call with this key would run afresh.';
+  if (found instanceof Error) return found.message;
+  if (wasShown) return 'It has no record any more. A retry that reaches this call would run it.';
+  return (
+    'No record was found, which does not prove that the call has not run. ' +
+    "The look-up needs the whole key, and the call's route, caller and tenant if it has them. Records also expire."
+  );
 }
 
 function Call({ call, view }: { call: CallView; view: DashboardView }): JSX.Element {

@@ -1,32 +1,23 @@
 import type { JSX } from 'preact';
-import { useEffect, useState } from 'preact/hooks';
+import { useState } from 'preact/hooks';
 
 import type { CallView } from '../src/idempotency/index.js';
 import type { DashboardView } from '../src/dashboard/view.js';
 import { shellCommand } from '../src/core/activity/format.js';
 import { printable } from '../src/core/errors/printable.js';
-import { readCalls, searchCalls, type CallPage } from './api.js';
-import { callHash, callName, classes, count, duration, hashOfCall, plural } from './format.js';
+import { readCalls, searchCalls } from './api.js';
+import { callHash, callName, classes, count, duration, hashOfCall, keyIn, plural } from './format.js';
+import { usePolled } from './polling.js';
 import { state } from './state.js';
 
 /** The calls that need attention, or those that match the search. */
 export function Calls({ calls }: { calls: NonNullable<DashboardView['calls']> }): JSX.Element {
   /** The cursors of the pages after the first, up to the shown one. */
   const [cursors, setCursors] = useState<readonly string[]>([]);
-  const [later, setLater] = useState<CallPage | Error>();
   const cursor = cursors.at(-1);
-  useEffect(() => {
-    let isCurrent = true;
-    if (cursor) void readCalls(cursor).then((page) => isCurrent && setLater(page));
-    return () => void (isCurrent = false);
-  }, [cursor, state.changes]);
-  const isSearching = state.query.find.trim() !== '';
-  useEffect(() => void searchCalls(), [state.query.find, state.changes, callCount(calls)]);
-  if (isSearching) return <FoundCalls />;
-  const turnTo = (next: readonly string[]): void => {
-    setLater(undefined);
-    setCursors(next);
-  };
+  const find = keyIn(state.query.find);
+  const later = usePolled(`${cursor} ${find}`, () => (cursor && !find ? readCalls(cursor) : undefined));
+  if (find) return <FoundCalls find={find} />;
 
   const first = { calls: [...calls.reported, ...calls.unfinished], next: calls.next };
   const page = cursor ? later : first;
@@ -53,10 +44,10 @@ export function Calls({ calls }: { calls: NonNullable<DashboardView['calls']> })
       )}
       {(cursor ?? next) && (
         <nav class="acts" aria-label="Pages of calls">
-          <button class="button" disabled={!cursor} onClick={() => turnTo(cursors.slice(0, -1))}>
+          <button class="button" disabled={!cursor} onClick={() => setCursors(cursors.slice(0, -1))}>
             Older
           </button>
-          <button class="button" disabled={!next} onClick={() => turnTo([...cursors, next])}>
+          <button class="button" disabled={!next} onClick={() => setCursors([...cursors, next])}>
             Newer
           </button>
           <span class="soft">Page {cursors.length + 1}</span>
@@ -67,10 +58,10 @@ export function Calls({ calls }: { calls: NonNullable<DashboardView['calls']> })
   );
 }
 
-function FoundCalls(): JSX.Element {
-  const { foundCalls: found } = state;
+function FoundCalls({ find }: { find: string }): JSX.Element {
+  const found = usePolled(find, () => searchCalls(find));
   const none = found instanceof Error ? found.message : found ? NO_MATCH : 'Loading…';
-  const rows = found instanceof Error ? [] : (found ?? []);
+  const rows = found instanceof Error ? [] : (found?.calls ?? []);
   return (
     <section id="calls" aria-label="Calls">
       <h2>Matching calls</h2>
@@ -80,6 +71,7 @@ function FoundCalls(): JSX.Element {
         ))}
       </ul>
       {rows.length === 0 && <p class="soft">{none}</p>}
+      {rows.length > 0 && <p class="soft small">{rows.length < FULL_SEARCH ? MAY_MISS : MAY_BE_MORE}</p>}
       <Lookup />
     </section>
   );
@@ -89,13 +81,19 @@ export function callCount(calls: NonNullable<DashboardView['calls']>): number {
   return calls.count + calls.reported.length;
 }
 
-const NO_MATCH = 'No call matches. To find a completed call, or one without steps, enter its whole key.';
+const MAY_MISS =
+  'The search may miss a call that is done, or is running without steps. Look that up by its whole key, with its route, caller and tenant.';
+const NO_MATCH = `No call matches. ${MAY_MISS}`;
+/** The server returns at most this many calls of each kind. */
+const FULL_SEARCH = 20;
+const MAY_BE_MORE = 'More calls may match. Enter more of the key.';
 
 function Row({ call }: { call: CallView }): JSX.Element {
-  const { id, method, status, unfinished, failedRetries = 0 } = call;
+  const { id, method, caller, tenant, status, ageMs, unfinished, failedRetries = 0 } = call;
   const facts = [
     printable(method),
-    unfinished?.tenant && `tenant ${printable(unfinished.tenant)}`,
+    caller && `caller ${printable(caller)}`,
+    tenant && `tenant ${printable(tenant)}`,
     unfinished?.step && `step ${printable(unfinished.step)}`,
     failedRetries > 0 && `${plural(failedRetries, 'retry', 'retries')} failed`,
   ];
@@ -105,7 +103,7 @@ function Row({ call }: { call: CallView }): JSX.Element {
         <span class="key">{callName(call)}</span>
         <b>{status}</b>
         <span class="soft small">{facts.filter(Boolean).join(' · ')}</span>
-        <span class="soft small tick">{unfinished && duration(unfinished.ageMs)}</span>
+        <span class="soft small tick">{duration(ageMs)}</span>
         {unfinished?.lastError && <span class="soft small error">{printable(unfinished.lastError)}</span>}
       </a>
     </li>
@@ -148,8 +146,7 @@ function Lookup(): JSX.Element {
         <button class="button">Show the call</button>
       </form>
       <p class="small soft command">
-        A call without steps is listed only once a process has reported trouble with it. To count all whose
-        outcome is unknown:
+        A crashed call is not listed if its retry would run it again. To count those too:
         <code class="run">{shellCommand('calls', undefined, { ...state.view?.flags, scan: true })}</code>
       </p>
     </details>

@@ -1,5 +1,5 @@
 import type { ComponentChildren, JSX } from 'preact';
-import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
+import { useLayoutEffect, useRef } from 'preact/hooks';
 
 import type { DashboardView } from '../src/dashboard/view.js';
 import type { LockStatus } from '../src/core/activity/lock-views.js';
@@ -8,6 +8,7 @@ import { printable } from '../src/core/errors/printable.js';
 import { lookUp } from './api.js';
 import { duration, processName } from './format.js';
 import { Facts, HeldLock } from './held-lock.js';
+import { usePolled } from './polling.js';
 import { describeStaleWrite, Time, Timeline } from './widgets.js';
 
 /** The panel of one lock. Render it with `key={id}`, so that each lock gets a new one. */
@@ -25,28 +26,25 @@ export function Detail({ view, id }: { view: DashboardView; id: string }): JSX.E
           Close
         </a>
       </header>
-      {lock ? <HeldLock view={view} lock={lock} /> : <UnlistedLock id={id} />}
-      <History view={view} lockKey={lock?.key ?? id} />
+      {lock ? <HeldLock view={view} lock={lock} /> : <UnlistedLock id={id} view={view} />}
+      <History view={view} lockKey={lock?.key ?? (view.hasTenants ? id.replace(/^~[^:]*:/, '') : id)} />
       {lock && <Facts lock={lock} />}
     </section>
   );
 }
 
 /** No process has reported the lock, so it is read from the store. */
-function UnlistedLock({ id }: { id: string }): JSX.Element {
-  const [status, setStatus] = useState<LockStatus | Error>();
-  const refresh = (): void => void lookUp(id).then(setStatus);
-  useEffect(refresh, [id]);
+function UnlistedLock({ id, view }: { id: string; view: DashboardView }): JSX.Element {
+  const status = usePolled(id, () => lookUp(id));
   if (!status) return <p class="status-line">Loading…</p>;
+  if (status instanceof Error) return <p class="status-line">{status.message}</p>;
+  const mayHaveMissed = !status.holder && view.hasTenants && !id.startsWith('~');
   return (
-    <>
-      <p class="status-line">{status instanceof Error ? status.message : describeStatus(status)}</p>
-      <div class="acts">
-        <button class="button" onClick={refresh}>
-          Look again
-        </button>
-      </div>
-    </>
+    <p class="status-line">
+      {mayHaveMissed
+        ? `A tenant may hold it. To look that up, search for ~TENANT:${readableKey(id)}`
+        : describeStatus(status)}
+    </p>
   );
 }
 
@@ -74,7 +72,7 @@ function History({ view, lockKey }: { view: DashboardView; lockKey: string }): J
   events.sort(([one], [next]) => one - next);
   return (
     <>
-      <h3>Recent activity</h3>
+      <h3>Recent activity{view.hasTenants && ' of this key, in all tenants'}</h3>
       {writes.slice(0, 3).map((write) => (
         <Timeline write={write} />
       ))}

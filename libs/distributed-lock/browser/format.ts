@@ -1,7 +1,10 @@
 import { keyInLogLine, readableKey } from '../src/core/activity/readable-keys.js';
-import { printable } from '../src/core/errors/printable.js';
+import { fromPrintable, printable } from '../src/core/errors/printable.js';
 import type { LockRow, DashboardView } from '../src/dashboard/view.js';
 import type { CallView } from '../src/idempotency/index.js';
+
+/** The `pattern` of a field that must not be blank. */
+export const HAS_TEXT = '.*\\S.*';
 
 export const count = (value: number): string => value.toLocaleString('en');
 export const plural = (value: number, one: string, many = `${one}s`): string =>
@@ -72,9 +75,9 @@ export function callHash({
 export const hashOfCall = ({ id, key, record }: CallView): string =>
   callHash({ key: (record?.state === 'done' && key) || id });
 
-/** A record has only a digest of its key, so the key may be unknown. */
-export const callName = ({ key, id }: { readonly key: string; readonly id: string }): string =>
-  readableKey(key || id);
+/** The key may be unknown. That of a call with a `requestKey` is a digest, which tells an operator nothing. */
+export const callName = ({ requestKey, key, id }: Pick<CallView, 'requestKey' | 'key' | 'id'>): string =>
+  readableKey(requestKey ?? (key || id));
 
 export function resumeAdvice(guards: readonly string[]): string {
   return guards.length > 0
@@ -84,6 +87,27 @@ export function resumeAdvice(guards: readonly string[]): string {
 
 /** The key in a pasted log line, or else the text. */
 export const keyIn = (text: string): string => keyInLogLine(text) ?? text.trim();
+
+/**
+ * The call in a pasted log line, if the line's command names more than its key. Another tenant or caller may use the same
+ * key, so a search for that could open the wrong call.
+ */
+export function callInLogLine(text: string): (Record<string, string> & { key: string }) | undefined {
+  const line = text.includes('\\"') ? text.replace(/\\(["\\])/g, '$1') : text;
+  const command = line.split('npx nestjs-distributed-lock show ').slice(1).at(-1) ?? '';
+  const words = [...command.matchAll(/(?:'[^']*'|\\'|[\w:./@%+,=-])+/g)].map(([word]) =>
+    fromPrintable(word.replace(/'([^']*)'|\\(')/g, '$1$2')),
+  );
+  const parts = ['operation', 'caller', 'tenant'].flatMap((name) => {
+    const [index, joined] = [words.indexOf(`--${name}`), words.find((word) => word.startsWith(`--${name}=`))];
+    const value = index > 0 ? words[index + 1] : joined?.slice(name.length + 3);
+    return value === undefined ? [] : [[name, value] as const];
+  });
+  const [key] = words;
+  return key && parts.length > 0 && /\b(?:CALL|RECOVERY)_[A-Z]/.test(line)
+    ? { ...Object.fromEntries(parts), key }
+    : undefined;
+}
 
 /** The class names whose condition holds. */
 export function classes(conditions: Readonly<Record<string, boolean>>): string {

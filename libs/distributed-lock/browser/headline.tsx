@@ -84,7 +84,7 @@ function currentStatus(): Status {
     // In order of urgency: a hanging lock, unfinished calls, and then an unrenewed lock, which expires by itself.
     if (view.worst?.condition === 'long') return stuck(view, view.worst);
     const ofCalls = view.calls && unfinished(view.calls);
-    if (ofCalls) return ofCalls;
+    if (ofCalls) return { ...ofCalls, text: [ofCalls.text, ' ', troubledJobs(view)] };
     if (view.worst) return stuck(view, view.worst);
     if (view.recordsLostAgoMs !== undefined && !view.contended) return RECORDS_LOST;
     if (view.contended) return contended(view, view.contended);
@@ -136,6 +136,11 @@ function unsuccessfulJob({ jobs }: DashboardView): Status | undefined {
   };
 }
 
+function troubledJobs({ jobs }: DashboardView): string {
+  const troubled = jobs?.list.filter(needsAction).length ?? 0;
+  return troubled > 0 ? `${plural(troubled, 'scheduled job needs', 'scheduled jobs need')} a look too.` : '';
+}
+
 function pausedJob({ jobs }: DashboardView): Status | undefined {
   const [job, ...others] = jobs?.list.filter(({ paused }) => paused) ?? [];
   if (!job) return undefined;
@@ -175,10 +180,10 @@ function unfinished(calls: NonNullable<DashboardView['calls']>): Status | undefi
     <b>{plural(total, 'call')}</b>,
     total === 1 ? ' is unfinished.' : ' are unfinished.',
   ];
-  if (!call) return { id: 'unfinished', tone: 'look', title };
+  if (!call) return { id: `unfinished ${total}`, tone: 'look', title };
   const { id, method, advice, failedRetries = 0 } = call;
   return {
-    id: `unfinished ${id} ${call.status}`,
+    id: `unfinished ${total} ${id} ${call.status}`,
     tone: 'look',
     title,
     text: [

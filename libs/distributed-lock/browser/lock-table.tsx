@@ -155,7 +155,7 @@ function Empty(): JSX.Element {
   if (key.includes(':'))
     return message(
       `No listed lock has the key ${readableKey(key)}`,
-      'No process has held it for more than a second.',
+      'The list has only locks that are held now, and have been for more than a second.',
       <a class="button" href={lockHash(key)}>
         Look it up in the store
       </a>,

@@ -3,8 +3,8 @@ import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import type { LockDetails } from '../src/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
-import { forceRelease } from './api.js';
-import { plural, processName } from './format.js';
+import { forceRelease, showChange } from './api.js';
+import { HAS_TEXT, plural, processName } from './format.js';
 import { isOutdated, showToast, state, update } from './state.js';
 
 /** Confirms a forced release. It sends the token of `lock`, so it never releases a later holder. */
@@ -23,6 +23,7 @@ export function ReleaseDialog({ lock }: { lock: LockDetails }): JSX.Element {
     setSending(true);
     const outcome = await release(lock, reason);
     close();
+    await showChange();
     showToast(outcome);
   };
   return (
@@ -47,6 +48,7 @@ export function ReleaseDialog({ lock }: { lock: LockDetails }): JSX.Element {
             Reason, kept in the log
             <input
               required
+              pattern={HAS_TEXT}
               maxLength={200}
               autocomplete="off"
               placeholder="Payment provider does not respond"

@@ -5,9 +5,15 @@ import type { CallAction, CallView } from '../src/idempotency/index.js';
 import { printable } from '../src/core/errors/printable.js';
 import { outlineOf } from '../src/idempotency/journal/result-shapes.js';
 import { describeAction } from '../src/idempotency/operator/call-texts.js';
-import { settle } from './api.js';
-import { callName } from './format.js';
-import { showToast, state, update } from './state.js';
+import { settle, showChange } from './api.js';
+import { callName, HAS_TEXT } from './format.js';
+import { showToast, update } from './state.js';
+
+function identityOf({ method, caller, tenant }: CallView): string {
+  return printable(
+    [method, caller && `caller ${caller}`, tenant && `tenant ${tenant}`].filter(Boolean).join(' · '),
+  );
+}
 
 /** Confirms a change. It sends the revision of `call`, so it never changes a call that has moved on. */
 export function SettleDialog({ call, action }: { call: CallView; action: CallAction }): JSX.Element {
@@ -42,7 +48,7 @@ export function SettleDialog({ call, action }: { call: CallView; action: CallAct
       return setProblem(report.message);
     }
     close();
-    update({ changes: state.changes + 1 });
+    await showChange();
     showToast(printable(report.message));
   };
   return (
@@ -52,6 +58,7 @@ export function SettleDialog({ call, action }: { call: CallView; action: CallAct
       </h2>
       <form method="dialog" onSubmit={(event) => void submit(event)}>
         <p class={action === 'recover' ? 'advice' : 'advice look'}>{printable(consequence)}</p>
+        <p class="soft">{identityOf(call)}</p>
         <p class="soft">If the call has moved on by then, nothing happens.</p>
         {(action === 'completed' || action === 'resolve') && (
           <label>
@@ -71,6 +78,7 @@ export function SettleDialog({ call, action }: { call: CallView; action: CallAct
           <input
             name="reason"
             required
+            pattern={HAS_TEXT}
             maxLength={200}
             autocomplete="off"
             placeholder="Checked at the provider"

@@ -24,10 +24,8 @@ interface State {
   readonly openCall?: CallQuery;
   /** The call in the confirmation dialog, as it was when the dialog opened. */
   readonly settling?: { readonly call: CallView; readonly action: CallAction };
-  /** Counts the changes of calls from this page, so that what shows a call reads it again. */
+  /** Counts the actions on this page, so that what is polled is read again. */
   readonly changes: number;
-  /** The calls that match the search. Undefined without a search, and until they have arrived. */
-  readonly foundCalls?: readonly CallView[] | Error | undefined;
   /** True from Enter in the search field until the view for that search has arrived. */
   readonly opensFirstMatch?: boolean;
   readonly toast?: string;

@@ -1,8 +1,8 @@
 import type { JSX } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
-import { changeTick, ConfirmationRequired } from './api.js';
-import { isoOf, timeOf } from './format.js';
+import { changeTick, ConfirmationRequired, showChange } from './api.js';
+import { HAS_TEXT, isoOf, timeOf } from './format.js';
 import { showToast } from './state.js';
 
 export interface TickAction {
@@ -14,7 +14,7 @@ export interface TickAction {
   readonly wasRejected?: boolean;
 }
 
-export const PAUSE_LIMITS = 'Replicas before 0.10 ignore a pause, and it ends if the store loses its data.';
+export const PAUSE_LIMITS = 'A pause ends if the store loses its data.';
 
 const TEXTS = {
   repeat: {
@@ -74,6 +74,7 @@ export function TickDialog({
     const target = plannedAt ? { plannedAt: isoOf(plannedAt) } : { action: kind };
     const route = kind === 'handled' ? 'repeat/handled' : 'repeat';
     const result = await changeTick(route, { name, ...target, reason, confirmed });
+    if (!(result instanceof ConfirmationRequired)) await showChange();
     setSending(false);
     // The last sentence tells a programmer how to confirm. Here, the checkbox does that.
     if (result instanceof ConfirmationRequired)
@@ -92,7 +93,7 @@ export function TickDialog({
         {kind !== 'resume' && (
           <label>
             Reason, kept in the log
-            <input name="reason" required maxLength={200} autocomplete="off" autofocus />
+            <input name="reason" required pattern={HAS_TEXT} maxLength={200} autocomplete="off" autofocus />
           </label>
         )}
         {risk && (

@@ -45,26 +45,30 @@ export function LeaseBar({ lock }: { lock: LockRow }): JSX.Element {
   );
 }
 
-/** The time from the takeover to the stale write. 0 if unknown. */
-export function latenessMs({ heldMs, takenOverAfterMs }: ShownStaleWrite): number {
-  if (heldMs === null || takenOverAfterMs === null || takenOverAfterMs <= 0) return 0;
-  return Math.max(0, heldMs - takenOverAfterMs);
-}
+const LOSSES: Partial<Record<string, string>> = {
+  expired: 'its lease had expired',
+  'max-hold': 'it had exceeded maxHoldMs',
+};
 
-export function describeStaleWrite({ late, entity, successor, reason }: ShownStaleWrite): string {
-  if (reason === 'old-read')
-    return `${processName(late)} tried to save ${entity} after an old read of its row`;
-  const after = successor ? `${processName(successor.name)} had taken over` : 'its lease had expired';
-  return `${processName(late)} tried to save ${entity} after ${after}`;
+export function describeStaleWrite(write: ShownStaleWrite): string {
+  const { late, entity, successor, reason, wasReleased, loss = '' } = write;
+  const action = entity === 'fenced transactions' ? 'run a transaction' : `save ${entity}`;
+  const tried = `${late === null ? 'A caller with an old token' : processName(late)} tried to ${action}`;
+  if (reason === 'old-read') return `${tried} after an old read of its row`;
+  const next = successor && (successor.name ? processName(successor.name) : 'another owner');
+  if (wasReleased)
+    return `${tried} after an operator had released its lock${next ? `, and ${next} had acquired it` : ''}`;
+  if (next) return `${tried} after ${next} had taken over`;
+  return `${tried} ${loss ? `after ${LOSSES[loss] ?? 'it had lost its lock'}` : 'without a valid lock'}`;
 }
 
 /** The old holder, its successor, and the rejected write. Only the old holder's bar is to scale. */
 export function Timeline({ write }: { write: ShownStaleWrite }): JSX.Element {
-  // After an old read, no lease has ended, so there is nothing to draw.
-  if (write.reason === 'old-read') return <p class="small">{describeStaleWrite(write)}.</p>;
+  const { successor, wasReleased, lateMs, heldMs } = write;
+  // Only a takeover by a known process is drawn.
+  if (!successor?.name || wasReleased) return <p class="small">{describeStaleWrite(write)}.</p>;
   const [takeover, rejection] = [42, 88]; // percent of the width
-  const lateMs = latenessMs(write);
-  const held = (rejection - takeover) * (lateMs ? (write.takenOverAfterMs ?? 0) / lateMs : 1);
+  const held = (rejection - takeover) * (lateMs && lateMs > 0 ? ((heldMs ?? 0) - lateMs) / lateMs : 1);
   const span = (from: number, to: number): Record<string, string> => ({
     left: `${from}%`,
     right: `${100 - to}%`,
@@ -77,14 +81,10 @@ export function Timeline({ write }: { write: ShownStaleWrite }): JSX.Element {
         <i class="gone" style={span(takeover, rejection)} />
         <i class="x" style={{ left: `${rejection}%` }} />
       </span>
-      {write.successor && (
-        <>
-          <span>{processName(write.successor.name)}</span>
-          <span class="lane">
-            <i class="held now" style={span(takeover, 100)} />
-          </span>
-        </>
-      )}
+      <span>{processName(successor.name)}</span>
+      <span class="lane">
+        <i class="held now" style={span(takeover, 100)} />
+      </span>
     </div>
   );
 }

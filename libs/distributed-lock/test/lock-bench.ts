@@ -1,7 +1,7 @@
 // Fixtures for the unit tests of the core: a `LockService` on a scripted store and a manual clock, and helpers for
 // promises.
 
-import { LockService, NEWEST_STRICT, type LockEvent, type LockServiceOptions } from '../src/core/index.js';
+import { LockService, type LockEvent, type LockServiceOptions } from '../src/core/index.js';
 import { ManualClock } from '../src/testing/manual-clock.js';
 import { ScriptedStore } from './scripted-store.js';
 
@@ -14,11 +14,12 @@ export interface LockBench {
   readonly events: LockEvent[];
 }
 
-/** A lock service on a scripted store. Both use one clock, which the test advances. */
+/** A lock service on a scripted store. Both use one clock, which the test advances. It waits out an outage, as in production. */
 export function lockBench(options: Partial<LockServiceOptions> = {}): LockBench {
   const clock = new ManualClock();
   const store = new ScriptedStore(clock);
-  const locks = new LockService({ stores: { default: store }, clock, strict: NEWEST_STRICT, ...options });
+  const defaults = { outageWaitMs: 20_000, ...options.defaults };
+  const locks = new LockService({ stores: { default: store }, clock, ...options, defaults });
   const events: LockEvent[] = [];
   locks.events.subscribe((event) => void events.push(event));
   return { clock, store, locks, events };

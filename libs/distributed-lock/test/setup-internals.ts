@@ -1,6 +1,6 @@
 // What the tests of peers, namespaces, warnings and the shutdown need of the library's internals.
 
-export { OLDEST_PEERS } from '../src/addresses/index.js';
+export { OLDEST_PEERS, withoutPassword } from '../src/addresses/index.js';
 export { logWarningsWith, TESTED_VERSIONS } from '../src/core/index.js';
 export { SignatureRows } from '../src/sql/fence/signature-rows.js';
 export { isServerAway } from '../src/core/store/connection-errors.js';

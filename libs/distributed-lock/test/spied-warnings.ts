@@ -8,8 +8,7 @@ export function warningsIn(
   return spy.mock.calls.filter((call) => codeOf(call) === code).map(([text]) => String(text));
 }
 
-/** Some process warnings have a more general `code`, and name their own in `detail`. */
 function codeOf([text, options]: readonly unknown[]): string | undefined {
-  const { code, detail = '' } = Object(options) as { code?: string; detail?: string };
-  return /^\[(\w+)\]/.exec(String(text))?.[1] ?? /^Warning code: (\w+)/.exec(detail)?.[1] ?? code;
+  const { code } = Object(options) as { code?: string };
+  return /^\[(\w+)\]/.exec(String(text))?.[1] ?? code;
 }

@@ -1,12 +1,6 @@
 // The fixture for unit tests of `@Locked`: a `LockService` on memory stores, which serves objects made with `new`.
 
-import {
-  LockService,
-  NEWEST_STRICT,
-  type LockEvent,
-  type LockServiceOptions,
-  type LockStore,
-} from '../src/core/index.js';
+import { LockService, type LockEvent, type LockStore } from '../src/core/index.js';
 import { serveStandalone } from '../src/nest/methods/app-services.js';
 import { memoryStore } from '../src/stores/memory/index.js';
 
@@ -20,14 +14,13 @@ export interface StandaloneLocks {
 export function useStandaloneLocks(
   receive: (fixture: StandaloneLocks) => void,
   otherStoreNames: readonly string[] = [],
-  { strict = NEWEST_STRICT }: Pick<LockServiceOptions, 'strict'> = {},
 ): void {
   let locks: LockService;
 
   beforeEach(() => {
     const store = memoryStore();
     const others = Object.fromEntries(otherStoreNames.map((name) => [name, memoryStore()]));
-    locks = new LockService({ stores: { default: store, ...others }, strict });
+    locks = new LockService({ stores: { default: store, ...others } });
     serveStandalone(locks);
     receive({ locks, store });
   });

@@ -1,8 +1,10 @@
 // What the tests of steps need of the library's internals: to put a database of their own under `attempt.transaction()`,
-// to compare a journal with its reference model, and to find a key with a certain id.
+// to compare a journal with its reference model, to find a key with a certain id, and to reach the record of a call
+// that has no steps.
 
-export { KeySpace } from '../src/core/index.js';
+export { contextChain, KeySpace } from '../src/core/index.js';
 export { entryAfter, markerDatabasesOf } from '../src/idempotency/index.js';
+export { AttemptBody } from '../src/idempotency/claims/attempt-body.js';
 export { identify } from '../src/idempotency/records/record-identity.js';
 export { idempotencyOf } from '../src/nest/index.js';
 export { mockDatabase, mockRecordTransactions } from '../src/testing/mock-database.js';

@@ -165,7 +165,13 @@ class Replica {
     locks.fences.add(bank.fenceFor(machine));
     markerDatabasesOf(locks.fences).add(billing.books.for(machine));
     const defaults = { leaseMs: ttlMs, waitMs: ttlMs };
-    this.#records = new IdempotencyService({ store: recordServer.for(machine), clock, locks, defaults });
+    this.#records = new IdempotencyService({
+      store: recordServer.for(machine),
+      namespace: 'shop',
+      clock,
+      locks,
+      defaults,
+    });
     const lookUp = (key: string) => billing.provider.lookUp(machine, key);
     this.#stepOptions = {
       onUnknown: story.provider === 'keys' ? 'rerun' : story.provider === 'look-up' ? lookUp : 'reject',
@@ -306,7 +312,7 @@ class Replica {
     });
     const mail = () => bank.query(machine, 'mail the receipt', () => (bill.receipts += 1));
     await Promise.all([
-      attempt.step('receipt', name, mail, { onUnknown: 'rerun' }),
+      attempt.step('receipt', name, mail, { onUnknown: 'rerun', keyTtlMs: Infinity }),
       commit('points', () => (bill.points += 1)),
     ]);
     return chargeId;

@@ -13,7 +13,7 @@ import mysql from 'mysql2';
 import { DistributedLockModule, lockKey, LockService } from 'nestjs-distributed-lock';
 import { connectionOptions, DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
-import type { EntityManager } from 'typeorm';
+import { DataSource, type EntityManager } from 'typeorm';
 
 import { BankAccount } from '../../../apps/demo-billing/src/bank/bank-account.entity.js';
 import { Payout } from '../../../apps/demo-billing/src/bank/payout.entity.js';
@@ -134,6 +134,9 @@ class TwoBankPayouts extends Payouts {
 }
 
 const isGuarded = GUARD === 'true';
+// The boot rejects fenced entities without a guard, so the run that shows the damage pretends to have one.
+if (!isGuarded)
+  Object.assign(DataSource.prototype, { [Symbol.for('nestjs-distributed-lock/has-guard')]: true });
 const app = await NestFactory.createApplicationContext(
   {
     module: class Replica {},
@@ -144,7 +147,6 @@ const app = await NestFactory.createApplicationContext(
         store: LOCK_STORE,
         idempotency: { store: DATABASE_URL },
         namespace: 'faults',
-        strict: isGuarded && '0.6',
         campaign: false,
         defaults: { ttlMs: Number(LOCK_TTL_MS), waitMs: 2 * Number(LOCK_TTL_MS) },
       }),

@@ -37,7 +37,6 @@ import {
 import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
 
 import type { TestDatabase } from '../../support/databases.js';
-import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
 const InvoiceKey = lockKey('invoice:<id>');
 
@@ -203,8 +202,8 @@ export async function startService({
  * The lock module, with no grace period at shutdown. A stale owner in a test never releases its lock, so closing must
  * not wait for it.
  */
-export function locksOf(store: LockStore, { strict = NEWEST_STRICT }: StrictOption = {}): DynamicModule {
-  return DistributedLockModule.forRoot({ store: () => store, shutdownGraceMs: 0, strict });
+export function locksOf(store: LockStore): DynamicModule {
+  return DistributedLockModule.forRoot({ store: () => store, shutdownGraceMs: 0 });
 }
 
 /** Modules that provide two DataSources: a guarded one, and one without a guard under the token `UNGUARDED`. */

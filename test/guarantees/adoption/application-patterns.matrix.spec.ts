@@ -4,8 +4,6 @@ import type { AddressInfo } from 'node:net';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 
-import { Controller, Get } from '@nestjs/common';
-import { Test } from '@nestjs/testing';
 import {
   Column,
   Entity,
@@ -15,7 +13,7 @@ import {
   type QueryRunner,
 } from 'typeorm';
 
-import { DistributedLockModule, type Lease } from 'nestjs-distributed-lock';
+import type { Lease } from 'nestjs-distributed-lock';
 import { FencedBy, fencedTransaction, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDialect } from '../../support/databases.js';
@@ -54,8 +52,6 @@ describeOnEachDialect('An application', (start, dialect) => {
   let owners: Owners;
   let owner: Owner;
   let other: Owner;
-  /** An owner without `strict`. It resumes a retained lock even for a call that does not pass its transaction. */
-  let guessing: Owner;
   let db: EntityManager;
   let lastShop = 0;
   let shop: string;
@@ -64,7 +60,6 @@ describeOnEachDialect('An application', (start, dialect) => {
     jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     owners = await Owners.on(await start(), [Wallet, Voucher, Label]);
     [owner, other] = [await owners.add({ readBeforeLock: 'refuse' }), await owners.add()];
-    guessing = await owners.add({ strict: false, readBeforeLock: 'refuse' });
     db = owner.dataSource.manager;
   });
   beforeEach(async () => {
@@ -253,57 +248,39 @@ describeOnEachDialect('An application', (start, dialect) => {
     },
   );
 
-  const begin = async ({ dataSource } = owner) => {
-    const runner = dataSource.createQueryRunner();
+  const begin = async () => {
+    const runner = owner.dataSource.createQueryRunner();
     await runner.connect();
     await runner.startTransaction('READ COMMITTED');
     return runner;
   };
-  const addTwice = async (runner: QueryRunner) => {
-    const { manager } = runner;
-    const add = async () => manager.update(Wallet, row(), { balance: (await load(manager)).balance + 1 });
-    await locked(add, guessing);
-    await locked(add, guessing);
-    await runner.commitTransaction();
-    await runner.release();
-  };
 
-  it.each(['passed', 'guessed'])(
-    'commits nothing of a call that still waited for its lock at ROLLBACK (transaction %s)',
-    async (how) => {
-      const runner = await begin(how === 'passed' ? owner : guessing);
-      const blocking = await elsewhere(() => owners.hold(other, key()));
-      const work = () => credit(runner.manager);
-      const waiting = how === 'passed' ? lockedIn(runner.manager, work) : locked(work, guessing);
-      await runner.rollbackTransaction();
-      await blocking.release();
-      await expect(waiting.finally(() => runner.release())).rejects.toMatchObject({
-        code: 'OUTSIDE_TRANSACTION',
-      });
-      expect(await balances()).toEqual([0, 0]);
-    },
-  );
-
-  it('without strict resumes the lock in a transaction that a helper began', async () => {
-    await Promise.all([1, 2, 3].map(async () => addTwice(await begin(guessing))));
-    expect([await balances(), await isHeld()]).toEqual([[6, 0], false]);
+  it('commits nothing of a call that still waited for its lock at ROLLBACK', async () => {
+    const runner = await begin();
+    const blocking = await elsewhere(() => owners.hold(other, key()));
+    const waiting = lockedIn(runner.manager, () => credit(runner.manager));
+    await runner.rollbackTransaction();
+    await blocking.release();
+    await expect(waiting.finally(() => runner.release())).rejects.toMatchObject({
+      code: 'OUTSIDE_TRANSACTION',
+    });
+    expect(await balances()).toEqual([0, 0]);
   });
 
-  it('without strict resumes the lock in a transaction that its request has used', async () => {
-    @Controller()
-    class Payments {
-      @Get()
-      async pay() {
-        await addTwice(await elsewhere(() => Promise.resolve().then(() => begin(guessing))));
-      }
-    }
-    const imports = [DistributedLockModule.forRoot({ store: 'memory:' })];
-    const app = (
-      await Test.createTestingModule({ imports, controllers: [Payments] }).compile()
-    ).createNestApplication();
-    await app.listen(0, '127.0.0.1');
-    await Promise.all([1, 2, 3].map(async () => fetch(await app.getUrl())));
-    await app.close();
+  it('resumes the lock in a transaction that a helper began', async () => {
+    const addTwice = async ({ manager }: QueryRunner) => {
+      const add = async () => manager.update(Wallet, row(), { balance: (await load(manager)).balance + 1 });
+      await lockedIn(manager, add);
+      await lockedIn(manager, add);
+    };
+    await Promise.all(
+      [1, 2, 3].map(async () => {
+        const runner = await begin();
+        await addTwice(runner);
+        await runner.commitTransaction();
+        await runner.release();
+      }),
+    );
     expect([await balances(), await isHeld()]).toEqual([[6, 0], false]);
   });
 

@@ -35,7 +35,7 @@ const unfencedWrite = { code: 'UNFENCED_WRITE' };
 
 describeOnEachDatabase('Ordinary code', (start, dialect) => {
   let owners: Owners;
-  let strict: Owner;
+  let refusing: Owner;
   let observer: Owner;
   let lenient: Owner;
   let warn: jest.SpyInstance;
@@ -44,31 +44,31 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
 
   beforeAll(async () => {
     owners = await Owners.on(await start(), entities);
-    strict = await owners.add({ readBeforeLock: 'refuse' }, { cache: true });
+    refusing = await owners.add({ readBeforeLock: 'refuse' }, { cache: true });
     observer = await owners.add({
       mode: 'observe',
       readBeforeLock: 'refuse',
       fenceOnAcquire: dialect === 'sqlite',
     });
     lenient = await owners.add({ unfencedWrites: 'warn' });
-    await strict.dataSource.queryResultCache?.synchronize();
-    await strict.repository(Label).insert({ name: 'a' });
-    const runner = strict.dataSource.createQueryRunner();
+    await refusing.dataSource.queryResultCache?.synchronize();
+    await refusing.repository(Label).insert({ name: 'a' });
+    const runner = refusing.dataSource.createQueryRunner();
     for (const table of ['invoice', 'note']) await installWriteTrigger(runner, table);
     await runner.release();
   });
   beforeEach(async () => {
     warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     id = `n${++lastId}`;
-    await seed(strict, id, `${id}-b`);
-    for (const { events } of [strict, observer, lenient]) events.length = 0;
+    await seed(refusing, id, `${id}-b`);
+    for (const { events } of [refusing, observer, lenient]) events.length = 0;
   });
   afterEach(() => warn.mockRestore());
   afterAll(() => owners.stop());
 
-  const rows = (owner = strict) => owner.repository(Invoice);
-  const load = (owner = strict) => rows(owner).findOneByOrFail({ id });
-  const locked = (work: () => Promise<unknown>, owner = strict) =>
+  const rows = (owner = refusing) => owner.repository(Invoice);
+  const load = (owner = refusing) => rows(owner).findOneByOrFail({ id });
+  const locked = (work: () => Promise<unknown>, owner = refusing) =>
     owner.locks.withLock(`invoice:${id}`, work);
   const payElsewhere = () => elsewhere(() => locked(() => rows().increment({ id }, 'paid', 7)));
   const violations = ({ events }: Owner) => events.filter((event) => event.type === 'guard-violation');
@@ -145,7 +145,7 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
   describe('that inserts a row', () => {
     it('changes it without a lock until the transaction ends', async () => {
       const own = `${id}-new`;
-      await strict.dataSource.transaction(async (manager) => {
+      await refusing.dataSource.transaction(async (manager) => {
         const note = await manager.save(Note, { slug: id });
         await manager.save(Note, { id: note.id, views: 1 });
         await manager.increment(Note, { slug: id }, 'views', 1);
@@ -156,7 +156,7 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
         await manager.softDelete(Invoice, own);
         await manager.restore(Invoice, own);
       });
-      expect(await strict.repository(Note).findBy([{ slug: id }, { slug: own }])).toMatchObject([
+      expect(await refusing.repository(Note).findBy([{ slug: id }, { slug: own }])).toMatchObject([
         { views: 2 },
       ]);
       expect(await rows().find({ where: { id: own }, relations: { labels: true } })).toMatchObject([
@@ -191,7 +191,7 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
         },
       ],
     ])('gains no access to other rows through %s', async (_name, write) => {
-      const work = strict.dataSource.transaction(async (manager) => {
+      const work = refusing.dataSource.transaction(async (manager) => {
         await manager.insert(Invoice, { id: `${id}-new` });
         await write(manager, `${id}-new`);
       });
@@ -201,7 +201,7 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
 
   it('skips existing rows with orIgnore(), but never its guard', async () => {
     const ids = [id, `${id}-new`];
-    const insert = (owner = strict, given = ids) =>
+    const insert = (owner = refusing, given = ids) =>
       rows(owner)
         .createQueryBuilder()
         .insert()
@@ -209,20 +209,20 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
         .orIgnore()
         .execute();
     const keys = ids.map((one) => `invoice:${one}`);
-    const stale = await strict.locks.acquire(keys, { ttlMs: 120_000 });
+    const stale = await refusing.locks.acquire(keys, { ttlMs: 120_000 });
     await (await owners.takeOver(stale.each[1] ?? stale, lenient)).release();
     // Several rows share one check, and a single row has its own.
     for (const given of [ids.slice(1), ids])
-      await expect(stale.run(() => insert(strict, given))).rejects.toMatchObject({ code: 'FENCED_OUT' });
+      await expect(stale.run(() => insert(refusing, given))).rejects.toMatchObject({ code: 'FENCED_OUT' });
     await stale.release();
     await expect(insert()).rejects.toMatchObject(unfencedWrite);
     expect(await rows().countBy({ paid: 9 })).toBe(0);
-    for (const owner of [strict, observer]) await owner.locks.withLock(keys, () => insert(owner));
+    for (const owner of [refusing, observer]) await owner.locks.withLock(keys, () => insert(owner));
     expect([await rows().findBy({ paid: 9 }), violations(observer)]).toMatchObject([[{ id: ids[1] }], []]);
   });
 
   it('upserts by a unique column and sets a relation, under the lock of a generated id', async () => {
-    const notes = strict.repository(Note);
+    const notes = refusing.repository(Note);
     const note = await notes.save({ slug: id });
     const writes: (() => Promise<unknown>)[] = [
       () => notes.upsert({ slug: id, views: 3 }, ['slug']),
@@ -230,11 +230,11 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
     ];
     for (const write of writes) {
       await expect(write()).rejects.toMatchObject(unfencedWrite);
-      const stale = await owners.hold(strict, `note:${note.id}`);
+      const stale = await owners.hold(refusing, `note:${note.id}`);
       const current = await owners.takeOver(stale, lenient);
       await expect(stale.run(write)).rejects.toMatchObject({ code: 'FENCED_OUT' });
       for (const lease of [stale, current]) await lease.release();
-      await strict.locks.withLock(`note:${note.id}`, write);
+      await refusing.locks.withLock(`note:${note.id}`, write);
     }
     expect(await notes.countBy({ slug: id, views: 3, label: { name: 'a' } })).toBe(1);
   });
@@ -251,7 +251,7 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
         await manager.query('LOCK TABLE lock_fence');
         for (const attempt of [1, 2, 3])
           await expect(
-            strict.locks.withLock(`invoice:${id}-${attempt}`, { ttlMs: 3_000 }, () => 0),
+            refusing.locks.withLock(`invoice:${id}-${attempt}`, { ttlMs: 3_000 }, () => 0),
           ).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
         // Only the first raise on a new connection can wait without a limit.
         await eventually(async () => expect((await waiting()).length).toBeLessThan(2));
@@ -260,11 +260,11 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
     });
 
   it('lets an accepted cascade pass the write trigger', async () => {
-    const label = await strict.repository(Label).save({ name: id });
-    await strict.repository(Note).save({ slug: id, label });
-    await strict.repository(Label).delete(id);
+    const label = await refusing.repository(Label).save({ name: id });
+    await refusing.repository(Note).save({ slug: id, label });
+    await refusing.repository(Label).delete(id);
     expect(
-      await strict.repository(Note).find({ where: { slug: id }, relations: { label: true } }),
+      await refusing.repository(Note).find({ where: { slug: id }, relations: { label: true } }),
     ).toMatchObject([{ label: null }]);
   });
 
@@ -281,7 +281,7 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
   it('sends keys as parameters, in any schema', async () => {
     const schema = dialect === 'postgres' ? { schema: 'billing-eu' } : undefined;
     if (schema) {
-      await strict.dataSource.query('CREATE SCHEMA "billing-eu"');
+      await refusing.dataSource.query('CREATE SCHEMA "billing-eu"');
       await createLockTables(
         (await owners.add({ plain: true }, { ...schema, synchronize: true })).dataSource,
       );
@@ -368,7 +368,7 @@ describeOnEachDatabase('Ordinary code', (start, dialect) => {
     const lease = await observer.locks.acquire([`invoice:${id}`, `invoice:${id}-b`], { ttlMs: 120_000 });
     const invoice = await lease.run(() => load(observer));
     const [lost = lease] = lease.each;
-    await (await owners.takeOver(lost, strict)).release();
+    await (await owners.takeOver(lost, refusing)).release();
     await lease.run(() => rows(observer).save(Object.assign(invoice, { paid: 1 })));
     expect(observer.events.filter(({ type }) => type === 'stale-write-passed')).toHaveLength(1);
     expect(violations(observer)).toMatchObject([{ kind: 'stale-write', key: lost.key }]);

@@ -35,7 +35,7 @@ describe('a stack trace', () => {
   let calls: IdempotencyService;
   beforeAll(() => {
     locks = LockTesting.install();
-    calls = new IdempotencyService({ store: memoryIdempotencyStore(), locks });
+    calls = new IdempotencyService({ store: memoryIdempotencyStore(), locks, namespace: 'shop' });
   });
   afterAll(async () => {
     await calls.close();

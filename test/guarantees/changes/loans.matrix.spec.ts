@@ -9,14 +9,13 @@ import type { DataSource } from 'typeorm';
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { eventually } from '../../support/eventually.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { exportsOf } from '../payments/recipe-files.js';
 
 type Edit = (code: string) => string;
 
 interface Loans {
   book(loanId: string, paymentId: string, cents: number): Promise<object>;
-  review(id: string): Promise<{ paid: number }>;
+  correct(id: string, paid: number, version: number): Promise<void>;
 }
 
 const unchanged: Edit = (code) => code;
@@ -39,7 +38,6 @@ describeOnDatabases(['postgres'], "A change of the README's service", (start) =>
         DistributedLockModule.forRoot({
           store: database.place,
           namespace: 'shop',
-          strict: NEWEST_STRICT,
           defaults: { waitMs: 20_000 },
           ...options,
         }),
@@ -77,7 +75,7 @@ describeOnDatabases(['postgres'], "A change of the README's service", (start) =>
     const old = await boot(unchanged);
     await boot(newLockKey);
     await eventually(async () => {
-      await old.review('1'); // a lock starts the check
+      await expect(old.correct('1', 0, 0)).rejects.toMatchObject({ status: 409 }); // a lock starts the check
       expect(warningsIn(warn, 'FENCE_KEYS_DIFFER')).toEqual([
         expect.stringMatching(/public\.loan by "loan:<id>".* by "credit:<id>".*changes\.md/),
       ]);
@@ -109,7 +107,7 @@ describeOnDatabases(['postgres'], "A change of the README's service", (start) =>
     const [old, next] = [await boot(unchanged), await boot(newBusinessKey)];
     const [first, retry] = await Promise.all([old.book('1', 'a', 50), next.book('1', 'a', 50)]);
     expect(retry).toEqual(first);
-    expect(await next.review('1')).toMatchObject({ paid: 50 });
+    expect(await admin.query('SELECT paid FROM loan')).toEqual([{ paid: 50 }]);
   });
 
   it.each([
@@ -121,6 +119,6 @@ describeOnDatabases(['postgres'], "A change of the README's service", (start) =>
     await admin.query('ALTER TABLE instalment RENAME TO payment');
     const next = await boot((code) => newTable(edit(code)));
     expect(await next.book('1', 'a', 50).catch((error: unknown) => error)).toMatchObject(expected);
-    expect(await next.review('1')).toMatchObject({ paid: 50 });
+    expect(await admin.query('SELECT paid FROM loan')).toEqual([{ paid: 50 }]);
   });
 });

@@ -23,7 +23,7 @@ import {
   totalsOf,
 } from './loans.js';
 
-const ONE_NODE = expect.stringMatching(/has wsrep_on = ON\..* to one node of Galera/);
+const ONE_NODE = expect.stringMatching(/has wsrep_provider = .* to one node of Galera/);
 const SYNC_WAIT = expect.stringMatching(/has wsrep_sync_wait = 0\..* Set wsrep_sync_wait = 1\.$/);
 
 describeWithServers(['galera'], 'On Galera with a lagging node', () => {
@@ -72,11 +72,11 @@ describeWithServers(['galera'], 'On Galera with a lagging node', () => {
    * A replica behind a proxy that has changed its node, and has left the connections open. The application's connection
    * is on the second node, and those of the library are on the first.
    */
-  async function bootOnBothNodes(strict?: '1.0') {
+  async function bootOnBothNodes() {
     const [one, two] = cluster.nodes;
     const proxy = opened.server(await startProxy(one.port));
     const url = `mysql://root@127.0.0.1:${proxy.port}/app`;
-    const app = await boot(opened, url, { strict, store: one.url, dataSource: { poolSize: 1 } });
+    const app = await boot(opened, url, { store: one.url, dataSource: { poolSize: 1 } });
     const runner = app.dataSource.createQueryRunner();
     ((await runner.connect()) as { destroy(): void }).destroy();
     await runner.release();
@@ -87,11 +87,8 @@ describeWithServers(['galera'], 'On Galera with a lagging node', () => {
   }
 
   /** Books 1 on the first node. Then it books 10 on the second, which catches up only after the loan was read there. */
-  async function bookAfterOldRead(strict?: '1.0') {
-    const [fresh, lagging] = [
-      await boot(opened, cluster.nodes[0].url, { strict }),
-      await bootOnBothNodes(strict),
-    ];
+  async function bookAfterOldRead() {
+    const [fresh, lagging] = [await boot(opened, cluster.nodes[0].url), await bootOnBothNodes()];
     const id = await laggingLoan();
     await fresh.book(id, 'first', 1);
     lagging.dataSource.subscribers.push({ listenTo: () => Loan, afterLoad: catchUp });
@@ -99,13 +96,7 @@ describeWithServers(['galera'], 'On Galera with a lagging node', () => {
     return { id, book };
   }
 
-  it("loses a confirmed payment under strict: '1.0'", async () => {
-    const { id, book } = await bookAfterOldRead('1.0');
-    await book();
-    expect(await totalsOf(first, id)).toEqual({ paid: 10, booked: 11 });
-  });
-
-  it("rejects that payment under strict: '1.7', and its retry books once", async () => {
+  it('rejects a payment after an old read, and its retry books once', async () => {
     const { id, book } = await bookAfterOldRead();
     await expect(book()).rejects.toMatchObject(OLD_READ);
     expect(await totalsOf(first, id)).toEqual({ paid: 1, booked: 1 });

@@ -10,7 +10,7 @@ import { Pool } from 'pg';
 import { DataSource, type DataSourceOptions } from 'typeorm';
 import ts from 'typescript';
 
-import { DistributedLockModule, LockService, memoryStore, type StrictVersion } from 'nestjs-distributed-lock';
+import { DistributedLockModule, LockService, memoryStore } from 'nestjs-distributed-lock';
 import { FencedDatabase, mysql2Adapter, pgAdapter } from 'nestjs-distributed-lock/orm';
 import {
   createLockTables,
@@ -18,12 +18,12 @@ import {
   guardDataSource,
 } from 'nestjs-distributed-lock/typeorm';
 
+import { reportOn } from '../../../libs/distributed-lock/src/cli/audit.js';
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import type { Opened } from '../../support/opened.js';
 import { runCommand } from '../../support/processes/command-line.js';
 import { LOANS } from '../../support/readme.js';
 import { databaseAt } from '../../support/store-places.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 interface ReadmeCode {
   readonly Loan: Type<{ id: string; paid: number }>;
@@ -77,35 +77,39 @@ export async function totalsOf(admin: DataSource, id: string) {
 }
 
 interface BootOptions {
-  readonly strict?: StrictVersion | false;
   /** Default: the application's database. */
   readonly store?: string;
   readonly dataSource?: Partial<DataSourceOptions>;
+  readonly guard?: Parameters<typeof DistributedLockTypeOrmModule.forRoot>[0];
 }
 
-export async function boot(opened: Opened, url: string, options: BootOptions = {}) {
-  const { strict = NEWEST_STRICT, store = url, dataSource } = options;
-
+function applicationAt(url: string, { store = url, dataSource, guard }: BootOptions = {}): Type {
   @Module({
     imports: [
       TypeOrmModule.forRoot(databaseAt(url, { entities: ENTITIES, ...dataSource }).options),
       DistributedLockModule.forRoot({
         store: { url: store, createTables: false },
         namespace: 'loans',
-        strict,
       }),
-      DistributedLockTypeOrmModule.forRoot(),
+      DistributedLockTypeOrmModule.forRoot(guard),
     ],
     providers: [LoansService],
   })
   class AppModule {}
+  return AppModule;
+}
 
-  const [app, warnings] = await withWarnings(() =>
-    NestFactory.createApplicationContext(AppModule, { logger: false, abortOnError: false }),
-  );
+export const audit = (url: string) => reportOn(applicationAt(url));
+
+export async function boot(opened: Opened, url: string, options?: BootOptions) {
+  const app = await NestFactory.create(applicationAt(url, options), { logger: false, abortOnError: false });
   let closing: Promise<void> | undefined;
   const close = () => (closing ??= app.close());
   opened.atEnd(close);
+  const [, warnings] = await withWarnings(() => app.init()).catch(async (error: unknown) => {
+    await close();
+    throw error;
+  });
   return {
     warnings,
     close,
@@ -128,7 +132,8 @@ export async function adapterWarnings(opened: Opened, url: string): Promise<stri
   const pool = url.startsWith('postgres:') ? new Pool({ connectionString: url }) : createPool(url);
   const adapter = pool instanceof Pool ? pgAdapter(pool) : mysql2Adapter(pool);
   const locks = opened.service(memoryStore());
-  const database = new FencedDatabase<unknown>({ adapter, database: url, keys: ['loan:<id>'], locks });
+  const keys = ['loan:<id>'];
+  const database = new FencedDatabase<unknown>({ adapter, database: url, keys, unguardedKeys: keys, locks });
   try {
     return (await withWarnings(() => database.onModuleInit()))[1];
   } finally {

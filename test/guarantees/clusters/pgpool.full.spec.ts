@@ -16,6 +16,7 @@ import {
 import { databaseAt } from '../../support/store-places.js';
 import {
   adapterWarnings,
+  audit,
   boot,
   bootWarnings,
   doctor,
@@ -29,9 +30,12 @@ import {
 
 /** With equal weights, chance decides whether a connection reads from the standby. With these, each one does. */
 const READS_ON_STANDBY = { backend_weight0: 0 };
+/** The check of each write must hold where the boot lets a proxy pass. */
+const ALLOWED = { guard: { replicaReads: 'allow' } } as const;
 const BOOTS = 20;
 const PAYMENTS = 20;
 const ADVICE = expect.stringMatching(/leads to several servers.* set load_balance_mode = off\./);
+const REJECTED = { code: 'LOCK_CONFIG_INVALID', message: ADVICE };
 
 describeWithServers(['postgres', 'pgpool'], 'Behind Pgpool-II with a lagging standby', () => {
   const opened = new Opened();
@@ -82,16 +86,8 @@ describeWithServers(['postgres', 'pgpool'], 'Behind Pgpool-II with a lagging sta
     return id;
   }
 
-  it("loses a confirmed payment under strict: '1.0'", async () => {
-    const app = await boot(opened, await pgpool(READS_ON_STANDBY), { strict: '1.0' });
-    const id = await laggingLoan();
-    await app.book(id, 'first', 1);
-    await app.book(id, 'second', 10);
-    expect(await totalsOf(admin, id)).toEqual({ paid: 10, booked: 11 });
-  });
-
-  it("rejects that payment under strict: '1.7', and its retry books once", async () => {
-    const app = await boot(opened, await pgpool(READS_ON_STANDBY));
+  it('rejects a payment after an old read, and its retry books once', async () => {
+    const app = await boot(opened, await pgpool(READS_ON_STANDBY), ALLOWED);
     const id = await laggingLoan();
     await app.book(id, 'first', 1);
     await expect(app.book(id, 'second', 10)).rejects.toMatchObject(OLD_READ);
@@ -104,7 +100,7 @@ describeWithServers(['postgres', 'pgpool'], 'Behind Pgpool-II with a lagging sta
 
   it('loses no confirmed payment of two replicas with equal weights, while the lag comes and goes', async () => {
     const url = await pgpool({});
-    const apps = [await boot(opened, url), await boot(opened, url)];
+    const apps = [await boot(opened, url, ALLOWED), await boot(opened, url, ALLOWED)];
     const id = await laggingLoan();
     const unconfirmed = new Set(Array.from({ length: PAYMENTS }, (_, payment) => payment));
     const book = (payment: number) =>
@@ -127,7 +123,7 @@ describeWithServers(['postgres', 'pgpool'], 'Behind Pgpool-II with a lagging sta
     ['no fence', false],
     ['an earlier fence', true],
   ])('names an old read if an unchanged save() finds %s on the standby', async (_, wasLocked) => {
-    const app = await boot(opened, await pgpool(READS_ON_STANDBY), { strict: '1.0' });
+    const app = await boot(opened, await pgpool(READS_ON_STANDBY), ALLOWED);
     const id = await laggingLoan();
     if (wasLocked) await app.book(id, 'first', 1).then(pauseReplay);
     const events: LockEvent[] = [];
@@ -158,26 +154,36 @@ describeWithServers(['postgres', 'pgpool'], 'Behind Pgpool-II with a lagging sta
     expect(await doctor(url)).toEqual({ code: 0, notes: [] });
   });
 
-  it('warns at each kind of boot, and doctor has a note', async () => {
+  it('fails the boot and the audit of a guard, and is otherwise reported', async () => {
     const url = await pgpool(READS_ON_STANDBY);
-    for (const strict of [false, '1.0', undefined] as const)
-      expect(await bootWarnings(opened, url, { strict })).toEqual([ADVICE]);
+    await expect(boot(opened, url)).rejects.toMatchObject(REJECTED);
+    expect(await audit(url)).toMatchObject({ isFine: false, text: ADVICE });
+    expect(await bootWarnings(opened, url, ALLOWED)).toEqual([ADVICE]);
+    expect(await bootWarnings(opened, url, { guard: { mode: 'observe' } })).toEqual([ADVICE]);
     expect(await adapterWarnings(opened, url)).toEqual([ADVICE]);
     expect(await doctor(url)).toEqual({ code: 0, notes: [ADVICE] });
   });
 
-  it('warns once for the databases of all tenants', async () => {
+  it('rejects the first call of each tenant', async () => {
     const url = await pgpool(READS_ON_STANDBY);
-    const warnings = [];
-    for (const tenant of ['acme', 'globex']) warnings.push(await tenantWarnings(opened, url, tenant));
-    expect(warnings).toEqual([[ADVICE], []]);
+    for (const tenant of ['acme', 'globex'])
+      await expect(tenantWarnings(opened, url, tenant)).rejects.toMatchObject(REJECTED);
   });
 
   // The dice of Pgpool-II cannot be seeded. A boot misses the standby once in 2,000 times, so two misses are allowed.
-  it.each(['first', 'last'])('warns with equal weights, if the primary is its %s server', async (place) => {
-    const url = await pgpool({}, place === 'first' ? [primary, standby] : [standby, primary]);
-    let misses = 0;
-    for (let boots = 0; boots < BOOTS; boots++) if ((await bootWarnings(opened, url)).length === 0) misses++;
-    expect(misses).toBeLessThanOrEqual(2);
-  });
+  it.each(['first', 'last'])(
+    'fails the boot with equal weights, if the primary is its %s server',
+    async (place) => {
+      const url = await pgpool({}, place === 'first' ? [primary, standby] : [standby, primary]);
+      let misses = 0;
+      const failures: unknown[] = [];
+      for (let boots = 0; boots < BOOTS; boots++)
+        await bootWarnings(opened, url).then(
+          () => misses++,
+          (error: unknown) => failures.push(error),
+        );
+      expect(failures).toMatchObject(failures.map(() => REJECTED));
+      expect(misses).toBeLessThanOrEqual(2);
+    },
+  );
 });

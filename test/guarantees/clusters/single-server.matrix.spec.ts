@@ -21,7 +21,18 @@ import {
   type TestServer,
 } from '../../support/servers/index.js';
 import { startMySqlWith } from '../../support/servers/mysql-server.js';
-import { adapterWarnings, bootWarnings, doctor, migrate, tenantWarnings, withWarnings } from './loans.js';
+import {
+  adapterWarnings,
+  audit,
+  boot,
+  bootWarnings,
+  doctor,
+  migrate,
+  openLoan,
+  tenantWarnings,
+  totalsOf,
+  withWarnings,
+} from './loans.js';
 
 const POOL_OF_ONE = { dataSource: { poolSize: 1 } };
 const SILENT = { typeOrm: [], adapter: [], doctor: [] };
@@ -103,9 +114,10 @@ describeWithServers(['postgres', 'pgbouncer'], 'A primary of PostgreSQL whose st
     await expectSilence(restrictedAt(opened.server(await startProxy(primary.port))));
   });
 
-  it("is not searched behind that proxy while a tenant's first call waits", async () => {
+  it('is searched behind that proxy only for the first tenant', async () => {
     const url = restrictedAt(opened.server(await startProxy(primary.port)));
-    expect(await loginsDuring(primary, () => tenantWarnings(opened, url, 'acme'))).toBeLessThan(10);
+    expect(await tenantWarnings(opened, url, 'acme')).toEqual([]);
+    expect(await loginsDuring(primary, () => tenantWarnings(opened, url, 'globex'))).toBeLessThan(10);
   });
 
   it('is not searched behind that proxy if it has no standby', async () => {
@@ -152,11 +164,45 @@ describeOnMySqlKin('A single server of', ({ start }) => {
   it.each([
     ['autocommit = 0', 'autocommit = 1'],
     ["completion_type = 'CHAIN'", 'completion_type = NO_CHAIN'],
-  ])('gets a warning with %s, until its advice is applied', async (setting, advice) => {
+  ])('fails the boot of a guard with %s, and commits after its advice', async (setting, advice) => {
     await admin.query(`SET GLOBAL ${setting}`);
-    const before = await messagesAt(opened, server.url).finally(() => admin.query(`SET GLOBAL ${advice}`));
-    expect(before).toEqual(fromAll(`Set ${advice}.`));
+    opened.atEnd(() => admin.query(`SET GLOBAL ${advice}`));
+    const texts = [expect.stringContaining(`Set ${advice}.`)];
+    await expect(bootWarnings(opened, server.url)).rejects.toMatchObject({
+      code: 'LOCK_CONFIG_INVALID',
+      message: texts[0],
+    });
+    await expect(boot(opened, server.url, { guard: { replicaReads: 'allow' } })).rejects.toThrow(advice);
+    expect(await audit(server.url)).toMatchObject({ isFine: false, text: texts[0] });
+    expect(await bootWarnings(opened, server.url, { guard: { mode: 'observe' } })).toEqual(texts);
+    expect(await adapterWarnings(opened, server.url)).toEqual(texts);
+    expect((await doctor(server.url)).notes).toEqual(texts);
+
+    await admin.query(`SET GLOBAL ${advice}`);
     expect(await messagesAt(opened, server.url)).toEqual(SILENT);
+    await openLoan(admin, advice);
+    await (await boot(opened, server.url)).book(advice, 'first', 1);
+    expect(await totalsOf(admin, advice)).toEqual({ paid: 1, booked: 1 });
+  });
+
+  it('boots at an address that has passed once, as after a failover, but grants no lock until the fix', async () => {
+    const environment = jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'development' });
+    opened.atEnd(async () => environment.restore());
+    opened.atEnd(() => admin.query("DELETE FROM lock_fence WHERE store_id = 'namespace'"));
+    expect(await bootWarnings(opened, server.url)).toEqual([]);
+    await admin.query('SET GLOBAL autocommit = 0');
+    opened.atEnd(() => admin.query('SET GLOBAL autocommit = 1'));
+    const app = await boot(opened, server.url, POOL_OF_ONE);
+    expect(app.warnings).toEqual([expect.stringContaining('autocommit = OFF')]);
+    await openLoan(admin, 'failover');
+    await expect(app.book('failover', 'first', 1)).rejects.toThrow('autocommit = OFF');
+    await app.dataSource.query('SET SESSION autocommit = 1');
+    await app.book('failover', 'first', 1);
+    expect(await totalsOf(admin, 'failover')).toEqual({ paid: 1, booked: 1 });
+
+    const { port } = opened.server(await startProxy(server.port));
+    const elsewhere = server.url.replace(`:${server.port}`, `:${port}`);
+    await expect(bootWarnings(opened, elsewhere)).rejects.toThrow('autocommit = OFF');
   });
 
   it('gets one warning if the database opens only at the second try', async () => {
@@ -167,6 +213,7 @@ describeOnMySqlKin('A single server of', ({ start }) => {
       adapter: mysql2Adapter(pool),
       database: server.url,
       keys: ['loan:<id>'],
+      unguardedKeys: ['loan:<id>'],
       locks: opened.service(memoryStore()),
     });
     opened.atEnd(() => database.close().then(() => pool.end()));
@@ -181,14 +228,14 @@ describeOnMySqlKin('A single server of', ({ start }) => {
     expect(warnings).toHaveLength(1);
   });
 
-  it("gets a warning if only the application's sessions have autocommit off", async () => {
+  it("fails the boot if only the application's sessions have autocommit off", async () => {
     await admin.query('CREATE USER sessions');
     await admin.query('GRANT ALL ON app.* TO sessions');
     await admin.query("SET GLOBAL init_connect = 'SET autocommit = 0'");
     opened.atEnd(() => admin.query("SET GLOBAL init_connect = ''"));
-    expect(await bootWarnings(opened, server.url.replace('root@', 'sessions@'))).toEqual([
-      expect.stringContaining('[READS_MAY_BE_OLD] A fenced database has autocommit = OFF.'),
-    ]);
+    await expect(bootWarnings(opened, server.url.replace('root@', 'sessions@'))).rejects.toThrow(
+      'A fenced database has autocommit = OFF.',
+    );
   });
 });
 

@@ -11,11 +11,10 @@ describeWithServers(['redis'], 'a deploy under steady traffic, while Redis stall
     });
   });
 
-  it('loses accepted work without finishOnShutdown, and logs the name of the option', async () => {
-    const variant = { lock: 'ours without the option', platform: 'Express' } as const;
-    const { notMailed, archived, logged } = await deployRentals([RUNNER, RENTALS], variant);
+  it('loses accepted work with finishOnShutdown: false', async () => {
+    const variant = { lock: 'ours without finishing', platform: 'Express' } as const;
+    const { notMailed, archived } = await deployRentals([RUNNER, RENTALS], variant);
     expect(notMailed).not.toEqual([]);
     expect(archived).toBeLessThan(NOTHING_LOST.archived);
-    expect(logged).toContainEqual(expect.stringContaining('set finishOnShutdown: true'));
   });
 });

@@ -16,8 +16,7 @@ import { DistributedLockModule, Locked } from 'nestjs-distributed-lock';
 
 export interface Settings {
   readonly name: string;
-  /** A `strict` set selects our lock. */
-  readonly lock: 'hand-made' | '0.8' | '1.7';
+  readonly lock: 'hand-made' | 'ours' | 'ours without finishing';
   readonly store: string;
   readonly httpPort: number;
   readonly microservice: MicroserviceOptions | undefined;
@@ -103,10 +102,15 @@ class Messages {
   }
 }
 
-const options = { store, namespace: 'editor', finishOnShutdown: true, shutdownGraceMs: 240_000 };
+const options = {
+  store,
+  namespace: 'editor',
+  shutdownGraceMs: 240_000,
+  ...(lock === 'ours without finishing' && { finishOnShutdown: false }),
+};
 
 @Module({
-  imports: lock === 'hand-made' ? [] : [DistributedLockModule.forRoot({ ...options, strict: lock })],
+  imports: lock === 'hand-made' ? [] : [DistributedLockModule.forRoot(options)],
   controllers: [Messages],
   providers: [Documents, Gateway],
 })

@@ -10,7 +10,7 @@ async function boot(store: string, finishOnShutdown: boolean) {
   jest.resetModules();
   const { NestFactory } = await import('@nestjs/core');
   const { DistributedLockModule, LockService } = await import('nestjs-distributed-lock');
-  const options = { store, finishOnShutdown, namespace: 'shop', strict: '1.7' } as const;
+  const options = { store, finishOnShutdown, namespace: 'shop' } as const;
   const app = await NestFactory.createApplicationContext(DistributedLockModule.forRoot(options), {
     logger: false,
     abortOnError: false,

@@ -1,4 +1,4 @@
-// Which calls a drain admits with `finishOnShutdown`, and when it ends. late-requests.matrix.spec.ts has the transports.
+// Which calls a drain admits, and when it ends. late-requests.matrix.spec.ts has the transports.
 
 import { once } from 'node:events';
 import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
@@ -32,7 +32,7 @@ async function boot(options: DistributedLockOptions = {}) {
       await onRequest();
     }
   }
-  const given = { store: 'memory:', finishOnShutdown: true, shutdownGraceMs: GRACE_MS, ...options };
+  const given = { store: 'memory:', shutdownGraceMs: GRACE_MS, ...options };
   @Module({ imports: [DistributedLockModule.forRoot(given)], controllers: [Rentals] })
   class App {}
   const app = await (await NestFactory.create(App, { logger: false, abortOnError: false })).init();
@@ -59,7 +59,7 @@ async function boot(options: DistributedLockOptions = {}) {
   };
 }
 
-describe('a shutdown with finishOnShutdown', () => {
+describe('a shutdown, by default,', () => {
   it.each(['locked', 'idempotent'] as const)('runs the %s listener of an answered request', async (kind) => {
     const { call, request, drain } = await boot();
     const event = gate();
@@ -131,7 +131,7 @@ describe('a shutdown with finishOnShutdown', () => {
   });
 });
 
-describe('the limits of a shutdown with finishOnShutdown', () => {
+describe('the limits of a shutdown', () => {
   leaveToMatrix();
 
   it.each([
@@ -143,7 +143,7 @@ describe('the limits of a shutdown with finishOnShutdown', () => {
       for (;;) await locks.withLock('poll', () => sleep(10));
     };
     const [error] = await Promise.all([settled(loop()), app.close()]);
-    expect(error).toMatchObject({ ...REJECTED, message: expect.not.stringContaining('finishOnShutdown') });
+    expect(error).toMatchObject(REJECTED);
   });
 
   it.each([
@@ -222,21 +222,14 @@ describe('the limits of a shutdown with finishOnShutdown', () => {
   });
 });
 
-describe('SHUTTING_DOWN without finishOnShutdown', () => {
-  it.each(['locked', 'idempotent'] as const)('names the option, but not to the client (%s)', async (kind) => {
+describe('a shutdown with finishOnShutdown: false', () => {
+  it.each(['locked', 'idempotent'] as const)('rejects the %s call of a late request', async (kind) => {
     const { call, request, drain } = await boot({ finishOnShutdown: false });
     const end = await drain();
     let rejected!: Promise<unknown>;
     const body = await (await request(() => (rejected = call[kind](1)))).text();
     await end();
-    await expect(rejected).rejects.toThrow('set finishOnShutdown: true');
+    await expect(rejected).rejects.toMatchObject(REJECTED);
     expect(JSON.parse(body)).toMatchObject(REJECTED);
-    expect(body).not.toContain('finishOnShutdown');
-  });
-
-  it('does not name the option outside Nest', async () => {
-    const locks = new LockService({ stores: { default: memoryStore() } });
-    await locks.close();
-    await expect(locks.acquire('meter')).rejects.toThrow(/Retry on another replica\.$/);
   });
 });

@@ -50,7 +50,7 @@ function noteCalls(target: object, ...methods: string[]): void {
   imports: [
     observer('ordinary, imported first', false),
     observer('global, imported first', true),
-    DistributedLockModule.forRoot({ store: memoryStore(), strict: '1.7', finishOnShutdown: true }),
+    DistributedLockModule.forRoot({ store: memoryStore() }),
     observer('ordinary, imported last', false),
     observer('global, imported last', true),
   ],

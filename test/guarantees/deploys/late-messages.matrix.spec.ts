@@ -1,4 +1,4 @@
-// When Nest closes its transports under `finishOnShutdown` and `strict: '1.7'`. messages.full.spec.ts counts the losses.
+// When Nest closes its transports in a shutdown. messages.full.spec.ts counts the losses.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -119,7 +119,7 @@ afterEach(async () => {
 });
 
 async function boot(options: DistributedLockOptions = {}, transport?: MicroserviceOptions) {
-  const given = { store: 'memory:', strict: '1.7', finishOnShutdown: true, ...options } as const;
+  const given = { store: 'memory:', ...options } as const;
   @Module({
     imports: [DistributedLockModule.forRoot({ shutdownGraceMs: GRACE_MS, ...given })],
     providers: [Documents, Gateway],
@@ -160,7 +160,7 @@ async function boot(options: DistributedLockOptions = {}, transport?: Microservi
   };
 }
 
-describe("a drain with finishOnShutdown and strict: '1.7'", () => {
+describe('a drain', () => {
   it.each(['WebSocket', 'request', 'event'] as const)(
     'serves a late message, and then lets Nest close its transports beside a running job (%s)',
     async (kind) => {
@@ -308,26 +308,8 @@ async function subscribersOf(url: string): Promise<number> {
   return Number(count);
 }
 
-describe('a rejected message', () => {
-  const REJECTED = { code: 'SHUTTING_DOWN' };
-
-  it('logs once how to have it served under an older set, which keeps the transports open', async () => {
-    const { socket, send, drain } = await boot({ strict: '0.8' });
-    await drain();
-    expect([await send('a'), await send('b'), await send('c')]).toMatchObject(['a', REJECTED, REJECTED]);
-    await sleep(A_WHILE_MS);
-    expect(socket.connected).toBe(true);
-    expect(warningsIn(warned, 'MESSAGE_REJECTED_AT_SHUTDOWN')).toEqual([
-      expect.stringContaining("strict: '1.7'"),
-    ]);
-  });
-
-  it("logs the option without finishOnShutdown, which strict: '1.7' does not turn on", async () => {
-    const failed = jest.spyOn(Logger.prototype, 'error').mockImplementation();
-    const { send, drain } = await boot({ finishOnShutdown: false });
-    await drain();
-    expect(await send('a')).toMatchObject(REJECTED);
-    const logged = [...failed.mock.calls, ...warned.mock.calls].map(([text]) => String(text));
-    expect(logged).toContainEqual(expect.stringContaining("finishOnShutdown: true and strict: '1.7'"));
-  });
+it('rejects the first message of a drain with finishOnShutdown: false', async () => {
+  const { send, drain } = await boot({ finishOnShutdown: false });
+  await drain();
+  expect(await send('a')).toMatchObject({ code: 'SHUTTING_DOWN' });
 });

@@ -1,4 +1,4 @@
-// What each transport does with a request that arrives during a drain with `finishOnShutdown`.
+// What each transport does with a request that arrives during a drain. late-messages.matrix.spec.ts has the messages.
 
 import { once } from 'node:events';
 import { Agent, createServer, request, type IncomingMessage } from 'node:http';
@@ -19,17 +19,11 @@ import {
 } from '@nestjs/common';
 import { NestFactory, type AbstractHttpAdapter } from '@nestjs/core';
 import { GraphQLModule, Mutation, Parent, ResolveField, Resolver } from '@nestjs/graphql';
-import { ClientProxyFactory, EventPattern, MessagePattern, Transport } from '@nestjs/microservices';
 import { ExpressAdapter } from '@nestjs/platform-express';
 import { FastifyAdapter } from '@nestjs/platform-fastify';
-import { IoAdapter } from '@nestjs/platform-socket.io';
-import { SubscribeMessage, WebSocketGateway } from '@nestjs/websockets';
 import { DistributedLockModule, Locked } from 'nestjs-distributed-lock';
-import { lastValueFrom } from 'rxjs';
-import { io } from 'socket.io-client';
 
 import { until } from '../../support/eventually.js';
-import { freePort } from '../../support/servers/free-port.js';
 import { gate, holdDrain, untilDraining } from './draining.js';
 
 const REJECTED = { code: 'SHUTTING_DOWN', outcome: 'not-started' };
@@ -92,7 +86,7 @@ function boot(
   { imports = [], providers = [], controllers = [Rentals, Leases] }: ModuleMetadata = {},
   adapter: AbstractHttpAdapter = new ExpressAdapter(),
 ) {
-  const options = { store: 'memory:', finishOnShutdown: true, shutdownGraceMs: 600_000 };
+  const options = { store: 'memory:', shutdownGraceMs: 600_000 };
   @Module({
     imports: [DistributedLockModule.forRoot(options), ...imports],
     providers: [Meters, ...providers],
@@ -200,27 +194,6 @@ describe('a handler for which a late request has made a call', () => {
     expect(responses.map(({ status }) => status)).toEqual([201, 503, 201]);
   });
 
-  it('rejects the messages of a WebSocket', async () => {
-    @WebSocketGateway()
-    class Gateway extends Handlers {
-      @SubscribeMessage('end')
-      end() {
-        return this.meters.accept();
-      }
-    }
-    const app = await boot({ providers: [Gateway] });
-    await app.useWebSocketAdapter(new IoAdapter(app)).listen(0, '127.0.0.1');
-    const socket = io(await app.getUrl(), { transports: ['websocket'], reconnection: false });
-    cleanUps.push(() => socket.close());
-    await until('the socket is connected', () => socket.connected);
-    const send = () => new Promise((resolve) => socket.once('exception', resolve).emit('end', {}, resolve));
-    expect(await inDrain(app, async () => [await send(), await send()])).toMatchObject([
-      'accepted',
-      REJECTED,
-    ]);
-    expect(app.get(Meters)).toMatchObject({ accepted: 1, closed: 1 });
-  });
-
   it('rejects a GraphQL mutation, but no field of a mutation that has run', async () => {
     @Resolver('Rental')
     class RentalResolver extends Handlers {
@@ -247,36 +220,5 @@ describe('a handler for which a late request has made a call', () => {
       { errors: [{ extensions: REJECTED }] },
     ]);
     expect(app.get(Meters)).toMatchObject({ accepted: 3, closed: 3 });
-  });
-
-  it('rejects the requests of a microservice, but runs its events after the drain', async () => {
-    @Controller()
-    class Messages extends Handlers {
-      @MessagePattern('end')
-      end() {
-        return this.meters.accept();
-      }
-
-      @EventPattern('ended')
-      ended() {
-        this.meters.accept();
-      }
-    }
-    const tcp = { transport: Transport.TCP, options: { host: '127.0.0.1', port: await freePort() } } as const;
-    const app = await boot({ controllers: [Messages] });
-    app.connectMicroservice(tcp);
-    await (await app.startAllMicroservices()).init();
-    const meters = app.get(Meters);
-    const client = ClientProxyFactory.create(tcp);
-    const send = () => lastValueFrom(client.send('end', {})).catch((error: unknown) => error);
-    const seen = await inDrain(app, async () => {
-      for (const count of [1, 2]) {
-        client.emit('ended', {});
-        await until('the event has arrived', () => meters.accepted === count);
-      }
-      return { replies: [await send(), await send().finally(() => client.close())], closed: meters.closed };
-    });
-    expect(seen).toMatchObject({ replies: ['accepted', REJECTED], closed: 1 });
-    expect(meters).toMatchObject({ accepted: 3, closed: 3 });
   });
 });

@@ -11,15 +11,19 @@ describeWithServers(['redis', 'nats', 'rabbitmq'], 'a deploy under messages, bes
     'loses no more than a hand-made lock, plus the messages in flight (%s)',
     async (_, transport) => {
       const handMade = await deployEditor([RUNNER, EDITOR], 'hand-made', transport);
-      const ours = await deployEditor([RUNNER, EDITOR], '1.7', transport);
+      const ours = await deployEditor([RUNNER, EDITOR], 'ours', transport);
       expect(handMade.lost).toBeLessThan(handMade.sent / 4);
       expect(ours.lost).toBeLessThanOrEqual(handMade.lost + IN_FLIGHT);
       expect(ours.ending).toEqual(CLEAN_ENDING);
     },
   );
 
-  it("loses most messages under strict: '0.8'", async () => {
-    const { lost, sent } = await deployEditor([RUNNER, EDITOR], '0.8', TRANSPORTS.WebSocket);
+  it('loses most messages with finishOnShutdown: false', async () => {
+    const { lost, sent } = await deployEditor(
+      [RUNNER, EDITOR],
+      'ours without finishing',
+      TRANSPORTS.WebSocket,
+    );
     expect(lost).toBeGreaterThan(sent / 4);
   });
 });

@@ -89,7 +89,7 @@ describeWithServers(['redis', 'postgres'], 'a queue job that outlasts the grace 
       }
     }
     const connection = { url: redis.url };
-    const given = { store: 'memory:', namespace: name, strict: '1.7', finishOnShutdown: true } as const;
+    const given = { store: 'memory:', namespace: name } as const;
     const hooks = { onApplicationShutdown: () => (hooksRun.open(), hook?.()) };
     @Module({
       imports: [
@@ -181,7 +181,7 @@ describeWithServers(['redis', 'postgres'], 'a queue job that outlasts the grace 
       const database = sqlDatabase(pool, { createTables: true });
       let db!: FencedDatabase<PoolClient>;
       const useFactory = (locks: LockService) =>
-        (db = new FencedDatabase({ adapter: pgAdapter(pool), database, keys, locks }));
+        (db = new FencedDatabase({ adapter: pgAdapter(pool), database, keys, unguardedKeys: keys, locks }));
       const providers = [{ provide: FencedDatabase, inject: [LockService], useFactory }];
       const write = () => db.transaction((tx) => tx.query('CREATE TABLE booked ()'));
       const { finish } = await startJob(booking(write), {
@@ -237,11 +237,8 @@ describeWithServers(['redis', 'postgres'], 'a queue job that outlasts the grace 
     expect(await finish()).toMatchObject({ outcome: 'not-started' });
   });
 
-  it.each([
-    ["strict: '0.8'", { strict: '0.8' }],
-    ['no finishOnShutdown', { finishOnShutdown: false }],
-  ] as const)('finds the stores closed with %s', async (_, options) => {
-    const { finish } = await startJob(charge, { shutdownGraceMs: 200, ...options });
+  it('finds the stores closed with finishOnShutdown: false', async () => {
+    const { finish } = await startJob(charge, { shutdownGraceMs: 200, finishOnShutdown: false });
     expect(await finish()).toMatchObject(REJECTED);
   });
 

@@ -14,7 +14,6 @@ import { generatedPrismaClient } from '../../orm/prisma-client.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { deferred } from '../../support/deferred.js';
 import { eventually } from '../../support/eventually.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 interface Client {
   $disconnect(): Promise<void>;
@@ -50,8 +49,6 @@ describeOnDatabases(['postgres'], 'A Prisma client', (start) => {
     const defaults = {
       store: database.place,
       namespace: 'shop',
-      strict: NEWEST_STRICT,
-      finishOnShutdown: true,
     };
     @Module({ imports: [DistributedLockModule.forRoot({ ...defaults, ...options })], providers })
     class AppModule {}

@@ -24,7 +24,7 @@ import { DistributedLockModule, Locked } from 'nestjs-distributed-lock';
 import { tap } from 'rxjs';
 
 export interface Settings {
-  readonly lock: 'hand-made' | 'ours' | 'ours without the option';
+  readonly lock: 'hand-made' | 'ours' | 'ours without finishing';
   readonly platform: 'Express' | 'Fastify';
   readonly store: string;
   readonly graceMs: number;
@@ -141,7 +141,12 @@ const audit: NestInterceptor = {
       ),
 };
 
-const options = { store, shutdownGraceMs: graceMs, httpExceptions: true, finishOnShutdown: lock === 'ours' };
+const options = {
+  store,
+  shutdownGraceMs: graceMs,
+  httpExceptions: true,
+  ...(lock === 'ours without finishing' && { finishOnShutdown: false }),
+};
 
 @Module({
   imports: [

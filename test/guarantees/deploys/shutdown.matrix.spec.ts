@@ -16,15 +16,21 @@ import {
 } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { ClientProxyFactory, EventPattern, Transport } from '@nestjs/microservices';
-import { DistributedLockModule, Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
+import {
+  DistributedLockModule,
+  Idempotent,
+  Locked,
+  LockService,
+  type DistributedLockOptions,
+} from 'nestjs-distributed-lock';
 import { lastValueFrom } from 'rxjs';
 
 import { until } from '../../support/eventually.js';
 import { freePort } from '../../support/servers/free-port.js';
 import { gate, holdDrain, untilDraining } from './draining.js';
 
-const locks = (shutdownGraceMs = 60_000) =>
-  DistributedLockModule.forRoot({ store: 'memory:', shutdownGraceMs });
+const locks = (options: DistributedLockOptions = {}) =>
+  DistributedLockModule.forRoot({ store: 'memory:', shutdownGraceMs: 60_000, ...options });
 
 function moduleOf(metadata: ModuleMetadata) {
   @Module(metadata)
@@ -104,9 +110,9 @@ describe('an HTTP request during a shutdown', () => {
     }
   }
 
-  async function serve(graceMs?: number) {
+  async function serve(options?: DistributedLockOptions) {
     [step, arrived] = [gate(), 0];
-    const app = await boot({ imports: [locks(graceMs)], controllers: [Payments] });
+    const app = await boot({ imports: [locks(options)], controllers: [Payments] });
     await app.listen(0, '127.0.0.1');
     const url = await app.getUrl();
     const post = async (path: string) =>
@@ -114,22 +120,27 @@ describe('an HTTP request during a shutdown', () => {
     return { app, post };
   }
 
-  it.each(['guarded', 'late-lock'])('is served if it arrived before the drain (%s)', async (route) => {
-    const { app, post } = await serve();
+  it.each([
+    ['guarded', {}, 'no connection'],
+    ['late-lock', {}, 'no connection'],
+    ['guarded', { finishOnShutdown: false }, 503],
+    ['late-lock', { finishOnShutdown: false }, 503],
+  ])('is served only if it arrived before the drain (%s, %j)', async (route, options, late) => {
+    const { app, post } = await serve(options);
     const endWork = await holdDrain(app);
     const early = post(`${route}/1`);
     await until('the request has arrived', () => arrived === 1);
     const closed = app.close();
     await untilDraining(app);
     step.open();
-    const statuses = [await early, await post('pay/2')];
+    const statuses = [await early, await post('pay/2').catch(() => 'no connection')];
     endWork();
     await closed;
-    expect(statuses).toEqual([201, 503]);
+    expect(statuses).toEqual([201, late]);
   });
 
-  async function waitingRequest(graceMs?: number) {
-    const { app, post } = await serve(graceMs);
+  async function waitingRequest(options?: DistributedLockOptions) {
+    const { app, post } = await serve(options);
     const service = app.get(LockService);
     const holder = await service.acquire('invoice:1');
     const status = post('pay/1');
@@ -148,7 +159,7 @@ describe('an HTTP request during a shutdown', () => {
   });
 
   it('stops waiting for its lock while there is still time to finish other work', async () => {
-    const { holder, status, closed } = await waitingRequest(4_000);
+    const { holder, status, closed } = await waitingRequest({ shutdownGraceMs: 4_000 });
     expect(await status).toBe(503);
     expect(() => holder.assertHeld()).not.toThrow();
     await holder.release();
@@ -171,13 +182,13 @@ describe('a consumer that the library does not know', () => {
   }
 
   it.each(['locked', 'idempotent'] as const)(
-    'fails one job and not its backlog, if it closes in onApplicationShutdown (%s)',
+    'fails one job and not its backlog with finishOnShutdown: false, if it closes in onApplicationShutdown (%s)',
     async (method) => {
       let failed = 0;
       let isClosing = false;
       const poller = { onApplicationShutdown: () => ((isClosing = true), polling) };
       const providers = [Payouts, { provide: 'poller', useValue: poller }];
-      const app = await (await boot({ imports: [locks()], providers })).init();
+      const app = await (await boot({ imports: [locks({ finishOnShutdown: false })], providers })).init();
       const endWork = await holdDrain(app);
       const closed = app.close();
       await untilDraining(app);

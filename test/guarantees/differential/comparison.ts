@@ -19,7 +19,6 @@ const MODES = {
   observing: { mode: 'observe' },
   enforcing: { singleStatementSave: false },
   'single-statement saves': {},
-  'without strict': { singleStatementSave: false, strict: false },
 } as const;
 type Mode = keyof typeof MODES;
 export type GuardMode = Exclude<Mode, 'unguarded'>;
@@ -95,9 +94,6 @@ export class Comparison {
     const { dialect } = this.owners.database;
     const modes: GuardMode[] = ['observing', 'enforcing'];
     if (dialect !== 'sqlite' && hasSave(program)) modes.push('single-statement saves');
-    // Skip this mode on MySQL. The effect of `strict` depends only on whether calls share one connection, so SQLite and
-    // PostgreSQL cover it.
-    if (dialect !== 'mysql') modes.push('without strict');
     return modes;
   }
 
@@ -156,7 +152,6 @@ async function replicasOf(owners: Owners, source: Partial<DataSourceOptions>): P
     observing: await owners.add(MODES.observing, source),
     enforcing: await owners.add(MODES.enforcing, source),
     'single-statement saves': await owners.add(MODES['single-statement saves'], source),
-    'without strict': await owners.add(MODES['without strict'], source),
   };
   // Take one lock now, so that the guard's self-test, which precedes the first lock, does not run during a program.
   for (const { locks } of Object.values(replicas)) await locks.withLock('invoice:a', () => undefined);

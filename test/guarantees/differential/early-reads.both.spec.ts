@@ -1,6 +1,5 @@
-// Checks that under `strict`, a program that loads a row before its lock loses no update. Its write may be rejected
-// only if a second writer has changed the row, and under '0.7' only if both set the same column. `PROGRAMS`,
-// `FIRST_PROGRAM` and `SEED` choose the programs.
+// Checks that a program that loads a row before its lock loses no update. Its write may be rejected only if a second
+// writer has set the same column. `PROGRAMS`, `FIRST_PROGRAM` and `SEED` choose the programs.
 import { isDeepStrictEqual } from 'node:util';
 
 import { Controller, Global, Module, Post, UseGuards } from '@nestjs/common';
@@ -11,7 +10,7 @@ import { DataSource } from 'typeorm';
 
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { elsewhere } from '../../support/owners.js';
-import { Applications } from '../strict/application.js';
+import { Applications } from '../setup/application.js';
 import { programCount } from '../../support/suites.js';
 import {
   CRITERIA,
@@ -82,8 +81,8 @@ describeOnDatabases(
       return { untouched, written: await stateOf(scene) };
     }
 
-    describe.each(['0.5', '0.6', '0.7'] as const)('under strict %s', (strict) => {
-      const apps = new Applications(strict);
+    describe('with the guard', () => {
+      const apps = new Applications();
       let run: (program: EarlyRead) => Promise<{ outcome: string; row: Awaited<ReturnType<typeof stateOf>> }>;
 
       beforeAll(async () => {
@@ -152,12 +151,12 @@ describeOnDatabases(
         async () => {
           const differences = [];
           for (let index = FIRST; index < FIRST + PROGRAMS; index++) {
-            const program = generateEarlyRead(index, strict);
+            const program = generateEarlyRead(index);
             const { untouched, written } = await serialRun(program);
             const actual = await run(program);
             const keepsVisit = program.opening === 'counts a visit' && !program.inTransaction;
             const allowed = [{ outcome: 'written', row: written }];
-            if (strict === '0.7' ? overwritesChange(program) : program.secondWriter)
+            if (overwritesChange(program))
               allowed.push({ outcome: 'UNFENCED_WRITE', row: { ...untouched, visits: Number(keepsVisit) } });
             if (!allowed.some((one) => isDeepStrictEqual(one, actual)))
               differences.push(JSON.stringify({ index, program, actual, written }));
@@ -176,9 +175,7 @@ describeOnDatabases(
             ...simple,
             entity: 'Wallet',
             reader: 'a job',
-            // Under '0.5', select a copy's row by id only. The copy also writes the tenant column, so criteria with the
-            // tenant would make it a compare-and-set, which '0.5' reports but does not reject.
-            criteria: strict === '0.5' && write.includes('copy') ? 'id' : 'id and tenant',
+            criteria: 'id and tenant',
             write,
           } as const;
           expect((await run({ ...program, entity: 'RichWallet' })).outcome).toBe('written');
@@ -194,11 +191,11 @@ describeOnDatabases(
           ['updates to a constant', { status: 'CLOSED' }],
           ['updates from a DTO', { name: 'new' }],
         ] as const)(
-          'lets a locked method run that %s, unless its set forbids the change of a second writer',
+          'lets a locked method run that %s, unless it overwrites the change of a second writer',
           async (write, row) => {
             const program = { ...simple, reader, write, secondWriter: 'withdraws and freezes' } as const;
             const changed = { name: 'old name', status: 'FROZEN', balance: 70 };
-            const passes = strict === '0.7' && !overwritesChange(program);
+            const passes = !overwritesChange(program);
 
             expect(await run({ ...simple, reader, write })).toMatchObject({ outcome: 'written', row });
             expect(await run(program)).toMatchObject(

@@ -2,7 +2,6 @@
 // its steps, and this file implements those steps.
 import { Column, Entity, type EntityManager, PrimaryColumn, UpdateDateColumn, VersionColumn } from 'typeorm';
 
-import type { StrictVersion } from 'nestjs-distributed-lock';
 import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
 
 import { seededRandom } from '../../support/seed.js';
@@ -144,10 +143,10 @@ export function overwritesChange({ secondWriter, write, opening }: EarlyRead): b
 }
 
 /**
- * Generates program number `index` of the current `SEED`. It avoids programs with a lost update that this `strict`
- * version is known not to reject.
+ * Generates program number `index` of the current `SEED`. It avoids programs with a lost update that the guard is
+ * known not to reject.
  */
-export function generateEarlyRead(index: number, strict: StrictVersion): EarlyRead {
+export function generateEarlyRead(index: number): EarlyRead {
   const random = seededRandom(`early read ${index}`);
   const pick = <T>(values: readonly T[]): T => values[Math.floor(random() * values.length)] as T;
   const keyOf = <T extends object>(object: T) => pick(Object.keys(object) as (keyof T)[]);
@@ -158,10 +157,8 @@ export function generateEarlyRead(index: number, strict: StrictVersion): EarlyRe
   // that sets values back on purpose.
   const entity = keyOf(ENTITIES);
   const isUnprovenCopy = write.includes('copy') && entity === 'Wallet';
-  // Under '0.5', reading any column again, or comparing any column in the criteria, is enough to let a stale write
-  // pass.
-  const isReadAgain = opening === 'loads the row' || (opening === 'loads the id' && strict === '0.5');
-  const hidesSource = isReadAgain && (write.includes('from the old balance') || isUnprovenCopy);
+  const hidesSource =
+    opening === 'loads the row' && (write.includes('from the old balance') || isUnprovenCopy);
   // Avoid a method that increments `visits` and then saves the old row. That undoes its own increment, with or without
   // the library.
   const undoesOwnWrite = opening === 'counts a visit' && /copy|object/.test(write);
@@ -172,7 +169,7 @@ export function generateEarlyRead(index: number, strict: StrictVersion): EarlyRe
     isInSameContext: random() < 0.3,
     opening: hidesSource || undoesOwnWrite ? 'nothing' : opening,
     write,
-    criteria: isUnprovenCopy && strict === '0.5' ? 'id' : keyOf(CRITERIA),
+    criteria: keyOf(CRITERIA),
     inTransaction: random() < 0.3,
   };
 }

@@ -7,9 +7,8 @@ import type { DataSource, EntityManager } from 'typeorm';
 
 import type { TestDatabase } from '../../support/databases.js';
 import { SentStatements } from '../../support/sent-statements.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { type Account, ENTITIES } from '../old-reads/accounts.js';
-import { apart } from '../strict/contention.js';
+import { apart } from '../early-reads/contention.js';
 import { describeError, describeResult } from './run-program.js';
 import { LOADS, type Tenant, type Turn, type TurnStep, WRITES } from './turns.js';
 
@@ -165,9 +164,9 @@ export class TurnRuns {
     const tenant = () => lockTenant.getStore() ?? 'all';
     while (this.#replicas[mode].length < 2) {
       const dataSource = await this.database.connect({ entities: ENTITIES, logger: this.sent });
-      // Without the guard no transaction is tracked, so `strict` would reject the programs that serve as a reference.
+      // Without the guard no transaction is tracked, so the service would reject the programs that serve as a reference.
       const outerTransaction = mode === 'plain' ? 'ignore' : undefined;
-      const locks = new LockService({ stores, strict: NEWEST_STRICT, tenant, outerTransaction });
+      const locks = new LockService({ stores, tenant, outerTransaction });
       if (mode === 'guarded') guardDataSource(dataSource, locks);
       this.#replicas[mode].push({ dataSource, locks });
     }

@@ -29,7 +29,6 @@ import {
 } from '../../support/servers/index.js';
 import { redisCommand } from '../../support/servers/redis-command.js';
 import { databaseAt } from '../../support/store-places.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 const CALLS = 10;
 const PERMITS = 3;
@@ -152,8 +151,6 @@ async function boot(store: Deployment['store']) {
   const module = DistributedLockModule.forRoot({
     store,
     namespace: 'shop-test',
-    strict: NEWEST_STRICT,
-    finishOnShutdown: true,
   });
   const app = await NestFactory.create(
     { module: class App {}, imports: [module], controllers: [Orders], providers: [Charges] },

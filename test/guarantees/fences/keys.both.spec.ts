@@ -95,8 +95,8 @@ describeWithServers(['postgres'], 'A row whose id is a uuid of PostgreSQL', () =
       providers: [{ provide: DataSource, useValue: dataSource }],
     }).compile();
     app = module.createNestApplication();
-    await app.listen(0, '127.0.0.1');
     guardDataSource(dataSource, app.get(LockService));
+    await app.listen(0, '127.0.0.1');
   });
   afterAll(async () => {
     await app.close();

@@ -94,7 +94,7 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
         await rows.save(Object.assign(await rows.findOneByOrFail({ id }), { paid: 5 }));
         const shown = await rows.findOneOrFail({ where: { id }, select: { id: true, lockToken: true } });
         expect(shown.lockToken).toBe(lease.token);
-        expect(await readAndFence(Invoice, id, dataSource.manager)).toMatchObject({ id, paid: 5 });
+        expect(await readAndFence(Invoice, id, { dataSource })).toMatchObject({ id, paid: 5 });
         await dataSource.getRepository(InvoiceLine).update({ invoice: { id } }, { text: 'same' });
         const lines = await dataSource.getRepository(InvoiceLine).findBy({ invoice: { id } });
         expect(await dataSource.getRepository(InvoiceLine).remove(lines)).toHaveLength(1);
@@ -202,7 +202,8 @@ describeOnMySqlDatabases('Guards in the dialect of MySQL', (start, _dialect, ser
 
   it('raise fences that other sessions see, also without autocommit', async () => {
     await inGlobal('autocommit = 0', 'autocommit = 1', async () => {
-      const mine = await add();
+      const mine = await add({}, { poolSize: 1 });
+      await mine.dataSource.query('SET SESSION autocommit = 1'); // our own connections keep the default
       await mine.locks.withLock(`invoice:${id}`, async ({ token }) => {
         const [fence] = await successor.dataSource.query<{ token: unknown }[]>(
           `SELECT token FROM lock_fence WHERE \`key\` = 'invoice:${id}'`,

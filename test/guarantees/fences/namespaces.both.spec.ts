@@ -59,7 +59,7 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
   afterAll(() => database.stop());
 
   function locksOf(options: Partial<LockServiceOptions>) {
-    const locks = new LockService({ stores: { default: store }, strict: '0.8', clock, ...options });
+    const locks = new LockService({ stores: { default: store }, clock, ...options });
     cleanups.push(() => locks.close());
     return locks;
   }
@@ -195,6 +195,7 @@ describeOnEachDatabase('Programs that fence one table', (start, dialect) => {
       adapter: pgAdapter(pool),
       database: { ...direct, openPool: (size: number) => sleep(connectMs).then(() => direct.openPool(size)) },
       keys: ['account:<accountId>'],
+      unguardedKeys: ['account:<accountId>'],
       locks,
     });
     cleanups.push(() => db.close().then(() => pool.end()));

@@ -279,7 +279,8 @@ describe('withExpectedLockToken() with invalid arguments', () => {
     async (token) => {
       const work = jest.fn();
       await expect(withExpectedLockToken({ 'invoice:42': token as number }, work)).rejects.toMatchObject({
-        code: 'LOCK_CONFIG_INVALID',
+        code: 'FENCING_TOKEN_INVALID',
+        statusCode: 400,
       });
       expect(work).not.toHaveBeenCalled();
     },

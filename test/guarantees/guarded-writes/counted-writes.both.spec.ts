@@ -2,7 +2,7 @@ import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice } from '../../support/invoices.js';
 import { contents, empty, Owners, seed, type Owner } from '../../support/owners.js';
 
-describeOnEachDatabase("With staleWrites: 'count'", (start) => {
+describeOnEachDatabase("With mode: 'observe'", (start) => {
   let owners: Owners;
   let owner: Owner;
   let successor: Owner;
@@ -11,8 +11,8 @@ describeOnEachDatabase("With staleWrites: 'count'", (start) => {
 
   beforeAll(async () => {
     owners = await Owners.on(await start());
-    owner = await owners.add({ staleWrites: 'count' });
-    successor = await owners.add({ staleWrites: 'count' });
+    owner = await owners.add({ mode: 'observe' });
+    successor = await owners.add({ mode: 'observe' });
     plain = await owners.add({ plain: true });
   });
   beforeEach(async () => {

@@ -293,7 +293,7 @@ describeOnEachDatabase('A guarded write', (start) => {
       1.5,
       2 ** 53,
     ]) {
-      await expect(save(nonsense)).rejects.toMatchObject({ code: 'LOCK_CONFIG_INVALID' });
+      await expect(save(nonsense)).rejects.toMatchObject({ code: 'FENCING_TOKEN_INVALID' });
     }
     await save(lease.token);
     expect((await read()).status).toBe('SETTLED');

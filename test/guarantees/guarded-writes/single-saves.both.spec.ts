@@ -187,6 +187,7 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
       it('if the session has no autocommit', async () => {
         const manual = await add({}, { poolSize: 1 });
         opened.atEnd(() => manual.stop());
+        await locked(() => Promise.resolve(), manual); // the self-test would reject such a session
         await manual.dataSource.query('SET autocommit = 0');
         expect(await locked(() => pay(manual), manual)).toEqual(USUAL);
         expect(await load(outsider)).toMatchObject({ paid: 1 });
@@ -264,18 +265,20 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'save() of one fenced row'
 
   it('still rejects a copy of an accessor that was read before the lock', async () => {
     await outsider.repository(WithAccessor).insert({ id });
-    const strict = await add({ readBeforeLock: 'refuse' });
-    const rows = strict.repository(WithAccessor);
+    const refusing = await add({ readBeforeLock: 'refuse' });
+    const rows = refusing.repository(WithAccessor);
     const { code } = await rows.findOneByOrFail({ id });
-    await expect(locked(() => rows.update({ id }, { code: `${code}1` }), strict)).rejects.toMatchObject({
+    await expect(locked(() => rows.update({ id }, { code: `${code}1` }), refusing)).rejects.toMatchObject({
       code: 'UNFENCED_WRITE',
     });
   });
 
   it('does not report a row that was read before its lock, if it is unchanged', async () => {
-    const strict = await add({ readBeforeLock: 'refuse' });
-    const { status } = await load(strict);
-    expect(await locked(() => verbsOf(() => save({ id, status }, {}, strict)), strict)).toEqual(['SELECT']);
+    const refusing = await add({ readBeforeLock: 'refuse' });
+    const { status } = await load(refusing);
+    expect(await locked(() => verbsOf(() => save({ id, status }, {}, refusing)), refusing)).toEqual([
+      'SELECT',
+    ]);
   });
 
   describe('rejects a stale owner', () => {

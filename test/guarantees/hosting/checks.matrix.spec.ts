@@ -1,7 +1,20 @@
-// What `doctor` says about a hosted PostgreSQL, and the SQL with which the manual closes our tables.
+// What `doctor` and the boot say about a hosted PostgreSQL, and the SQL that closes our tables.
 
+import { Module } from '@nestjs/common';
+import { TypeOrmModule } from '@nestjs/typeorm';
+import {
+  DistributedLockModule,
+  type DistributedLockOptions,
+  type LockError,
+  LockService,
+  memoryStore,
+} from 'nestjs-distributed-lock';
+import { FencedDatabase, pgAdapter } from 'nestjs-distributed-lock/orm';
+import { sqlDatabase, sqlIdempotencyStore, sqlStore } from 'nestjs-distributed-lock/sql';
+import { Pool } from 'pg';
 import { DataSource, type TransactionStartEvent } from 'typeorm';
 
+import { loggedApp } from '../../nest/setups/logged-app.js';
 import { Opened } from '../../support/opened.js';
 import { processNumberOfPostgres, startPooler } from '../../support/pooler.js';
 import { runCommand } from '../../support/processes/command-line.js';
@@ -75,14 +88,81 @@ describeWithServers(['postgres'], 'default grants to the roles of a data API', (
 
   const SILENT = { code: 0, text: expect.not.stringContaining('data API') };
 
-  it('are noted once by doctor, unless the roles cannot use the schema', async () => {
+  async function bootError(options: Partial<DistributedLockOptions> = {}): Promise<string> {
+    const booted = loggedApp(opened, { store: sqlStore({ database: host.url }), ...options });
+    return booted.then(
+      () => '',
+      (error: LockError) => `${error.code} ${error.message}`,
+    );
+  }
+
+  const fixIn = (text: string) => /REVOKE [^;]*;/.exec(text)![0];
+
+  it('are reported once by doctor, unless the roles cannot use the schema', async () => {
     const { code, text } = await doctor(host.url);
-    expect(code).toBe(0);
-    expect(text.match(/opens the tables [^.]*/g)).toEqual([
-      `opens the tables ${TABLES.join(', ')} to these roles: anon, authenticated`,
+    expect(code).toBe(1);
+    expect(text.match(/REVOKE [^;]*/g)).toEqual([
+      `REVOKE ALL ON ${TABLES.join(', ')} FROM PUBLIC, anon, authenticated`,
     ]);
     await host.admin.query('REVOKE USAGE ON SCHEMA public FROM PUBLIC');
     expect(await doctor(host.url)).toEqual(SILENT);
+  });
+
+  it('fail the boot, whose REVOKE closes all tables and lets a payment work', async () => {
+    const error = await bootError();
+    expect(error).toMatch(/^LOCK_CONFIG_INVALID .*data API/);
+    await rowsOf('billing_app', fixIn(error));
+    await payAs('billing_app');
+    for (const table of TABLES)
+      await expect(rowsOf('anon', `TABLE ${table}`)).rejects.toThrow('permission denied');
+  });
+
+  it('fail the boot for renamed tables of records, also if the locks are elsewhere', async () => {
+    await rowsOf('billing_app', codeBelow(PAGE, 'Close our tables to a data API'));
+    const database = sqlDatabase(host.url, { createTables: true });
+    const store = () => sqlIdempotencyStore({ database, table: 'Results' });
+    const options = { store: 'memory:', idempotency: { store } };
+    const fix = fixIn(await bootError(options));
+    expect(fix).toBe('REVOKE ALL ON "Results" FROM PUBLIC, anon, authenticated;');
+    await rowsOf('billing_app', fix);
+    expect(await bootError(options)).toBe('');
+  });
+
+  it('fail the boot of the TypeORM guard, if the stores are elsewhere', async () => {
+    const { Invoice } = await loadGuide();
+    const options = { type: 'postgres', url: host.url, entities: [Invoice], retryAttempts: 0 } as const;
+    @Module({
+      imports: [TypeOrmModule.forRoot(options), DistributedLockModule.forRoot({ store: 'memory:' })],
+    })
+    class Shop {}
+    await rowsOf('billing_app', fixIn(await boot(opened, Shop).then(String, String)));
+    await boot(opened, Shop);
+    await expect(rowsOf('anon', 'DELETE FROM lock_fence')).rejects.toThrow('permission denied');
+  });
+
+  it('fail the opening of a FencedDatabase, if the stores are elsewhere', async () => {
+    const pool = new Pool({ connectionString: host.url });
+    const locks = new LockService({ stores: { default: memoryStore() } });
+    const database = new FencedDatabase({
+      adapter: pgAdapter(pool),
+      database: host.url,
+      keys: ['invoice:<id>'],
+      locks,
+    });
+    opened.atEnd(() => Promise.all([database.close(), locks.close(), pool.end()]));
+    await expect(database.open()).rejects.toThrow(/REVOKE ALL ON .*lock_fence/);
+  });
+
+  it("are accepted for the application's own table that has one of our names", async () => {
+    await rowsOf('billing_app', codeBelow(PAGE, 'Close our tables to a data API'));
+    await rowsOf('billing_app', 'DROP TABLE idempotency_record; CREATE TABLE idempotency_record (id int)');
+    expect(await bootError()).toBe('');
+  });
+
+  it('are accepted for the role that the application logs in as', async () => {
+    await host.admin.query(`ALTER ROLE authenticated LOGIN; REVOKE ALL ON ${TABLES.join()} FROM anon`);
+    const database = host.url.replace('billing_app@', 'authenticated@');
+    expect(await bootError({ store: sqlStore({ database }) })).toBe('');
   });
 
   it("end with the page's REVOKE, after which a payment works", async () => {

@@ -5,7 +5,7 @@ import { Socket } from 'node:net';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { PrismaPg } from '@prisma/adapter-pg';
-import { FencedDatabase, prismaAdapter } from 'nestjs-distributed-lock/orm';
+import { FencedDatabase, installWriteTriggerSql, prismaAdapter } from 'nestjs-distributed-lock/orm';
 import { sqlIdempotencyStore, sqlStore } from 'nestjs-distributed-lock/sql';
 import { Connection, Pool } from 'pg';
 
@@ -64,6 +64,8 @@ describeWithServers(['postgres'], 'a user with CONNECTION LIMIT 15', () => {
       CREATE TABLE account (id int PRIMARY KEY, balance int NOT NULL);
       INSERT INTO account SELECT id, 0 FROM invoice;
       GRANT ALL ON account TO billing_app`);
+    for (const sql of installWriteTriggerSql('postgres', 'account', { key: 'account:<id>' }))
+      await host.admin.query(sql);
     const network = opened.server(await startProxy(host.server.port));
     network.delayReplies(5);
     const url = host.url.replace(`:${host.server.port}`, `:${network.port}`);

@@ -49,8 +49,16 @@ export async function startHost(opened: Opened) {
 }
 
 export function loadGuide(diff = '') {
-  return patchedExportsOf(GUIDE, diff, (code) =>
-    code.includes('LockTesting') ? '' : code.replace(/console\.log\(.*/, ''),
+  // The diff adds this module to the imports, and replaces no line for it.
+  const added = /^\+(DistributedLockTypeOrmModule.*)\n/m;
+  const [, guard] = added.exec(diff) ?? [];
+  const withGuard = (code: string) =>
+    guard && code.includes('DistributedLockModule.forRoot(')
+      ? `import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';\n` +
+        code.replace('DistributedLockModule.forRoot(', `${guard} $&`)
+      : code;
+  return patchedExportsOf(GUIDE, diff.replace(added, ''), (code) =>
+    code.includes('LockTesting') ? '' : withGuard(code.replace(/console\.log\(.*/, '')),
   );
 }
 

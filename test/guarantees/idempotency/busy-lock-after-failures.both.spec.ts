@@ -2,7 +2,6 @@
 import { IdempotencyService, LockService, memoryStore, type RunOnceOptions } from 'nestjs-distributed-lock';
 
 import { newId } from '../../support/record-steps.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { describeOnEachStore, type RecordPlace } from '../../support/stores.js';
 
 const FAILURES = 12;
@@ -15,7 +14,7 @@ describeOnEachStore('a busy lock after many ordinary failures', (start) => {
   beforeAll(async () => {
     place = await start();
     locks = new LockService({ stores: { default: memoryStore() } });
-    const replica = () => new IdempotencyService({ store: place.connect(), strict: NEWEST_STRICT });
+    const replica = () => new IdempotencyService({ store: place.connect() });
     replicas = [replica(), replica()];
     await Promise.all(replicas.map((one) => one.open()));
     await locks.acquire('busy');
@@ -43,12 +42,19 @@ describeOnEachStore('a busy lock after many ordinary failures', (start) => {
       .catch(({ code }) => code);
   }
 
+  it('frees the record by default', async () => {
+    expect(await retryAfter({ maxAttempts: FAILURES })).toEqual({ attempt: FAILURES + 1, takenOver: false });
+  });
+
   it('does not block the key, and the retry knows that it takes over', async () => {
-    expect(await retryAfter({ maxAttempts: FAILURES })).toEqual({ attempt: 1, takenOver: true });
+    expect(await retryAfter({ onCrash: 'rerun', maxAttempts: FAILURES })).toEqual({
+      attempt: 1,
+      takenOver: true,
+    });
   });
 
   it('keeps the count while maxAttempts is not used up', async () => {
-    expect(await retryAfter({ maxAttempts: FAILURES + 1 })).toEqual({
+    expect(await retryAfter({ onCrash: 'rerun', maxAttempts: FAILURES + 1 })).toEqual({
       attempt: FAILURES + 1,
       takenOver: true,
     });
@@ -61,8 +67,11 @@ describeOnEachStore('a busy lock after many ordinary failures', (start) => {
     },
   );
 
-  it('does not unblock a key after another unknown outcome', async () => {
-    const unknown = Object.assign(new Error('timeout'), { outcome: 'unknown' });
-    expect(await retryAfter({}, unknown)).toBe('IDEMPOTENCY_OUTCOME_UNKNOWN');
-  });
+  it.each(['stop', 'rerun'] as const)(
+    'does not unblock a key after another unknown outcome, under %p',
+    async (onCrash) => {
+      const unknown = Object.assign(new Error('timeout'), { outcome: 'unknown' });
+      expect(await retryAfter({ onCrash }, unknown)).toBe('IDEMPOTENCY_OUTCOME_UNKNOWN');
+    },
+  );
 });

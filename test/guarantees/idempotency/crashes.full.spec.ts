@@ -9,7 +9,7 @@ const LEASE_MS = 600_000;
 const REMAINING_MS = 200;
 const WAIT_MS = 20_000;
 
-type Policy = 'rerun' | 'reject' | 'hook';
+type Policy = 'stop' | 'rerun' | 'reject' | 'hook';
 
 /** Effects of the call that was killed, and what the next one comes to under each policy. */
 interface Row {
@@ -22,22 +22,34 @@ const RUNS = 'runs';
 const UNKNOWN = 'IDEMPOTENCY_OUTCOME_UNKNOWN';
 
 const TABLE: readonly Row[] = [
-  { step: 'before the claim', effects: 0, next: { rerun: RUNS, reject: RUNS, hook: RUNS } },
+  { step: 'before the claim', effects: 0, next: { stop: RUNS, rerun: RUNS, reject: RUNS, hook: RUNS } },
   {
     step: 'before the response to the claim',
     effects: 0,
-    next: { rerun: RUNS, reject: UNKNOWN, hook: RUNS },
+    next: { stop: UNKNOWN, rerun: RUNS, reject: UNKNOWN, hook: RUNS },
   },
-  { step: 'before the effect', effects: 0, next: { rerun: RUNS, reject: UNKNOWN, hook: RUNS } },
-  { step: 'after the effect', effects: 1, next: { rerun: RUNS, reject: UNKNOWN, hook: 'found' } },
-  { step: 'before the completion', effects: 1, next: { rerun: RUNS, reject: UNKNOWN, hook: 'found' } },
+  {
+    step: 'before the effect',
+    effects: 0,
+    next: { stop: UNKNOWN, rerun: RUNS, reject: UNKNOWN, hook: RUNS },
+  },
+  {
+    step: 'after the effect',
+    effects: 1,
+    next: { stop: UNKNOWN, rerun: RUNS, reject: UNKNOWN, hook: 'found' },
+  },
+  {
+    step: 'before the completion',
+    effects: 1,
+    next: { stop: UNKNOWN, rerun: RUNS, reject: UNKNOWN, hook: 'found' },
+  },
   {
     step: 'before the response to the completion',
     effects: 1,
-    next: { rerun: 'first', reject: 'first', hook: 'first' },
+    next: { stop: 'first', rerun: 'first', reject: 'first', hook: 'first' },
   },
 ];
-const POLICIES: readonly Policy[] = ['rerun', 'reject', 'hook'];
+const POLICIES: readonly Policy[] = ['stop', 'rerun', 'reject', 'hook'];
 const ROWS = TABLE.flatMap((row) =>
   POLICIES.map((policy) => ({ ...row, policy, key: `${row.step}, ${policy}` })),
 );

@@ -85,7 +85,7 @@ describeOnDatabases(['postgres'], 'encrypted records', (start) => {
 
   async function replica(encryption: ResultEncryption) {
     const store = sqlIdempotencyStore({ database: sqlDatabase(database.place, { createTables: true }) });
-    const calls = new IdempotencyService({ store, encryption });
+    const calls = new IdempotencyService({ store, encryption, namespace: 'shop' });
     replicas.push(calls);
     await calls.open();
     return calls;
@@ -93,7 +93,10 @@ describeOnDatabases(['postgres'], 'encrypted records', (start) => {
 
   const pay = (calls: IdempotencyService, key: string, isInterrupted = false) =>
     calls.runOnce(key, {}, async (attempt: Attempt) => {
-      const card = await attempt.step('charge', key, (input) => charge(input), { onUnknown: 'rerun' });
+      const card = await attempt.step('charge', key, (input) => charge(input), {
+        onUnknown: 'rerun',
+        keyTtlMs: Infinity,
+      });
       if (isInterrupted) throw new Error('interrupted');
       return card;
     });

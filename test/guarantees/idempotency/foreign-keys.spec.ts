@@ -52,7 +52,7 @@ class Payouts {
     return limiter.add(() => limiter.provider.charge(id, key));
   }
 
-  /** The control: what `LockContext.idempotencyKey` did once. */
+  /** The control: it takes its key from the async context. */
   @Idempotent('guessed:<id>')
   @Locked('invoice:<id>')
   async payWithKeyOfChain(id: string, @IdempotencyKey() key?: string): Promise<string> {

@@ -236,17 +236,12 @@ describeWithServers(['redis', 'postgres'], 'a call with @Idempotent and @Locked'
       expect(holders).toEqual([null]);
     });
 
-    it('frees record and lock when the response to the claim is lost', async () => {
+    it('frees record and lock when the response to the claim is lost, and then runs once', async () => {
       await billing.pay('0');
       loseResponseTo = 'payment:<id>';
 
-      await expect(billing.pay('1')).rejects.toMatchObject({
-        code: 'STORE_UNAVAILABLE',
-        outcome: 'not-started',
-      });
-
-      expect(await eventually(() => billing.pay('1'))).toBe('receipt 1');
-      expect(billing.runs).toBe(2);
+      expect(await billing.pay('1')).toBe('receipt 1');
+      expect([billing.runs, loseResponseTo]).toEqual([2, undefined]);
     });
 
     it('returns and replays the result when the response to the release is lost', async () => {

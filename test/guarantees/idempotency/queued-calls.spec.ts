@@ -101,7 +101,7 @@ const hosts: Record<string, Host> = {
           await owner.dataSource.query(
             `UPDATE idempotency_record SET leased_until = '2000-01-01' WHERE label = 'host' AND state = 'running'`,
           );
-          await service.runOnce(call, {}, () => 'by its successor');
+          await service.runOnce(call, { onCrash: 'rerun' }, () => 'by its successor');
         });
       });
     },

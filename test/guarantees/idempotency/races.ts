@@ -2,7 +2,6 @@ import { IdempotencyService, type ClaimAnswer, type IdempotencyStore } from 'nes
 
 import { claimOn, lapsed, newId } from '../../support/record-steps.js';
 import type { RecordPlace } from '../../support/stores.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 const ROUNDS = 40;
 const ROUNDS_AT_ONCE = 20;
@@ -69,7 +68,7 @@ export function raceForRecords(start: () => Promise<RecordPlace>): void {
   it(
     'of 50 calls in two processes ends with one execution and 49 equal results, or rejections where they may not wait',
     async () => {
-      const services = stores.map((store) => new IdempotencyService({ store, strict: NEWEST_STRICT }));
+      const services = stores.map((store) => new IdempotencyService({ store }));
       const reads = jest.spyOn(stores[0], 'read');
       let runs = 0;
       const call = (i: number, key: string, waitMs: number, until: Promise<void>): Promise<unknown> =>

@@ -34,7 +34,7 @@ describeOnEachSharedStore('a process that is stopped past its lease (SIGSTOP)', 
     await caller.until('stopped', keys.length);
     caller.pause();
     const take = (key: string, work: () => Promise<string>): Promise<string> =>
-      service.runOnce(key, { waitMs: WAIT_MS }, work);
+      service.runOnce(key, { waitMs: WAIT_MS, onCrash: 'rerun' }, work);
     await Promise.all(keys.slice(0, 3).map((key) => take(key, () => Promise.resolve('second'))));
     await takeAndHold(take);
     for (const key of keys) records.set(key, await recordOf(key));

@@ -42,7 +42,7 @@ function setUp({ isRenewable = true } = {}) {
   const other = new IdempotencyService({ store: records, clock, defaults });
   const pay = (options: RunOnceOptions<unknown> = {}, work: () => unknown = () => 'paid') =>
     told(calls.runOnce('k', { waitMs: 0, ...options }, work));
-  return { clock, faults, received, other, pay };
+  return { clock, faults, received, calls, other, pay };
 }
 
 describe('a claim whose connection has failed, and that arrives later', () => {
@@ -74,7 +74,8 @@ describe('a claim whose connection has failed, and that arrives later', () => {
   });
 
   it('is forgotten in the end, so that a duplicate of its key costs one claim again', async () => {
-    const { pay, clock, other, received } = await afterLostClaim();
+    const { pay, clock, calls, other, received } = await afterLostClaim();
+    await calls.runOnce('another', {}, () => 'paid'); // Takeovers pause until a write has succeeded.
     await clock.advance(HOUR_MS);
     void other.runOnce('k', {}, () => deferred().promise);
     await clock.advance(0);
@@ -89,10 +90,8 @@ describe('while the store does not take the outcome of a call', () => {
     faults.settle = connectionLost;
     const failing = pay({}, () => Promise.reject(new Error('declined')));
     await clock.advance(2 * LEASE_MS);
-    expect([await failing, await told(other.runOnce('k', { waitMs: 0 }, () => 'paid'))]).toEqual([
-      'declined',
-      'ok',
-    ]);
+    const retry = other.runOnce('k', { waitMs: 0, onCrash: 'rerun' }, () => 'paid');
+    expect([await failing, await told(retry)]).toEqual(['declined', 'ok']);
   });
 
   it('the record of a result is renewed only until it is lost', async () => {
@@ -100,7 +99,7 @@ describe('while the store does not take the outcome of a call', () => {
     faults.settle = faults.renew = connectionLost;
     void pay();
     await clock.advance(2 * LEASE_MS);
-    await other.runOnce('k', {}, () => 'paid');
+    await other.runOnce('k', { onCrash: 'rerun' }, () => 'paid');
     faults.renew = undefined;
     await clock.advance(2 * LEASE_MS);
     expect(received).toEqual(['claim', 'renew']);

@@ -1,9 +1,13 @@
-import { IdempotencyService, type IdempotencyStore } from 'nestjs-distributed-lock';
+import { IdempotencyService, type IdempotencyStore, LockService, memoryStore } from 'nestjs-distributed-lock';
 import { sqlDatabase, sqlIdempotencyStore } from 'nestjs-distributed-lock/sql';
-import { createIdempotencyTable, typeormIdempotencyStore } from 'nestjs-distributed-lock/typeorm';
+import {
+  createIdempotencyTable,
+  createLockTables,
+  guardDataSource,
+  typeormIdempotencyStore,
+} from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
-import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { Opened } from '../../support/opened.js';
 import { describeOnMySqlKin, describeWithServers, startPostgres } from '../../support/servers/index.js';
 import {
@@ -51,7 +55,14 @@ function describeTable(title: string, start: () => Promise<TestDatabase>): void 
       const calls = new IdempotencyService({ store: storeOn() });
       await calls.runOnce('customer:anna@example.org', {}, () => 'secret');
       const rows = await raw.query('SELECT state, attempt, label, body FROM idempotency_record');
-      expect(rows).toEqual([{ state: 'done', attempt: 1, label: 'customer:…', body: '"secret"' }]);
+      expect(rows).toEqual([
+        {
+          state: 'done',
+          attempt: 1,
+          label: expect.stringMatching(/^customer:… #[\w-]{6}$/),
+          body: '"secret"',
+        },
+      ]);
     });
 
     it.each(['', 'a b', 'a"; DROP TABLE idempotency_record; --', 'other.table', 'x'.repeat(51)])(
@@ -219,28 +230,44 @@ describeWithServers(['postgres'], 'PostgreSQL', () => {
 describeWithServers(['postgres'], 'the encoding of a PostgreSQL database', () => {
   const opened = new Opened();
 
-  it('is reported at boot exactly if it cannot store every result', async () => {
-    const { url } = opened.server(await startPostgres());
-    const admin = await new DataSource({ type: 'postgres', url }).initialize();
-    const spy = jest.spyOn(process, 'emitWarning').mockImplementation();
-    opened.atEnd(() => admin.destroy());
-    opened.atEnd(async () => spy.mockRestore());
-    const outcomes: Record<string, unknown> = {};
-    for (const encoding of ['UTF8', 'SQL_ASCII', 'WIN1252']) {
+  it.each(['UTF8', 'SQL_ASCII', 'WIN1252'])(
+    '%s stores every character of results and steps',
+    async (encoding) => {
+      const { url } = opened.server(await startPostgres());
+      const admin = await new DataSource({ type: 'postgres', url }).initialize();
+      opened.atEnd(() => admin.destroy());
       await admin.query(`CREATE DATABASE "${encoding}" ENCODING '${encoding}' LOCALE 'C' TEMPLATE template0`);
-      const database = sqlDatabase(new URL(`/${encoding}`, url).href, { createTables: true });
-      const store = sqlIdempotencyStore({ database });
-      opened.atEnd(() => store.close());
+      const place = new URL(`/${encoding}`, url).href;
+      const dataSource = await new DataSource({ type: 'postgres', url: place }).initialize();
+      opened.atEnd(() => dataSource.destroy());
+      await createLockTables(dataSource);
+      await createLockTables(dataSource, { only: 'journal' });
+      const locks = new LockService({ stores: { default: memoryStore() }, namespace: 'shop' });
+      opened.atEnd(() => locks.close());
+      guardDataSource(dataSource, locks);
+      const store = sqlIdempotencyStore({ database: sqlDatabase(place) });
       await store.open?.();
-      const claim = claimOn(newId());
-      await take(store, claim);
-      const outcome = await settle(store, claim, done('"🎁"')).catch(() => 'failed');
-      outcomes[encoding] = [outcome, ...warningsIn(spy, 'RECORDS_NOT_UTF8')];
-    }
-    expect(outcomes).toEqual({
-      UTF8: ['settled'],
-      SQL_ASCII: ['settled'],
-      WIN1252: ['failed', expect.stringContaining('the encoding WIN1252')],
-    });
-  });
+      const calls = new IdempotencyService({ store, locks, namespace: 'shop' });
+      opened.atEnd(() => calls.close());
+      const text = '🎁 é \\界 \ud800';
+      const work = jest.fn(() => text);
+      const finish = jest.fn().mockRejectedValueOnce(new Error('crash'));
+      const pay = () =>
+        calls.runOnce('payment', {}, async ({ step, transaction }) => {
+          const results = [
+            await step('charge', {}, work, { onUnknown: 'reject' }),
+            await transaction('book', work),
+          ];
+          await finish();
+          return results;
+        });
+
+      await expect(pay()).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
+      expect([await pay(), await pay()]).toEqual([
+        [text, text],
+        [text, text],
+      ]);
+      expect([work.mock.calls.length, finish.mock.calls.length]).toEqual([2, 2]);
+    },
+  );
 });

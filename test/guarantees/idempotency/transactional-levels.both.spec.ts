@@ -90,8 +90,8 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
           `DO $$ BEGIN EXECUTE format('ALTER DATABASE %I ${change}', current_database()); END $$`,
         );
       await setDefault('SET default_transaction_isolation = serializable');
-      const strict = await place.replica();
-      const lease = new OutlastedLease(strict);
+      const replica = await place.replica();
+      const lease = new OutlastedLease(replica);
       const key = randomUUID();
       const options = { transactional: true, leaseMs: LEASE_MS };
       const level = await lease.service.runOnce(key, options, async (attempt) => {
@@ -209,7 +209,7 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
         await place.lapse();
         await new Promise<void>((begun) => {
           const body = async (): Promise<string> => (begun(), await finished, 'second');
-          second = elsewhere(() => successor.service.runOnce(key, {}, body));
+          second = elsewhere(() => successor.service.runOnce(key, { onCrash: 'rerun' }, body));
         });
         return 'first';
       });

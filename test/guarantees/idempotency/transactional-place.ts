@@ -18,7 +18,6 @@ import type { DataSource, DataSourceOptions } from 'typeorm';
 
 import { eventually } from '../../support/eventually.js';
 import type { TestDatabase } from '../../support/databases.js';
-import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
 /** The connections and services of one simulated application process. */
 export interface Replica {
@@ -70,17 +69,17 @@ export class TransactionalPlace {
   }
 
   async replica(
-    { strict = NEWEST_STRICT, ...source }: Partial<DataSourceOptions> & StrictOption = {},
+    source: Partial<DataSourceOptions> = {},
     prepare: (dataSource: DataSource) => void = () => undefined,
   ): Promise<Replica> {
     const dataSource = await this.database.connect(source);
     prepare(dataSource);
-    const locks = new LockService({ stores: { default: this.#lockStore }, strict });
+    const locks = new LockService({ stores: { default: this.#lockStore } });
     guardDataSource(dataSource, locks);
     const store = typeormIdempotencyStore({ dataSource });
     const events: IdempotencyEvent[] = [];
     const onEvent = (event: IdempotencyEvent): void => void events.push(event);
-    const service = new IdempotencyService({ store, fences: locks.fences, onEvent, strict });
+    const service = new IdempotencyService({ store, fences: locks.fences, onEvent });
     const stop = async (): Promise<void> => {
       await service.close({ graceMs: 0 });
       await locks.close(0);

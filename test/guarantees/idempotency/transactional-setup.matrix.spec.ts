@@ -3,11 +3,12 @@ import { type INestApplicationContext, Module } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { EventEmitter2, EventEmitterModule } from '@nestjs/event-emitter';
 import { TypeOrmModule } from '@nestjs/typeorm';
-import { DistributedLockModule, IdempotencyService } from 'nestjs-distributed-lock';
+import { DistributedLockModule, IdempotencyService, LockService } from 'nestjs-distributed-lock';
 import {
   createLockTables,
   DistributedLockTypeOrmModule,
   FencedBy,
+  guardDataSource,
   LockTokenColumn,
 } from 'nestjs-distributed-lock/typeorm';
 import { Column, DataSource, Entity, PrimaryColumn, PrimaryGeneratedColumn } from 'typeorm';
@@ -68,8 +69,6 @@ describeOnDatabases(
           DistributedLockModule.forRoot({
             store: database.place,
             namespace: 'shop',
-            strict: '1.7',
-            finishOnShutdown: true,
             ...options,
           }),
           DistributedLockTypeOrmModule.forRoot(),
@@ -138,8 +137,29 @@ describeOnDatabases(
       await expect(boot({}, { imports: [second as never] })).rejects.toThrow(REFUSAL);
     });
 
-    it('refuses an application with tenants, whose databases may come later', async () => {
-      await expect(boot({ tenant: () => 'acme' })).rejects.toThrow(REFUSAL);
+    it('books once for each tenant of a shared database, and refuses to run once a second one is fenced', async () => {
+      let tenant = 'acme';
+      const app = await boot({ tenant: () => tenant });
+      const [manager, fees] = [managerIn(app), app.get(example.Fees)];
+      await manager.insert(
+        Account,
+        [1, 2].map((id) => ({ id, balance: 100 })),
+      );
+      const balances = async () => (await manager.find(Account)).map(({ balance }) => balance);
+      for (const id of [1, 2, 1, 2]) {
+        tenant = id === 1 ? 'acme' : 'globex';
+        await fees.charge(id, 'May');
+      }
+      expect(await balances()).toEqual([95, 95]);
+
+      const own = await (await withTables()).connect({ entities: [Account, Entry], synchronize: true });
+      guardDataSource(own, app.get(LockService), { tenant: 'initech' });
+      await expect(fees.charge(2, 'June')).rejects.toMatchObject({
+        code: 'LOCK_CONFIG_INVALID',
+        message: expect.stringContaining('a second database is fenced'),
+      });
+      expect(await balances()).toEqual([95, 95]);
+      expect(await claimsIn(database)).toEqual([]);
     });
 
     it('leaves the store of an application without a transactional method as it is', async () => {

@@ -46,7 +46,7 @@ class Webhooks {
 
   @Post('stripe')
   @HttpCode(200)
-  @Idempotent('stripe:<event.id>', { leaseMs: LEASE_MS })
+  @Idempotent('stripe:<event.id>', { leaseMs: LEASE_MS, onCrash: 'rerun' })
   async receive(
     @Headers('stripe-signature') signature: string,
     @Body() event: StripeEvent,

@@ -64,10 +64,10 @@ it('a record is not renewed for ever if finalErrors throws', async () => {
   await runWith({ finalErrors }, () => Promise.reject(new Error('declined')));
   await clock.advance(2 * LEASE_MS);
 
-  expect(await runWith({}, () => 'paid')).toBe('ok');
+  expect(await runWith({ onCrash: 'rerun' }, () => 'paid')).toBe('ok');
 });
 
-it('under strict, the source of the work does not prove that nothing has run before a busy lock', async () => {
+it('without onlyDelegates, a busy lock does not prove that nothing has run before it', async () => {
   const { service, key, clock } = setUp();
   const locks = new LockService({ stores: { default: memoryStore({ clock }) }, clock });
   await locks.acquire('invoice:1');

@@ -15,7 +15,6 @@ import {
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { until } from '../../support/eventually.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { nestedApp, resultOf, type Cell, type Entry, type Level, type Methods } from './nested-app.js';
 
 export const TTL_MS = 6_000;
@@ -83,7 +82,6 @@ export class Replica {
   async boot(maxHoldMs?: number) {
     const { cells, entry, clock, store, records, history, replicas } = this.cluster;
     const locks = DistributedLockModule.forRoot({
-      strict: NEWEST_STRICT,
       clock,
       store: this.#connect(store),
       defaults: { ttlMs: TTL_MS, waitMs: WAIT_MS, outageWaitMs: 0 },

@@ -74,13 +74,13 @@ function classOf(cell: Cell, entry: Entry, script: Script): Type {
   @Controller(id)
   class Payment {
     @on('route', Post())
-    @on('route', Idempotent())
+    @on('route', Idempotent({ onCrash: 'rerun' }))
     async route() {
       return this.outer();
     }
 
     @on('cron', Cron('0 0 * * *', { name: id, disabled: true }))
-    @on('cron', Locked(`${id}-entry`))
+    @on('cron', Locked(`${id}-entry`, { onCrash: 'rerun' }))
     async job() {
       await reported(this.outer());
     }

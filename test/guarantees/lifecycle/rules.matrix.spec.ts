@@ -39,7 +39,8 @@ let app: INestApplication;
 let log: string[];
 
 async function boot({ imports = [], ...rest }: ModuleMetadata, options: DistributedLockOptions = {}) {
-  const locks = DistributedLockModule.forRoot({ store: 'memory:', ...options });
+  const idempotency = { caller: 'anybody', ...options.idempotency } as const;
+  const locks = DistributedLockModule.forRoot({ store: 'memory:', ...options, idempotency });
   const module = await Test.createTestingModule({ imports: [locks, ...imports], ...rest }).compile();
   app = module.createNestApplication({ logger: false });
   await app.listen(0, '127.0.0.1');
@@ -76,7 +77,8 @@ class Billing {
   }
 }
 
-const Strict = () => Idempotent({ onCrash: 'reject' });
+const AtMostOnce = () => Idempotent({ onCrash: 'reject' });
+const Delegates = () => Idempotent({ onCrash: 'reject', onlyDelegates: true });
 
 const Traced: MethodDecorator = (_owner, name, descriptor: PropertyDescriptor) => {
   const original = descriptor.value as (...args: unknown[]) => Promise<unknown>;
@@ -99,13 +101,13 @@ class Payments {
   constructor(private readonly billing: Billing) {}
 
   @Post('thin/:id')
-  @Strict()
+  @Delegates()
   async thin(@Param('id') id: string) {
     return this.billing.pay(id);
   }
 
   @Post('logs-and-maps/:id')
-  @Strict()
+  @Delegates()
   async maps(@Param('id') id: string) {
     this.logger.log(`pay(${id})`);
     const status = await this.billing.pay(String(id));
@@ -113,14 +115,14 @@ class Payments {
   }
 
   @Post('traced/:id')
-  @Strict()
+  @Delegates()
   @Traced
   async traced(@Param('id') id: string) {
     return this.billing.pay(id);
   }
 
   @Post('declared/:id')
-  @Idempotent({ onCrash: 'reject', onlyDelegates: true })
+  @Delegates()
   async declared(@Param('id') id: string) {
     await nextTurn();
     return this.billing.pay(id.trim());
@@ -133,33 +135,33 @@ class Payments {
   }
 
   @Post('before')
-  @Strict()
+  @AtMostOnce()
   async before() {
     await this.billing.charge();
     return this.billing.pay('1');
   }
 
   @Post('in-a-service')
-  @Strict()
+  @AtMostOnce()
   async inService() {
     return this.billing.chargeAndPay('1');
   }
 
   @Post('concurrently')
-  @Strict()
+  @AtMostOnce()
   async concurrently() {
     return Promise.all([this.billing.charge(), this.billing.pay('1')]);
   }
 
   @Post('synchronously')
-  @Strict()
+  @AtMostOnce()
   async synchronously() {
     this.charges += 1;
     return this.billing.pay('1');
   }
 
   @Post('afterwards')
-  @Strict()
+  @AtMostOnce()
   async afterwards() {
     try {
       return await this.billing.pay('1');
@@ -176,7 +178,7 @@ class Payments {
   }
 
   @Post('invalid')
-  @Strict()
+  @Delegates()
   async invalid() {
     return this.billing.pay('');
   }
@@ -312,12 +314,18 @@ describe('an idempotent call', () => {
     const { locks, rival, calls } = services();
     await rival.acquire('a');
     expect(
-      didNotRun(await failureOf(calls.runOnce('k', {}, () => locks.withLock('a', () => log.push('paid'))))),
+      didNotRun(
+        await failureOf(
+          calls.runOnce('k', { onlyDelegates: true }, () => locks.withLock('a', () => log.push('paid'))),
+        ),
+      ),
     ).toBe(true);
     const send = jest
       .fn()
       .mockRejectedValue({ code: 'LOCK_TIMEOUT', outcome: 'not-started', retryAfterMs: 1 });
-    expect(await failureOf(calls.runOnce('k', {}, send))).toMatchObject({
+    expect(
+      await failureOf(calls.runOnce('k', { onlyDelegates: true, onCrash: 'reject' }, send)),
+    ).toMatchObject({
       outcome: 'unknown',
       retryAfterMs: null,
     });

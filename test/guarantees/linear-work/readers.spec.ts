@@ -60,12 +60,11 @@ const LONG_STATEMENTS: Shape[] = [
 describe('the work to classify SQL', () => {
   const stepsOf = countingSteps(`
     import { ClassifiedSql } from './sql/text/sql-classification.js';
-    import { tablesNamedIn } from './typeorm/resume-guesses/table-names.js';
 
     export function read(dialect, text) {
       const sql = new ClassifiedSql(dialect, text);
       const getters = Object.getOwnPropertyNames(ClassifiedSql.prototype);
-      return [getters.map((name) => sql[name]), sql.control(true), tablesNamedIn(sql)];
+      return [getters.map((name) => sql[name]), sql.control(true)];
     }`);
 
   describe.each(['postgres', 'mysql', 'sqlite'])('on %s', (dialect) => {

@@ -5,7 +5,6 @@ import { NestFactory } from '@nestjs/core';
 import { DistributedLockModule, type DistributedLockOptions } from 'nestjs-distributed-lock';
 
 import type { Opened } from '../../support/opened.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 /** Boots `Service` with the README's options. `outages` collects the outages that the application logs. */
 export async function boot<T>(opened: Opened, Service: Type<T>, options: DistributedLockOptions) {
@@ -14,8 +13,6 @@ export async function boot<T>(opened: Opened, Service: Type<T>, options: Distrib
     void (String(line).includes('STORE_UNAVAILABLE') && outages.push(String(line)));
   const locks = DistributedLockModule.forRoot({
     namespace: 'load',
-    strict: NEWEST_STRICT,
-    finishOnShutdown: true,
     ...options,
   });
   const app = await NestFactory.createApplicationContext(

@@ -5,7 +5,6 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Injectable } from '@nestjs/common';
 import {
   CurrentAttempt,
-  currentAttempt,
   currentLease,
   IdempotencyService,
   Idempotent,
@@ -15,6 +14,7 @@ import {
   type Lease,
 } from 'nestjs-distributed-lock';
 
+import { AttemptBody, contextChain } from '../../../libs/distributed-lock/test/step-internals.js';
 import { deferred } from '../../support/deferred.js';
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
@@ -74,8 +74,9 @@ class Loans {
 
   protected async work(id: number) {
     if (this.expectsReplays || this.open.has(id)) return void (this.reruns += 1);
-    // A parameter for the attempt would declare steps, which `strict` rejects on Redis.
-    const record = currentAttempt() as unknown as OwnedRecord;
+    // A parameter for the attempt would declare steps, which are rejected on Redis.
+    const body = contextChain.parts.find((part) => part instanceof AttemptBody);
+    const record = body?.attempt as unknown as OwnedRecord;
     const call = { record, lease: currentLease(), end: deferred() };
     this.open.set(id, call);
     await call.end.promise;

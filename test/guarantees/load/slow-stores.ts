@@ -20,7 +20,7 @@ export interface SlowStore {
   readonly title: string;
   readonly kind: LockServer['kind'];
   readonly openCalls?: number;
-  /** True if `strict` allows steps on this store. */
+  /** True if steps may have their journal on this store. */
   readonly hasSteps?: boolean;
   readonly start: (opened: Opened) => Promise<StartedStore>;
 }

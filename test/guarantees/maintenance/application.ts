@@ -18,7 +18,6 @@ import { Registry } from 'prom-client';
 
 import type { TestDatabase } from '../../support/databases.js';
 import { databaseAt } from '../../support/store-places.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { exportsOf } from '../payments/recipe-files.js';
 
 export let manual: Awaited<ReturnType<typeof exportsOf>>;
@@ -57,7 +56,6 @@ export async function boot(url: string, options: Partial<DistributedLockOptions>
     DistributedLockModule.forRoot({
       store: { url, createTables: false },
       namespace: 'shop',
-      strict: NEWEST_STRICT,
       ...options,
     }),
     DistributedLockTypeOrmModule.forRoot(),

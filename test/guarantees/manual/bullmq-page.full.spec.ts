@@ -39,7 +39,6 @@ describeWithServers(['redis'], 'the BullMQ page', () => {
     const locks = DistributedLockModule.forRoot({
       store,
       namespace: 'shop',
-      strict: '1.7',
       shutdownGraceMs: 0,
     });
     const app = await Test.createTestingModule({ imports: [locks, ...imports], providers }).compile();

@@ -2,11 +2,11 @@
 
 import { NestFactory } from '@nestjs/core';
 import { DistributedLockModule, IdempotencyService } from 'nestjs-distributed-lock';
+import { redisIdempotencyStore } from 'nestjs-distributed-lock/redis';
 
 import { Opened } from '../../support/opened.js';
 import { runCommand, runSuggested } from '../../support/processes/command-line.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
-import { idempotencyStoreAt } from '../../support/store-places.js';
 import { codeBelow, runCode } from './section-code.js';
 
 const PAGE = 'docs/production/deploying.md';
@@ -50,11 +50,12 @@ describeWithServers(['redis'], 'the check before a method is deleted', () => {
     const LOCK_STORE = await start();
     const RECORD_STORE = where === 'the lock store' ? LOCK_STORE : await start();
     const namespace = 'shop-production';
-    const service = new IdempotencyService({ store: idempotencyStoreAt(RECORD_STORE), namespace });
+    const store = redisIdempotencyStore({ url: RECORD_STORE, requirePersistence: false });
+    const service = new IdempotencyService({ store, namespace });
     opened.atEnd(() => service.close());
     const pay = (charge: () => Promise<string>) =>
       service.runOnce('payment:42', {}, (attempt) =>
-        attempt.step('charge', {}, charge, { onUnknown: 'rerun' }),
+        attempt.step('charge', {}, charge, { onUnknown: 'rerun', keyTtlMs: Infinity }),
       );
     await expect(pay(() => Promise.reject(new Error('timeout')))).rejects.toMatchObject({
       outcome: 'unknown',
@@ -67,6 +68,6 @@ describeWithServers(['redis'], 'the check before a method is deleted', () => {
     );
 
     await pay(async () => 'ch_1');
-    expect((await check({ LOCK_STORE, RECORD_STORE })).said).toContain('No call with steps is unfinished.');
+    expect((await check({ LOCK_STORE, RECORD_STORE })).said).toContain('No call is unfinished.');
   });
 });

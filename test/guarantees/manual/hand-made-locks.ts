@@ -6,15 +6,12 @@ import { Redis } from 'ioredis';
 import { DistributedLockModule, Locked, LockService } from 'nestjs-distributed-lock';
 import { DataSource } from 'typeorm';
 
-import { NEWEST_STRICT } from '../../support/strict.js';
-
 const scriptModule = () => ({
   module: class Script {},
   imports: [
     DistributedLockModule.forRoot({
       store: process.env.LOCK_STORE,
       namespace: 'shop-test',
-      strict: NEWEST_STRICT,
       script: true,
     }),
   ],

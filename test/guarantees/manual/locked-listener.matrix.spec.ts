@@ -7,7 +7,6 @@ import { DistributedLockModule, Locked, LockService } from 'nestjs-distributed-l
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { Opened } from '../../support/opened.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { codeBelow, runCode } from './section-code.js';
 
 const OPTIONS = { waitMs: 0, maxHoldMs: 60_000 };
@@ -44,7 +43,6 @@ describe('a locked listener with suppressErrors: false', () => {
     const clock = new ManualClock();
     const options = {
       store: 'memory:',
-      strict: NEWEST_STRICT,
       shutdownGraceMs: 0,
       ...(lock === 'lost' && { clock }),
     } as const;

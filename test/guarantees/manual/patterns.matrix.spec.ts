@@ -24,7 +24,6 @@ import {
   type RedisServer,
   type TcpProxy,
 } from '../../support/servers/index.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { exportsOf } from '../payments/recipe-files.js';
 import * as handMade from './hand-made-locks.js';
 
@@ -33,7 +32,7 @@ const programs = async () => ({
   ...(await exportsOf('docs/start/patterns.md')),
   ...(await exportsOf('docs/production/stores.md', (code) => (code.includes('failOpen') ? code : ''))),
 });
-const SETTINGS = { namespace: 'shop-test', strict: NEWEST_STRICT } as const;
+const SETTINGS = { namespace: 'shop-test' } as const;
 
 /** Stands for the reader's work. Each run stays inside until the test calls `finish()`. */
 class Work {

@@ -184,7 +184,6 @@ describe('the retry contract', () => {
     const locks = library.DistributedLockModule.forRoot({
       store: 'memory:',
       namespace: 'shop',
-      strict: '1.7',
     });
     @Module({ imports: [locks], controllers: [Payments] })
     class App {}

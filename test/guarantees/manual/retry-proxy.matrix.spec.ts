@@ -16,7 +16,6 @@ import { deferred } from '../../support/deferred.js';
 import { until } from '../../support/eventually.js';
 import { describeWithServers, startRedis, type TestServer } from '../../support/servers/index.js';
 import { startNginx } from '../../support/servers/nginx-server.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { retryClient } from './retry-client.js';
 
 /** The directives of nginx in each state. Its headers tell the application how to fail. */
@@ -78,7 +77,7 @@ describeWithServers(['nginx', 'redis'], 'the retry loop behind nginx', () => {
     }
 
     async function boot() {
-      const options = { store: redis.url, namespace: 'shop', strict: NEWEST_STRICT, httpExceptions } as const;
+      const options = { store: redis.url, namespace: 'shop', httpExceptions } as const;
       app = await NestFactory.create(
         { module: class App {}, imports: [DistributedLockModule.forRoot(options)], controllers: [Payments] },
         { logger: false, abortOnError: false },

@@ -3,7 +3,7 @@ import { Injectable, type INestApplicationContext } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import { DelayedError, Job, QueueEvents, type Queue } from 'bullmq';
 import {
-  comeBackInMs,
+  retryDelayMs,
   DistributedLockModule,
   Idempotent,
   Locked,
@@ -50,7 +50,7 @@ class RetryingProcessor extends WorkerHost {
     try {
       return await this.payouts.pay(job.data.id);
     } catch (error) {
-      const inMs = comeBackInMs(error);
+      const inMs = retryDelayMs(error);
       if (inMs === null) throw error;
       this.rejections += 1;
       await job.moveToDelayed(Date.now() + inMs, token);

@@ -106,7 +106,7 @@ describeWithServers(['redis'], 'a consumer of BullMQ with @Idempotent', () => {
     const second = await add('2', MANY_RETRIES);
     await until(async () => ((await queue.getJob(second.id ?? ''))?.attemptsMade ?? 0) >= 3);
     const waiting = await queue.getJob(second.id ?? '');
-    expect(waiting?.failedReason).toMatch(/"payout:2" is in progress/);
+    expect(waiting?.failedReason).toMatch(/"payout:2" .*is in progress/);
     expect(await waiting?.isCompleted()).toBe(false);
     expect(await queue.getCompletedCount()).toBe(0);
     open();

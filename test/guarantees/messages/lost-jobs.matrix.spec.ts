@@ -40,7 +40,7 @@ describeWithServers(['redis'], 'a failed queue job', () => {
       }
       const app = await Test.createTestingModule({
         imports: [
-          DistributedLockModule.forRoot({ store: redis.url, namespace: name, strict: '1.7' }),
+          DistributedLockModule.forRoot({ store: redis.url, namespace: name }),
           library === 'Bull'
             ? Bull.BullModule.registerQueue({ name, url: redis.url })
             : BullModule.registerQueue({ name, connection: { url: redis.url } }),

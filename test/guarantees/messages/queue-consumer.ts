@@ -47,13 +47,13 @@ export class Payouts {
   }
 
   @Locked('invoice:<job.data.invoice>', HELD)
-  @Idempotent('payout:<job.data.invoice>', ONCE)
+  @Idempotent('payout:<job.data.invoice>', { ...ONCE, onCrash: 'rerun' })
   async pay(job: PayoutJob, @IdempotencyKey() key = '', @CurrentLease() lease?: Lease): Promise<object> {
     return this.#charge(job, key, lease);
   }
 
   @Locked('invoice:<job.data.invoice>', HELD)
-  @Idempotent('careful:<job.data.invoice>', { ...ONCE, onCrash: 'reject' })
+  @Idempotent('careful:<job.data.invoice>', ONCE)
   async payCarefully(
     job: PayoutJob,
     @IdempotencyKey() key = '',

@@ -21,6 +21,7 @@ import { Test } from '@nestjs/testing';
 import { connect, type Channel, type ChannelModel } from 'amqplib';
 import {
   didNotRun,
+  IdempotencyService,
   Idempotent,
   Locked,
   RmqAckInterceptor,
@@ -84,6 +85,13 @@ class Handlers {
   async chargeThenSettle(invoice: Invoice): Promise<void> {
     await Promise.resolve(effects.push('charged'));
     await this.settle(invoice);
+  }
+
+  @EventPattern('crashes')
+  @Idempotent('crash:<invoice.id>')
+  @Locked('invoice:<invoice.id>')
+  async charge(invoice: Invoice): Promise<void> {
+    if (effects.push(`charged ${invoice.id}`) === 1) await LockTesting.lose(`invoice:${invoice.id}`);
   }
 
   /** Returns what cannot be stored for a second delivery. */
@@ -176,7 +184,8 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     const queueOptions = { deadLetterExchange: '', deadLetterRoutingKey: `${queue}-dead`, ...more };
     await broker.assertQueue(queueOptions.deadLetterRoutingKey);
     const options = { urls: [server.url], queue, queueOptions };
-    const imports = [LockTesting.module({ clock, defaults: { ttlMs: 250 } })]; // the pause before a requeue
+    const idempotency = { defaults: { onCrash: 'stop' } } as const;
+    const imports = [LockTesting.module({ clock, idempotency, defaults: { ttlMs: 250 } })]; // the pause before a requeue
     const module = await Test.createTestingModule({ imports, controllers }).compile();
     expect(logged.splice(0)).toEqual([
       expect.stringMatching(/^\[TTL_TOO_SHORT\].*ttlMs is 250 milliseconds/),
@@ -243,6 +252,20 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     await release();
     await until('it is settled', () => effects.length === 2);
     expect([await leftIn(queue), await dead(), effects]).toEqual([0, 1, ['charged', 'settled 1']]);
+  });
+
+  it('of a crashed call goes to the dead letters once, and runs when it is sent again after forget()', async () => {
+    await consume([Acknowledging], { noAck: false });
+    const dead = async () => (await broker.checkQueue(`${queue}-dead`)).messageCount;
+    await emit('crashes', { id: '1' });
+    await until('it is dead', async () => (await dead()) === 1);
+    expect(effects).toEqual(['charged 1']);
+    expect(logged.filter((text) => text.startsWith('[CALL_STOPPED]'))).toHaveLength(1);
+
+    expect(await app.get(IdempotencyService).forget('crash:1')).toBe('forgotten');
+    await emit('crashes', { id: '1' });
+    await until('it is done', () => succeeded === 1);
+    expect([await leftIn(queue), await dead(), effects]).toEqual([0, 1, ['charged 1', 'charged 1']]);
   });
 
   it('that was done before is gone, also where its result was not stored', async () => {

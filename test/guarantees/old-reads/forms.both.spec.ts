@@ -1,4 +1,4 @@
-// Each form of write after an old read: which ones `strict: '1.7'` rejects, and which ones still lose an update.
+// Each form of write after an old read: which ones the guard rejects, and which ones still lose an update.
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 
@@ -6,7 +6,7 @@ import { REPOSITORY } from '../../architecture/repository-files.js';
 import { describeBehindPgBouncer, describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { type Owner, Owners } from '../../support/owners.js';
 import { SentStatements } from '../../support/sent-statements.js';
-import { apart } from '../strict/contention.js';
+import { apart } from '../early-reads/contention.js';
 import { Account, ENTITIES, Line, Receipt } from './accounts.js';
 import { CORRECT, type Form, REJECTED, UNSEEN } from './forms.js';
 import { Standby } from './standby.js';
@@ -26,20 +26,17 @@ function testForms(start: () => Promise<TestDatabase>): void {
   let owners: Owners;
   let standby: Standby;
   let earlier: Owner;
-  let newest: Owner;
-  let olderSet: Owner;
+  let owner: Owner;
   let rows = 0;
 
   beforeAll(async () => {
     owners = await Owners.on(await start(), ENTITIES);
     standby = await Standby.of(owners.database);
     earlier = await owners.add();
-    newest = await owners.add({}, { logger: sent });
-    olderSet = await owners.add({ strict: '1.0' }, { logger: sent });
-    for (const { dataSource, locks } of [newest, olderSet]) {
-      standby.serve(dataSource);
-      await locks.withLock('account:first', () => dataSource.manager.count(Account));
-    }
+    owner = await owners.add({}, { logger: sent });
+    const { dataSource, locks } = owner;
+    standby.serve(dataSource);
+    await locks.withLock('account:first', () => dataSource.manager.count(Account));
   });
   afterEach(() => standby.catchUp());
   afterAll(() => owners.stop());
@@ -48,7 +45,7 @@ function testForms(start: () => Promise<TestDatabase>): void {
     apart(() => locks.withLock(`account:${id}`, work));
 
   /** Lets earlier owners create an account and pay into it. Returns the functions that run the form, and read its effect. */
-  async function prepare({ work, missed, isClosed, paid = 11, ofLine = 1 }: Form, owner = newest) {
+  async function prepare({ work, missed, isClosed, paid = 11, ofLine = 1 }: Form) {
     const id = `row${++rows}`;
     const other = earlier.dataSource.manager;
     await locked(earlier, id, async () => {
@@ -78,12 +75,12 @@ function testForms(start: () => Promise<TestDatabase>): void {
 
   it.each(Object.entries(REJECTED))('commits nothing, and its retry is right: %s', async (_, form) => {
     const { run, stored, receipts, right } = await prepare(form);
-    newest.events.length = 0;
+    owner.events.length = 0;
 
     await expect(run()).rejects.toMatchObject({ code: 'FENCED_OUT' });
 
     expect([await stored(), await receipts()]).toEqual([{ paid: 1, ofLine: 1 }, 0]);
-    const causes = newest.events.flatMap((event) =>
+    const causes = owner.events.flatMap((event) =>
       event.type === 'stale-write-refused' ? `${event.reason}, successor ${event.successor?.name}` : [],
     );
     expect(new Set(causes)).toEqual(new Set(['old-read, successor undefined']));
@@ -124,7 +121,7 @@ function testForms(start: () => Promise<TestDatabase>): void {
     const { run } = await prepare({
       async work({ manager, id, oldRow }) {
         const account = await oldRow();
-        const successor = await owners.takeOver(newest.locks.leases[0]!, earlier);
+        const successor = await owners.takeOver(owner.locks.leases[0]!, earlier);
         await successor.release();
         await manager.update(Account, id, { paid: account.paid + 10 });
       },
@@ -133,25 +130,20 @@ function testForms(start: () => Promise<TestDatabase>): void {
     await expect(run()).rejects.toThrow('a newer owner has the lock');
   });
 
-  it("passes under strict: '1.0', whose statements compare no version", async () => {
-    const { run, stored } = await prepare(REJECTED['save() with a new row']!, olderSet);
+  it('takes only the statements of plain TypeORM to compare the version', async () => {
+    const { run } = await prepare(REJECTED['save() with a new row']!);
+    await standby.catchUp();
     sent.take();
-
     await run();
 
-    expect(await stored()).toMatchObject({ paid: 10 });
-    expect(sent.take().filter((sql) => /lockversion|old read/.test(sql))).toEqual([]);
-  });
-
-  it('takes no more statements to compare the version', async () => {
-    const statementsOf = async (owner: Owner) => {
-      const { run } = await prepare(REJECTED['save() with a new row']!, owner);
-      await standby.catchUp();
-      sent.take();
-      await run();
-      return sent.take().map((sql) => sql.split(/\W/)[0]);
-    };
-
-    expect(await statementsOf(newest)).toEqual(await statementsOf(olderSet));
+    expect(sent.take().map((sql) => sql.split(/\W/)[0])).toEqual([
+      'SELECT',
+      'SELECT',
+      'SELECT',
+      'START',
+      'INSERT',
+      'UPDATE',
+      'COMMIT',
+    ]);
   });
 }

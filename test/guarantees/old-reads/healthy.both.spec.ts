@@ -15,7 +15,7 @@ import {
 import { describeOnDatabases } from '../../support/databases.js';
 import { type Owner, Owners, withOwners } from '../../support/owners.js';
 import { SentStatements } from '../../support/sent-statements.js';
-import { apart } from '../strict/contention.js';
+import { apart } from '../early-reads/contention.js';
 import { Account, ENTITIES, Line } from './accounts.js';
 
 @Entity()

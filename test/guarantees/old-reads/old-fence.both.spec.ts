@@ -21,7 +21,7 @@ describeOnDatabases(
     afterAll(() => owners.stop());
 
     it('is rejected as an old read, because its row may be old too, and passes once the standby has caught up', async () => {
-      const { dataSource, locks } = await owners.add({ strict: '1.0' });
+      const { dataSource, locks } = await owners.add();
       const { manager } = dataSource;
       const id = 'refunded';
       const locked = <T>(work: () => Promise<T>) => locks.withLock(`account:${id}`, work);

@@ -15,8 +15,7 @@ import { createLockTables, DistributedLockTypeOrmModule } from 'nestjs-distribut
 import { DataSource, EntityManager } from 'typeorm';
 
 import { describeBehindPgBouncer, describeOnDatabases, type TestDatabase } from '../../support/databases.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
-import { apart } from '../strict/contention.js';
+import { apart } from '../early-reads/contention.js';
 import { Account, ENTITIES, Receipt } from './accounts.js';
 import { Standby } from './standby.js';
 
@@ -41,13 +40,13 @@ class Payments {
     await pay(this.manager, id);
   }
 
-  @Idempotent('once:<id>', { maxAttempts: 2 })
+  @Idempotent('once:<id>', { onCrash: 'rerun', maxAttempts: 2 })
   @Locked('account:<id>')
   async idempotent(id: string) {
     await pay(this.manager, id);
   }
 
-  @Idempotent('final:<id>', { finalErrors: () => true })
+  @Idempotent('final:<id>', { onCrash: 'rerun', finalErrors: () => true })
   @Locked('account:<id>')
   async withFinalErrors(id: string) {
     await pay(this.manager, id);
@@ -145,7 +144,7 @@ function testSurroundings(start: () => Promise<TestDatabase>): void {
       @Module({
         imports: [
           TypeOrmModule.forRoot(database.source({ entities: ENTITIES }).options),
-          DistributedLockModule.forRoot({ store: database.place, namespace: 'bank', strict: NEWEST_STRICT }),
+          DistributedLockModule.forRoot({ store: database.place, namespace: 'bank' }),
           DistributedLockTypeOrmModule.forRoot({ fenceOnAcquire }),
         ],
         providers: [Payments],

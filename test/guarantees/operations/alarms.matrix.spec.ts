@@ -101,7 +101,14 @@ describeWithServers(['redis'], 'The log of an application', () => {
       schedule: timers.schedule.bind(timers),
     };
     @Module({
-      imports: [DistributedLockModule.forRoot({ store: redis.url, namespace, clock, ...options })],
+      imports: [
+        DistributedLockModule.forRoot({
+          store: { url: redis.url, requirePersistence: false },
+          namespace,
+          clock,
+          ...options,
+        }),
+      ],
       controllers: [Routes],
       providers: [Billing],
     })
@@ -233,7 +240,10 @@ describeWithServers(['redis'], 'The log of an application', () => {
     await boot({
       store: { url: redis.url, keyPrefix: 'locks:' },
       tenant: () => 'acme',
-      idempotency: { store: { url, keyPrefix: 'records:' }, enterTenant: (_, run) => run() },
+      idempotency: {
+        store: { url, keyPrefix: 'records:', requirePersistence: false },
+        enterTenant: (_, run) => run(),
+      },
     });
     await post('pay/1');
     const { said } = await runSuggested(lines[0]!);
@@ -243,10 +253,14 @@ describeWithServers(['redis'], 'The log of an application', () => {
   });
 
   it.each([
-    ['a password that no variable has', () => `${redis.url.replace('//', '//app:s3cret@')}/4`, /is masked/],
+    [
+      'a password that no variable has',
+      () => ({ url: `${redis.url.replace('//', '//app:s3cret@')}/4`, requirePersistence: false }),
+      /is masked/,
+    ],
     [
       'a store object',
-      () => redisIdempotencyStore({ url: `${redis.url}/4` }),
+      () => redisIdempotencyStore({ url: `${redis.url}/4`, requirePersistence: false }),
       /--idempotency-store is empty/,
     ],
   ])('has a command that gives no all-clear for %s', async (_, store, complaint) => {
@@ -294,7 +308,10 @@ describeWithServers(['redis'], 'The log of an application', () => {
       code: 0,
       said: expect.stringContaining('No call has a record under this key.'),
     });
-    expect(calls).toMatchObject({ code: 0, said: expect.stringMatching(/^No call can be listed\./) });
+    expect(calls).toMatchObject({
+      code: 0,
+      said: expect.stringMatching(/^No call has stopped, and none with steps can be listed\./),
+    });
   });
 
   it('can be followed by a scan whose scripts each name a key, as serverless offers require', async () => {
@@ -321,7 +338,7 @@ describeWithServers(['redis'], 'The log of an application', () => {
   ])(
     'has one line for an outage that fails 100 requests to %s, and one for its end',
     async (method, store) => {
-      await boot({ clock: undefined }); // the requests have to time out
+      await boot({ clock: undefined, defaults: { outageWaitMs: 0 } }); // the requests have to time out, and soon
       await redis.kill();
       const statuses: number[] = [];
       for (let round = 0; round < 2; round += 1)

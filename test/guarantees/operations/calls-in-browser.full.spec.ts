@@ -60,12 +60,12 @@ describeWithServers(['redis', 'chromium'], 'Calls in the dashboard', () => {
     @Module({
       imports: [
         DistributedLockModule.forRoot({
-          store: redis.url,
+          store: { url: redis.url, requirePersistence: false },
           namespace: `shop${(tests += 1)}`,
           name: 'billing-1',
           shutdownGraceMs: 0,
         }),
-        LockDashboardModule.forRoot({ allowRelease }),
+        LockDashboardModule.forRoot({ guards: [{ canActivate: () => true }], allowRelease }),
       ],
       providers: [Billing],
     })
@@ -89,6 +89,7 @@ describeWithServers(['redis', 'chromium'], 'Calls in the dashboard', () => {
       .runOnce(key, {}, (attempt) =>
         attempt.step('charge', { card: 'tok_secret' }, () => Promise.reject(new Error(message)), {
           onUnknown: 'rerun',
+          keyTtlMs: Infinity,
         }),
       )
       .catch(() => undefined);
@@ -192,7 +193,7 @@ describeWithServers(['redis', 'chromium'], 'Calls in the dashboard', () => {
       await page.getByLabel('as JSON').fill('1');
       await page.getByLabel('Reason').fill('A test');
       await press('Confirm');
-      await shows('.problem', /nothing would book it.*resolve-step/);
+      await shows('.problem', /nothing would book it.*enter the outcome of that step/);
       expect(await idempotency.unfinished()).toMatchObject([{ steps: { charge: 'unknown' } }]);
       expect(errors).toEqual([]);
     },
@@ -248,7 +249,7 @@ describeWithServers(['redis', 'chromium'], 'Calls in the dashboard', () => {
       await press('Confirm');
       await shows('h1', /^Nothing is stuck\.$/);
       await page.keyboard.press('Escape');
-      await shows('#side', /Settled by operators[^]*payout:7[^]*The bank has no such transfer/);
+      await shows('#side', /Settled by operators[^]*payout:7[^]*payout:…[^]*The bank has no such transfer/);
       expect(await payout(async () => 'paid')).toBe('paid');
     },
     SLOW_MS,

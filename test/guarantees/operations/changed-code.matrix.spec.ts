@@ -1,7 +1,7 @@
 import { timedCall } from '../steps/timed-call.js';
 
 it('offers only what helps for a call that 0.6 has stopped as code-changed, also for a method without recover', async () => {
-  const { run, charge, service, key, provider, reasons } = timedCall({ strict: '0.6' });
+  const { run, charge, service, key, provider, reasons } = timedCall();
   await run((attempt) => charge(attempt).then(() => Promise.reject(new Error('the ledger is closed'))));
   await service.journals.send(async (journal, space) => {
     const [entry] = (await journal.list(space, '', 1, 1_000)).entries;

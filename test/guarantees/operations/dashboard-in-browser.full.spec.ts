@@ -92,7 +92,7 @@ class Office {
         TypeOrmModule.forRoot({ ...database.source({ entities }).options, retryAttempts: 0 }),
         DistributedLockModule.forRoot({ store: lockStoreAt({ place }), namespace: 'shop', name: 'office' }),
         DistributedLockTypeOrmModule.forRoot(),
-        LockDashboardModule.forRoot({ allowRelease: true }),
+        LockDashboardModule.forRoot({ guards: [{ canActivate: () => true }], allowRelease: true }),
       ],
     })
     class OfficeModule {}

@@ -72,9 +72,9 @@ async function serve(
         store,
         name: 'office',
         shutdownGraceMs: 0,
-        ...(records && { idempotency: { store: records } }),
+        ...(records && { namespace: 'shop', idempotency: { store: records } }),
       }),
-      LockDashboardModule.forRoot(options),
+      LockDashboardModule.forRoot({ guards: [{ canActivate: () => true }], ...options }),
     ],
   })
   class Office {}
@@ -166,17 +166,11 @@ describe('LockDashboardModule', () => {
     expect(await statusOf('', { authorization: 'secret' })).toBe(200);
   });
 
-  it('does not start in production without a guard, and says what to write', () => {
-    const before = process.env['NODE_ENV'];
-    process.env['NODE_ENV'] = 'production';
-    try {
-      expect(() => LockDashboardModule.forRoot({ path: 'locks' })).toThrow(
-        /any client could see .* Add a guard: LockDashboardModule\.forRoot\(\{ guards: \[AdminGuard\] \}\)/,
-      );
-      expect(() => LockDashboardModule.forRoot({ guards: [AdminGuard] })).not.toThrow();
-    } finally {
-      process.env['NODE_ENV'] = before;
-    }
+  it('does not start without a guard, and says what to write', () => {
+    expect(() => LockDashboardModule.forRoot({ path: 'locks' })).toThrow(
+      /any client could see .* Add a guard: LockDashboardModule\.forRoot\(\{ guards: \[AdminGuard\] \}\)/,
+    );
+    expect(() => LockDashboardModule.forRoot({ guards: [AdminGuard] })).not.toThrow();
   });
 
   it('takes a lock away only if that is allowed, and only for its own page', async () => {
@@ -314,6 +308,7 @@ describe('the calls of the dashboard', () => {
       .runOnce('payment:42', {}, async (attempt) => {
         await attempt.step('reserve', { card: 'tok_secret' }, async () => 'result_secret', {
           onUnknown: 'rerun',
+          keyTtlMs: Infinity,
         });
         await attempt.step('charge', {}, timeout, { onUnknown: 'reject' });
       })
@@ -340,7 +335,7 @@ describe('the calls of the dashboard', () => {
 
   it('include those of another process, without arguments and results, and are unknown during an outage', async () => {
     const records = memoryIdempotencyStore();
-    const other = new IdempotencyService({ store: records });
+    const other = new IdempotencyService({ store: records, namespace: 'shop' });
     open.push(other);
     await pay(other);
     const { url } = await serve({}, { records });

@@ -71,7 +71,7 @@ describeWithServers(['redis', 'chromium'], 'Scheduled jobs in the dashboard', ()
           namespace: 'shop',
           idempotency: { store: redis.url },
         }),
-        LockDashboardModule.forRoot(dashboard),
+        LockDashboardModule.forRoot({ guards: [{ canActivate: () => true }], ...dashboard }),
       ],
       providers: [job],
     })

@@ -82,20 +82,18 @@ describe('Limits', () => {
     expect(warned()).toEqual([expect.stringContaining('10000000 characters')]);
   });
 
-  it('warns once of each unknown option of a call, and runs the call', async () => {
-    const warned = warnings();
+  it('rejects an unknown option of a call, and does not run the call', async () => {
     const calls = new IdempotencyService({ store: memoryIdempotencyStore() });
-    for (const key of ['a', 'b']) {
-      expect(await locks.withLock(key, { ttl: 1, lease: undefined } as object, () => key)).toBe(key);
-      await (await locks.acquire(key, { waitMS: 1 } as object)).release();
-      expect(await calls.runOnce(key, { oncrash: 'reject' } as object, () => key)).toBe(key);
-    }
+    const work = jest.fn();
+    await expect(locks.withLock('a', { ttl: 1, lease: undefined } as object, work)).rejects.toThrow(
+      /^withLock.*"ttl".*"ttlMs"/,
+    );
+    await expect(locks.acquire('a', { waitMS: 1 } as object)).rejects.toThrow(/^acquire.*"waitMS".*"waitMs"/);
+    await expect(calls.runOnce('a', { oncrash: 'reject' } as object, work)).rejects.toThrow(
+      /^runOnce.*"oncrash".*"onCrash"/,
+    );
     await calls.close();
-    expect(warned()).toEqual([
-      expect.stringMatching(/^withLock.*"ttl".*"ttlMs"/),
-      expect.stringMatching(/^acquire.*"waitMS".*"waitMs"/),
-      expect.stringMatching(/^runOnce.*"oncrash".*"onCrash"/),
-    ]);
+    expect(work).not.toHaveBeenCalled();
   });
 });
 

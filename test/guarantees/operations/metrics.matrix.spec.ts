@@ -96,7 +96,8 @@ async function valuesOf(registry: Registry): Promise<Values> {
   const values: Values = {};
   for (const line of (await scrape(registry)).split('\n')) {
     const [, series = '', value] = /^(\w[^#]*) (\S+)$/.exec(line) ?? [];
-    if (series && !/_(bucket|sum|seconds_total)\{|oldest_/.test(series)) values[series] = Number(value);
+    if (series && !/_(bucket|sum|seconds_total)\{|oldest_|unfinished_/.test(series))
+      values[series] = Number(value);
   }
   return values;
 }
@@ -449,7 +450,7 @@ describeWithServers(['redis'], 'the metrics of a process that Redis does not res
         [of('idempotency_leases_lost_total', 'reason="expired"')]: 2,
       }),
     );
-    const rerun = fails('payment:3', {}, '');
+    const rerun = fails('payment:3', { onCrash: 'rerun' }, '');
     expect(await changesOf(ofOther, rerun)).toMatchObject({
       [of('idempotency_calls_total', 'outcome="taken-over"')]: 1,
     });
@@ -654,7 +655,7 @@ describeOnDatabases(['sqlite'], 'the metrics of guarded writes', (start) => {
   });
 
   it('count a late write that passes once', async () => {
-    const { registry, writeLate } = await bootWithInvoices({ staleWrites: 'count' });
+    const { registry, writeLate } = await bootWithInvoices({ mode: 'observe' });
     expect(await changesOf(registry, writeLate)).toEqual({
       'fence_stale_writes_passed_total{entity="Invoice",template="invoice:<id>"}': 1,
     });
@@ -668,6 +669,7 @@ describe('the metrics of unfinished calls', () => {
     const locking = DistributedLockModule.forRoot({
       store: memoryStore({ clock }),
       clock,
+      namespace: 'shop',
       idempotency: { store },
     });
     const { app } = await boot({ registry }, [], locking);
@@ -699,10 +701,10 @@ describe('the metrics of unfinished calls', () => {
     expect(await gauges()).toEqual(values(0, 0));
   });
 
-  it('cost an application without steps one command in all', async () => {
+  it('cost an application without steps one command of the journal in all', async () => {
     const { journal, gauges } = await bootWithRecords();
     const spies = (['open', 'list', 'count'] as const).map((name) => jest.spyOn(journal, name));
-    for (let i = 0; i < 3; i += 1) expect(await gauges()).toEqual([]);
+    for (let i = 0; i < 3; i += 1) expect(await gauges()).toEqual(values(0, 0));
     expect(spies.map(({ mock }) => mock.calls.length)).toEqual([0, 1, 0]);
   });
 });

@@ -35,7 +35,7 @@ describeWithServers(['prometheus'], "OpenTelemetry's Prometheus exporter", () =>
     const provider = new MeterProvider({ readers: [new PrometheusExporter({ host: '127.0.0.1', port })] });
     opened.atEnd(() => provider.shutdown());
     const imports = [
-      DistributedLockModule.forRoot({}),
+      DistributedLockModule.forRoot({ store: 'memory:' }),
       LockMetricsModule.forRoot({ meter: sampled(provider.getMeter('billing')) }),
     ];
     const app = await (await Test.createTestingModule({ imports }).compile()).init();

@@ -14,7 +14,6 @@ import {
   describeOnEachDialect,
 } from '../../support/databases.js';
 import { runCommand } from '../../support/processes/command-line.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { exportsOf } from '../payments/recipe-files.js';
 import { afterTest, boot, told, UNFINISHED } from '../payments/shop.js';
 
@@ -42,8 +41,7 @@ async function stuckPayments(kind: DatabaseKind, otherStore?: string) {
       await createTables(db);
       for (const amount of [100, 200]) await db.manager.insert(Invoice, { amount, status: 'OPEN' });
     },
-    lockModule: (db) =>
-      DistributedLockModule.forRoot({ store: storeOf(db), namespace: 'shop', strict: NEWEST_STRICT }),
+    lockModule: (db) => DistributedLockModule.forRoot({ store: storeOf(db), namespace: 'shop' }),
     providers: [
       BillingService,
       { provide: PaymentGateway, useValue: { charge: () => Promise.reject(new Error('timeout')) } },

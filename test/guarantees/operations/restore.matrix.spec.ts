@@ -17,7 +17,6 @@ import { launch, locate } from '../../support/servers/binaries.mjs';
 import { describeOnMySqlKin, describeWithServers, startRedis } from '../../support/servers/index.js';
 import { startPostgresPair } from '../../support/servers/postgres-standby.js';
 import { databaseAt } from '../../support/store-places.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { KeyedProvider } from '../payments/keyed-provider.js';
 import { exportsOf } from '../payments/recipe-files.js';
 
@@ -80,7 +79,7 @@ describeWithServers(['postgres', 'redis'], 'After the database has lost commits'
     @Module({
       imports: [
         TypeOrmModule.forRoot({ type: 'postgres', url: database.place, entities: entities() }),
-        DistributedLockModule.forRoot({ store, namespace: 'shop', strict: NEWEST_STRICT, ...options }),
+        DistributedLockModule.forRoot({ store, namespace: 'shop', ...options }),
         DistributedLockTypeOrmModule.forRoot(),
       ],
       providers,
@@ -93,7 +92,10 @@ describeWithServers(['postgres', 'redis'], 'After the database has lost commits'
   const book = (database: TestDatabase, payments: string[], options: DistributedLockOptions = {}) =>
     withReplica(database, options, [manual.LoansService], async (loans) => {
       for (const payment of payments) await loans.book('L', payment, 50);
-      return loans.review('L') as Promise<{ paid: number; token: number }>;
+      const sql =
+        "SELECT paid, (SELECT max(token) FROM lock_fence WHERE key LIKE '%loan:L') AS token FROM loan";
+      const [{ paid, token }] = (await query(database, sql)) as [{ paid: number; token: string }];
+      return { paid, token: Number(token) };
     });
 
   async function expectBooked(database: TestDatabase, payments: string[]): Promise<void> {
@@ -193,7 +195,12 @@ describeWithServers(['postgres', 'redis'], 'After the database has lost commits'
       async (place) => {
         const [live, provider] = [await migrated(), new KeyedProvider()];
         const backup = dump(live);
-        const first = await pay(live, provider, 1, place === 'Redis' ? { strict: false } : recordsIn(live));
+        const first = await pay(
+          live,
+          provider,
+          1,
+          place === 'Redis' ? { store: { url: store, requirePersistence: false } } : recordsIn(live),
+        );
         const restored = await restore(backup);
         expect(await pay(restored, provider, 1)).toEqual(first);
         expect(provider.charges).toHaveLength(1);

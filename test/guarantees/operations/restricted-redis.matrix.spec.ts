@@ -68,15 +68,18 @@ describeWithServers(['redis'], 'a restricted Redis', () => {
   });
 
   it.each(['optimistic-volatile', 'eviction'])(
-    'warns of the policy "%s", which doctor names without failing',
+    'is rejected for the unknown policy "%s", until eviction is off or allowed',
     async (policy) => {
       const { admin } = await server();
-      jest.spyOn(admin, 'info').mockResolvedValue((await admin.info()).replace('noeviction', policy));
-      await opened.store(redisStore({ client: admin })).open?.();
-      expect(warnings).toEqual(['REDIS_NOT_CHECKED']);
-      expect(await inspectRedis({ client: admin }, {})).toMatchObject([
-        { findings: [], unchecked: [expect.stringMatching(`"${policy}".* may evict`)] },
-      ]);
+      const open = (allowEviction = false) =>
+        opened.store(redisStore({ client: admin, allowEviction })).open?.();
+      const reported = (await admin.info()).replace('noeviction', policy);
+      const info = jest.spyOn(admin, 'info').mockResolvedValue(reported);
+      await expect(open()).rejects.toThrow(`it may evict locks (maxmemory-policy ${policy})`);
+      await open(true);
+      info.mockRestore();
+      await open();
+      expect(warnings).toEqual([]);
     },
   );
 

@@ -8,6 +8,7 @@ import {
   type IdempotencyServiceOptions,
   type IdempotentCall,
 } from 'nestjs-distributed-lock';
+import { redisIdempotencyStore } from 'nestjs-distributed-lock/redis';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
 
 import { identify, KeySpace } from '../../../libs/distributed-lock/test/step-internals.js';
@@ -50,7 +51,10 @@ describeOn(
     afterEach(() => Promise.all(services.splice(0).map((one) => one.close({ graceMs: 0 }))));
 
     function application(options: Partial<IdempotencyServiceOptions> = {}) {
-      const made = new IdempotencyService({ store: records.connect(), namespace, ...options });
+      const store = place.startsWith('redis:')
+        ? redisIdempotencyStore({ url: place, requirePersistence: false })
+        : records.connect();
+      const made = new IdempotencyService({ store, namespace, ...options });
       services.push(made);
       return made;
     }
@@ -80,7 +84,10 @@ describeOn(
     ) =>
       on
         .runOnce(key, {}, async (attempt) => ({
-          booked: await attempt.step('charge', { card: 'tok_secret' }, charge, { onUnknown }),
+          booked: await attempt.step('charge', { card: 'tok_secret' }, charge, {
+            onUnknown,
+            ...(onUnknown === 'rerun' && { keyTtlMs: Infinity }),
+          }),
         }))
         .catch((error: { code: string }) => error.code);
     const crash = (key: string | IdempotentCall) =>
@@ -108,7 +115,7 @@ describeOn(
       expect(await follow(said, 'If the step has happened', '{"id":"ch_1"}')).toMatchObject({ code: 0 });
       expect(await pay('payment:42', charge)).toEqual({ booked: { id: 'ch_1' } });
       expect(charge).toHaveBeenCalledTimes(1);
-      expect((await cli('calls')).said).toMatch(/^No call with steps is unfinished\.\n/);
+      expect((await cli('calls')).said).toMatch(/^No call is unfinished\.\n/);
     });
 
     it('ends a call whose step has had no effect, and publishes the reason', async () => {
@@ -234,7 +241,7 @@ describeOn(
     });
 
     it('asks again before it forgets a completed call', async () => {
-      await service.runOnce('payout:42', {}, () => 'paid');
+      await service.runOnce('payout:42', { onCrash: 'rerun' }, () => 'paid');
       expect(await change('forget', 'payout:42')).toMatchObject({
         code: 1,
         said: expect.stringContaining('a second time'),
@@ -250,7 +257,7 @@ describeOn(
         change('resolve', 'payment:42', '--result', '"by hand"', ...more);
       expect(await resolve()).toMatchObject({
         code: 1,
-        said: expect.stringMatching(/"charge" may have had an effect[^]*resolve-step[^]*--confirm/),
+        said: expect.stringMatching(/"charge" may have had an effect[^]*outcome of that step[^]*--confirm/),
       });
       expect(await service.unfinished()).toMatchObject([{ steps: { charge: 'unknown' } }]);
       expect((await resolve('--confirm')).said).toContain('never run');
@@ -374,7 +381,7 @@ describeOn(
     it('keeps a record that a retry has completed since it was shown', async () => {
       await crash('payout:42');
       const revision = await revisionOf('payout:42');
-      await service.runOnce('payout:42', {}, () => 'paid');
+      await service.runOnce('payout:42', { onCrash: 'rerun' }, () => 'paid');
       expect(await cli('forget', 'payout:42', '--revision', revision, '--reason', 'late')).toMatchObject({
         code: 1,
       });
@@ -387,7 +394,7 @@ describeOn(
       const { inspector } = application({ store });
       const [shown] = await inspector.find({ key: 'payout:42' });
       const stale = await store.read(shown!.id, 5_000);
-      await service.runOnce('payout:42', {}, () => 'paid');
+      await service.runOnce('payout:42', { onCrash: 'rerun' }, () => 'paid');
       jest.spyOn(store, 'read').mockResolvedValue(stale);
       const forget = { action: 'forget', revision: shown!.revision, reason: 'late' } as const;
       expect(await inspector.change({ key: shown!.id }, forget)).toMatchObject({ outcome: 'moved-on' });
@@ -461,7 +468,7 @@ describeOn(
       const lost = new IdempotencyLeaseLostError('lost', { reason: 'expired' });
       await service.runOnce('payout:42', {}, () => Promise.reject(lost)).catch(() => undefined);
       for (let i = 0; i < 2; i += 1) await pay('payment:42', timeout(), service, 'rerun');
-      await service.runOnce('payout:42', {}, () => 'paid');
+      await service.runOnce('payout:42', { onCrash: 'rerun' }, () => 'paid');
       const warnings = warn.mock.calls.filter(([, options]) => Object(options).code === 'CALL_TAKEN_OVER');
       warn.mockRestore();
       expect(warnings).toEqual([
@@ -491,7 +498,7 @@ describeOnDatabases(
         await createLockTables(database.source());
         const source = await database.connect();
         await source.query('DROP TABLE IF EXISTS idempotency_record_journal');
-        await service.runOnce('payout:42', {}, () => 'paid');
+        await service.runOnce('payout:42', { onCrash: 'rerun' }, () => 'paid');
         const cli = (...args: string[]) => runCommand(args, addressOf(database.place));
         expect(await cli('calls')).toMatchObject({ code: 0, said: expect.stringMatching(/^No call /) });
         expect((await cli('show', 'payout:42')).said).toMatch(/^The call "payout:42": done\./);

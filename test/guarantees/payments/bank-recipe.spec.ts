@@ -32,7 +32,6 @@ async function start() {
   const { app, db } = await boot({
     entities: [Wallet, Withdrawal],
     seed: ({ manager }) => manager.insert(Wallet, { id: 'w', cents: 1_000 }),
-    lockOptions: { strict: '0.8' },
     providers: [Withdrawals, { provide: Bank, useClass: SepaBank }, { provide: BankApi, useValue: api }],
   });
   const flow = app.get(Withdrawals);

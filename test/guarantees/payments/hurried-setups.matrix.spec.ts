@@ -94,7 +94,13 @@ describeWithServers(['postgres'], 'a booking that ignores the manager of attempt
       @Injectable()
       class Database extends FencedDatabase<PrismaClient> {
         constructor(locks: LockService) {
-          super({ adapter: prismaAdapter(prisma), database: database.place, keys: ['account:<id>'], locks });
+          super({
+            adapter: prismaAdapter(prisma),
+            database: database.place,
+            keys: ['account:<id>'],
+            unguardedKeys: ['account:<id>'],
+            locks,
+          });
         }
       }
       class Accounts {
@@ -111,7 +117,7 @@ describeWithServers(['postgres'], 'a booking that ignores the manager of attempt
         }
       }
       const app = await Test.createTestingModule({
-        imports: [LockTesting.module({ strict: '0.5' })],
+        imports: [LockTesting.module()],
         providers: [Database, Accounts],
       }).compile();
       afterTest(() => app.close());

@@ -116,7 +116,7 @@ describe('two providers', () => {
         entities: [Payment, Card, Debit, Transfer],
         seed: async () => undefined,
         lockModule: () => DistributedLockModule.forRoot({ store, namespace: 'shop' }),
-        guard: { module: class NoGuard {} },
+        ...(sharedDb && { guard: { module: class GuardedAlready {} } }),
         imports: [PendingPaymentsModule],
         providers: [Flow],
         override: (builder) => (sharedDb ? builder.overrideProvider(DataSource).useValue(sharedDb) : builder),

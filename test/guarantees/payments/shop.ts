@@ -18,7 +18,6 @@ import { Column, DataSource, Entity, type EntityManager, PrimaryColumn } from 't
 
 import { REPOSITORY } from '../../architecture/repository-files.js';
 import { type DatabaseKind, databases } from '../../support/databases.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 export const UNFINISHED = 'IDEMPOTENCY_UNFINISHED';
 export const QUIET = { listed: [], logged: [] };
@@ -69,7 +68,7 @@ export async function boot({
   entities = [Invoice],
   seed = (db) => db.manager.insert(Invoice, [{ id: '1' }, { id: '2' }]),
   lockOptions,
-  lockModule = () => LockTesting.module({ strict: NEWEST_STRICT, ...lockOptions }),
+  lockModule = () => LockTesting.module(lockOptions),
   guard = DistributedLockTypeOrmModule.forRoot(),
   imports = [],
   override = (builder) => builder,

@@ -19,6 +19,22 @@ beforeAll(async () => {
 });
 afterAll(() => void (process.env = environment));
 
+it('sends a request once if fetch() fails with ECONNRESET, as on Bun', async () => {
+  const reset = Object.assign(new Error('The socket connection was closed unexpectedly'), {
+    code: 'ECONNRESET',
+  });
+  const send = jest.spyOn(globalThis, 'fetch').mockRejectedValue(reset);
+  try {
+    const { stripeOptions, refusal } = await exportsOf('docs/payments/stripe.md');
+    const stripe = new Stripe('sk_test_mock', { ...stripeOptions, host: '127.0.0.1' });
+    const sent = stripe.paymentIntents.create({ amount: 100, currency: 'eur' });
+    await expect(sent.catch(refusal)).rejects.toBeInstanceOf(Stripe.errors.StripeConnectionError);
+    expect(send).toHaveBeenCalledTimes(1);
+  } finally {
+    send.mockRestore();
+  }
+});
+
 async function start(sdk: object = {}, code = recipe) {
   const { Invoice, Payment, Refund, Payments, Refunds, StripeWebhook, stripeOptions } = code;
   const [mock, clock] = [new StripeMock(), wallClock()];
@@ -28,7 +44,6 @@ async function start(sdk: object = {}, code = recipe) {
   const { app, db, report } = await boot({
     entities: [Invoice, Payment, Refund],
     seed: ({ manager }) => manager.insert(Invoice, { id: '1', amount: 500 }),
-    lockOptions: { strict: '0.8' },
     controllers: [StripeWebhook],
     providers: [Payments, Refunds, { provide: Stripe, useValue: stripe }],
   });

@@ -7,7 +7,6 @@ it('credits a payment once for two events, also if a first one came before its a
   const { app, db, locks, report } = await boot({
     entities: [Account, Deposit],
     seed: async () => undefined,
-    lockOptions: { strict: '0.8' },
     providers: [Deposits],
   });
   const credit = (paymentId: string) => app.get(Deposits).credit('a', paymentId, 500);

@@ -26,7 +26,7 @@ export async function start(kind: DatabaseKind = 'sqlite') {
         Wallet,
         [...'wxyz'].map((id) => ({ id, cents: 1_000 })),
       ),
-    lockOptions: { strict: '0.8', defaults: { waitMs: 60_000 } },
+    lockOptions: { defaults: { waitMs: 60_000 } },
     imports: [PendingPaymentsModule],
     providers: [Withdrawals, { provide: Bank, useValue: bank }],
   });

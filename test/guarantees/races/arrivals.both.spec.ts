@@ -20,7 +20,6 @@ import { describeOnDatabases, describeOnEachDatabase } from '../../support/datab
 import { Opened } from '../../support/opened.js';
 import { seededRandom } from '../../support/seed.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { leaveToMatrix, programCount } from '../../support/suites.js';
 
 const PROGRAMS = programCount({ short: 3, full: 12 });
@@ -71,7 +70,7 @@ async function callersOfReplica({ keys, permits }: Kind, setup: DistributedLockO
       return work();
     }
   }
-  const imports = [DistributedLockModule.forRoot({ ...setup, strict: NEWEST_STRICT })];
+  const imports = [DistributedLockModule.forRoot({ ...setup })];
   const app = await (await Test.createTestingModule({ imports, providers: [Exports] }).compile()).init();
   opened.atEnd(() => app.close());
   const [locks, exports] = [app.get(LockService), app.get(Exports)];

@@ -178,7 +178,9 @@ describeOnEachDatabase('permits', (start, dialect) => {
       if (response.kind === 'granted' && ++grants === 1) throw new Error('the connection was reset');
       return response;
     };
-    const lease = await opened.service(store).tryAcquire('retried', { permits: 10, ttlMs: TTL_MS });
+    const lease = await opened
+      .service(store)
+      .tryAcquire('retried', { permits: 10, ttlMs: TTL_MS, outageWaitMs: 20_000 });
     expect(grants).toBeGreaterThan(1);
     expect(await lease?.release()).toBe('released');
     await eventually(async () => expect(await shownTokens(other, 'retried')).toHaveLength(9));

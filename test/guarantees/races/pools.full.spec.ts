@@ -45,7 +45,9 @@ describeOnEachDialect('Twenty locked calls with transactions at once', (start, d
       };
       const calls = ids.flatMap((id) => [
         locked(owner, id, () =>
-          Number(id) % 2 === 0 ? fencedTransaction(pay(id), owner) : owner.dataSource.transaction(pay(id)),
+          Number(id) % 2 === 0
+            ? fencedTransaction(pay(id), { dataSource: owner.dataSource })
+            : owner.dataSource.transaction(pay(id)),
         ),
         locked(owner, id, () => owner.repository(Invoice).save({ id, status: 'SEEN' })),
       ]);
@@ -65,7 +67,9 @@ describeOnEachDialect('Twenty locked calls with transactions at once', (start, d
           await owner.repository(Invoice).save({ id, status: 'SEEN' });
           await lines.insert({ invoice: { id }, text: 'new' });
           await lines.remove(await lines.findBy({ invoice: { id } }));
-          await fencedTransaction((manager) => manager.update(Invoice, { id }, { paid: 2 }), owner);
+          await fencedTransaction((manager) => manager.update(Invoice, { id }, { paid: 2 }), {
+            dataSource: owner.dataSource,
+          });
         }),
       );
       await Promise.all(calls);

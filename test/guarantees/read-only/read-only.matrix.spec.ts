@@ -31,7 +31,6 @@ import {
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { describeWithServers, startProxy, type TcpProxy } from '../../support/servers/index.js';
 import { databaseAt } from '../../support/store-places.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { connected, entities, type Replica, REPLICAS } from './replicas.js';
 
 const ID = { id: '1' };
@@ -132,7 +131,7 @@ for (const [name, { server, start }] of Object.entries(REPLICAS)) {
         });
       const store = hasPrimary ? replica.primaryUrl : 'memory:';
       const imports = [
-        DistributedLockModule.forRoot({ store, namespace: 'billing', strict: NEWEST_STRICT }),
+        DistributedLockModule.forRoot({ store, namespace: 'billing' }),
         ...(hasPrimary ? [provided(primary), DistributedLockTypeOrmModule.forRoot()] : []),
         provided(reports, 'reports'),
         ...guards,
@@ -242,7 +241,7 @@ for (const [name, { server, start }] of Object.entries(REPLICAS)) {
       expect(requests.filter((request) => /UPDATE|lock_fence/.test(request))).toEqual([]);
     });
 
-    it('boots a service that has no other DataSource, under strict', async () => {
+    it('boots a service that has no other DataSource', async () => {
       @Injectable()
       class Reports {
         @Locked('invoice:<id>')
@@ -290,8 +289,12 @@ for (const [name, { server, start }] of Object.entries(REPLICAS)) {
       it.each([true, false])(
         'fails the boot for the missing guard, and names it (primary: %s)',
         async (hasPrimary) => {
+          // The only DataSource gets a guard unasked, which then cannot do its work.
+          const reason = hasPrimary
+            ? 'no guards|Fencing is off'
+            : 'The guard cannot write|has no table lock_fence';
           await expect(boot([], { hasPrimary })).rejects.toThrow(
-            /(?:no guards|Fencing is off).*readOnly: true/s,
+            new RegExp(`(?:${reason}).*readOnly: true`, 's'),
           );
         },
       );

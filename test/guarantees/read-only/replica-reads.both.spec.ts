@@ -2,7 +2,7 @@
 
 import { type DataSource, type EntityManager, type MigrationInterface, type QueryRunner } from 'typeorm';
 
-import { LockService, memoryStore, type StrictVersion } from 'nestjs-distributed-lock';
+import { LockService, memoryStore } from 'nestjs-distributed-lock';
 import {
   createLockTables,
   DistributedLockTypeOrmModule,
@@ -13,7 +13,6 @@ import {
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { describeOnEachDialect, type TestDatabase } from '../../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { sized } from '../../support/suites.js';
 import { entities } from './replicas.js';
 
@@ -84,14 +83,13 @@ describeOnEachDialect('A DataSource with readOnly that lags', (start) => {
   afterAll(() => Promise.all([databases.primary.stop(), databases.replica.stop()]));
 
   async function open(
-    strict: StrictVersion | false = NEWEST_STRICT,
-    options: GuardOptions = {},
+    { readBeforeLock, ...options }: GuardOptions = {},
     migrations: (new () => object)[] = [],
   ) {
-    const locks = new LockService({ stores: { default: memoryStore() }, ...(strict && { strict }) });
+    const locks = new LockService({ stores: { default: memoryStore() } });
     const primary = await databases.primary.connect({ entities });
     const reports = await databases.replica.connect({ entities, migrations });
-    guardDataSource(primary, locks);
+    guardDataSource(primary, locks, { readBeforeLock });
     guardDataSource(reports, locks, { readOnly: true, ...options });
     cleanUps.push(
       () => Promise.all([primary.destroy(), reports.destroy()]),
@@ -112,17 +110,16 @@ describeOnEachDialect('A DataSource with readOnly that lags', (start) => {
   const paidOf = async (id: string) =>
     (await plain.primary.manager.findOneOrFail(Invoice, { where: { id }, withDeleted: true })).paid;
 
-  const cases: [string, StrictVersion | false][] = [
-    ...Object.keys(READS).map((name): [string, StrictVersion] => [name, NEWEST_STRICT]),
-    ['findOne()', '0.6'],
-    ['findOne()', false],
+  const cases: [string, GuardOptions][] = [
+    ...Object.keys(READS).map((name): [string, GuardOptions] => [name, {}]),
+    ['findOne()', { readBeforeLock: 'warn' }],
   ];
 
   it.each(sized({ short: cases.slice(0, 1), full: cases }))(
-    'treats a row from %s like one that was read before the lock, with strict: %s',
-    async (name, strict) => {
+    'treats a row from %s like one that was read before the lock, with %j',
+    async (name, options) => {
       const read = READS[name]!;
-      const { locks, primary, reports } = await open(strict);
+      const { locks, primary, reports } = await open(options);
       const run = async (write: (typeof WRITES)[string], lags: boolean, isFromReplica: boolean) => {
         const id = await newInvoice();
         let isReported = false;
@@ -147,9 +144,10 @@ describeOnEachDialect('A DataSource with readOnly that lags', (start) => {
         }
       expect(ofReplica).toEqual(ofEarlyReads);
       expect(ofReplica).toMatchObject({
-        'save(), lags: true': strict
-          ? { code: 'UNFENCED_WRITE', paid: 10 }
-          : { code: 'passed', isReported: true },
+        'save(), lags: true':
+          options.readBeforeLock === undefined
+            ? { code: 'UNFENCED_WRITE', paid: 10 }
+            : { code: 'passed', isReported: true },
         'save(), lags: false': { code: 'passed', paid: 1 },
         'save() after a new read, lags: true': { code: 'passed', isReported: false, paid: 11 },
       });
@@ -157,8 +155,8 @@ describeOnEachDialect('A DataSource with readOnly that lags', (start) => {
   );
 
   it('says where the row came from', async () => {
-    for (const strict of [NEWEST_STRICT, false] as const) {
-      const { locks, primary, reports } = await open(strict);
+    for (const options of [{}, { readBeforeLock: 'warn' }] as const) {
+      const { locks, primary, reports } = await open(options);
       const id = await newInvoice();
       await payOnPrimary(id);
       const said = await locks
@@ -187,7 +185,7 @@ describeOnEachDialect('A DataSource with readOnly that lags', (start) => {
   });
 
   it("follows another tenant's replica only by the object", async () => {
-    const { locks, primary, reports } = await open(NEWEST_STRICT, { tenant: 'other' });
+    const { locks, primary, reports } = await open({ tenant: 'other' });
     const id = await newInvoice();
     await payOnPrimary(id);
     const codes = await locks.withLock(`invoice:${id}`, async () => {
@@ -239,7 +237,7 @@ describeOnEachDialect('A DataSource with readOnly that lags', (start) => {
       }
       async down() {}
     }
-    const { reports } = await open(NEWEST_STRICT, {}, [Backfill1700000000000]);
+    const { reports } = await open({}, [Backfill1700000000000]);
     await newInvoice();
     jest.spyOn(reports.logger, 'logMigration').mockImplementation();
     await expect(reports.runMigrations()).rejects.toThrow(/by UPDATE in SQL was not sent.*readOnly: true/);

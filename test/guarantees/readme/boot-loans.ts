@@ -4,12 +4,11 @@ import { LockService } from 'nestjs-distributed-lock';
 import { DistributedLockTypeOrmModule, type GuardOptions } from 'nestjs-distributed-lock/typeorm';
 import { DataSource, EntityManager } from 'typeorm';
 
-import type { Applications } from '../strict/application.js';
+import type { Applications } from '../setup/application.js';
 
 export interface Loans {
   book(loanId: string, paymentId: string, cents: number): Promise<object>;
-  review(id: string): Promise<{ paid: number; token: number }>;
-  correct(id: string, paid: number, expectedLockToken: number): Promise<void>;
+  correct(id: string, paid: number, version: number): Promise<void>;
 }
 
 export async function bootLoans(

@@ -5,9 +5,8 @@ import { Column, type DataSource, type ObjectLiteral, type Repository } from 'ty
 import { AutoEncryptSubscriber, EncryptionTransformer, type ExtendedColumnOptions } from 'typeorm-encrypted';
 
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { exportsOf } from '../payments/recipe-files.js';
-import { Applications } from '../strict/application.js';
+import { Applications } from '../setup/application.js';
 import { bootLoans, type Loans, supersede } from './boot-loans.js';
 
 const encrypt = { key: '5a'.repeat(32), algorithm: 'aes-256-cbc', ivLength: 16 };
@@ -54,7 +53,7 @@ describeOnDatabases(['postgres'], "the README's service with encrypted columns",
       cipher.to(OLD.iban),
       cipher.to(OLD.phone),
     ]);
-    apps = new Applications(NEWEST_STRICT);
+    apps = new Applications();
     const dataSource = await database.connect({
       entities: [Loan, Instalment],
       subscribers: [AutoEncryptSubscriber],
@@ -73,11 +72,11 @@ describeOnDatabases(['postgres'], "the README's service with encrypted columns",
   describe.each(['enforce', 'observe'] as const)('in mode %s', (mode) => {
     beforeEach(() => boot(mode));
 
-    it('books, reviews and corrects, without a warning', async () => {
+    it('books and corrects, without a warning', async () => {
       apps.logged.length = 0;
       await loans.book('1', 'p', 5);
-      const { paid, token } = await loans.review('1');
-      await loans.correct('1', paid + 1, token);
+      const { paid, version } = await rows.findOneByOrFail({ id: '1' });
+      await loans.correct('1', paid + 1, version);
 
       expect(await stored()).toEqual({ paid: 6, ...OLD });
       expect(apps.logged).toEqual([]);

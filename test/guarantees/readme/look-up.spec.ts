@@ -2,7 +2,6 @@
 import { IdempotencyService } from 'nestjs-distributed-lock';
 import { EntityManager, DataSource } from 'typeorm';
 
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { exportsOf } from '../payments/recipe-files.js';
 import { boot } from '../payments/shop.js';
 
@@ -11,7 +10,6 @@ it('rejects a booked id with another amount, and still confirms the true retry',
   const { app, db, locks } = await boot({
     entities: [Loan, Instalment],
     seed: async () => undefined,
-    lockOptions: { strict: NEWEST_STRICT },
     providers: [
       LoansService,
       { provide: EntityManager, inject: [DataSource], useFactory: ({ manager }: DataSource) => manager },

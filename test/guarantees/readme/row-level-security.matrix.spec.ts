@@ -12,10 +12,9 @@ import type { DataSource, EntityManager, ObjectLiteral } from 'typeorm';
 import { REPOSITORY } from '../../architecture/repository-files.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { elsewhere } from '../../support/owners.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { copyForTenant } from '../differential/extensions/wrappers.js';
 import { exportsOf } from '../payments/recipe-files.js';
-import { Applications } from '../strict/application.js';
+import { Applications } from '../setup/application.js';
 import { bootLoans, type Loans, supersede } from './boot-loans.js';
 
 const TENANT = "nullif(current_setting('rls.tenant_id', true), '')";
@@ -65,7 +64,7 @@ describeOnDatabases(['postgres'], "the README's service with row-level security"
       INSERT INTO loan (id, paid, tenant) VALUES ('1', 0, 'a'), ('2', 7, 'b');
       INSERT INTO instalment ("loanId", "paymentId", cents, tenant) VALUES ('2', 'old', 7, 'b')`);
     const url = Object.assign(new URL(database.place), { username: role }).href;
-    apps = new Applications(NEWEST_STRICT);
+    apps = new Applications();
     dataSource = await database.connect({ url, entities: [Loan, Instalment] });
     ({ loans, locks } = await bootLoans(apps, LoansService, dataSource, mode));
   }
@@ -104,12 +103,12 @@ describeOnDatabases(['postgres'], "the README's service with row-level security"
       expect(await stored()).toEqual(['a has paid 0', ...OF_B]);
     });
 
-    it('books once, reviews and corrects for its tenant, without a warning', async () => {
+    it('books once and corrects for its tenant, without a warning', async () => {
       apps.logged.length = 0;
       const booked = await loansOn(managerOf('a')).book('1', 'p', 5);
       expect(await loansOn(managerOf('a')).book('1', 'p', 5)).toEqual(booked);
-      const { paid, token } = await loansOn(managerOf('a')).review('1');
-      await loansOn(managerOf('a')).correct('1', paid + 1, token);
+      const { paid, version } = await managerOf('a').findOneByOrFail(Loan, { id: '1' });
+      await loansOn(managerOf('a')).correct('1', paid + 1, version);
 
       expect(await stored()).toEqual(['a has paid 6', 'a p 5', ...OF_B]);
       expect(apps.logged).toEqual([]);
@@ -130,7 +129,7 @@ describeOnDatabases(['postgres'], "the README's service with row-level security"
     const afterLoad = jest.fn().mockImplementationOnce(() => elsewhere(() => book('LN-1', 'first')));
     dataSource.subscribers.push({ listenTo: () => Loan, afterLoad });
 
-    await expect(book('ln-1', 'second')).rejects.toThrow('another spelling');
+    await expect(book('ln-1', 'second')).rejects.toThrow('use-one-spelling');
     const saveCopy = () => managerOf('a').save(Loan, { id: 'LN-1', paid: 5 });
     await expect(locks.withLock('loan:ln-1', saveCopy)).rejects.toThrow('another spelling');
     await locks.withLock('loan:other', saveCopy);
@@ -140,13 +139,15 @@ describeOnDatabases(['postgres'], "the README's service with row-level security"
     expect(await stored()).toEqual(['a first 5', 'a has paid 10', 'a second 5', ...OF_B]);
   });
 
-  it("the upgrade steps' query finds a payment that was lost in another spelling", async () => {
+  it("the changelog's query finds a payment that was lost in another spelling", async () => {
     await boot('enforce');
     await admin.query(`UPDATE loan SET id = 'LN-1', paid = 5 WHERE id = '1';
       INSERT INTO instalment ("loanId", "paymentId", cents) VALUES ('LN-1', 'p', 5), ('ln-1', 'q', 5)`);
-    const steps = readFileSync(join(REPOSITORY, 'docs/upgrading/older.md'), 'utf8');
+    const steps = readFileSync(join(REPOSITORY, 'CHANGELOG.md'), 'utf8');
 
-    expect(await admin.query(/SELECT loan\.id.*?;/s.exec(steps)![0])).toEqual([{ id: 'LN-1', missing: '5' }]);
+    expect(await admin.query(/SELECT loan\.id[^;]*citext.*?;/s.exec(steps)![0])).toEqual([
+      { id: 'LN-1', missing: '5' },
+    ]);
   });
 
   describe('rejects a stale owner', () => {

@@ -12,9 +12,8 @@ import { DataSource } from 'typeorm';
 
 import { startPostgres, startRedis } from '../../support/servers/index.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
-import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
-export interface Parts extends StrictOption {
+export interface Parts {
   readonly providers: readonly Provider[];
   readonly imports?: readonly (DynamicModule | Type)[];
   /** Adapts the DataSource as another library requires. */
@@ -64,7 +63,7 @@ export async function startApplication(parts: Parts): Promise<Application> {
 function startModule(
   redisUrl: string,
   dataSource: DataSource,
-  { providers, imports = [], prepare, records = 'redis', strict = NEWEST_STRICT }: Parts,
+  { providers, imports = [], prepare, records = 'redis' }: Parts,
 ): Promise<TestingModule> {
   const inRedis = records === 'redis';
   return Test.createTestingModule({
@@ -75,7 +74,6 @@ function startModule(
       }),
       TypeOrmModule.forFeature(ENTITIES),
       DistributedLockModule.forRoot({
-        strict,
         store: redisStore({ url: redisUrl }),
         idempotency: {
           store: inRedis ? redisIdempotencyStore({ url: redisUrl }) : typeormIdempotencyStore({ dataSource }),

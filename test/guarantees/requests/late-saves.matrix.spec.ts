@@ -1,9 +1,10 @@
-import { Injectable } from '@nestjs/common';
+import { Injectable, Logger } from '@nestjs/common';
 import { InjectRepository } from '@nestjs/typeorm';
 import { Locked } from 'nestjs-distributed-lock';
 import { guardDataSource } from 'nestjs-distributed-lock/typeorm';
 import { Repository } from 'typeorm';
 
+import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { describeWithServers } from '../../support/servers/index.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { newInvoices, paid, startApplication, type Application } from './application.js';
@@ -190,14 +191,14 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
 
   describe('A row that was read before its lock was taken', () => {
     it('is saved, with one warning that names the place', async () => {
-      const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
+      const warn = jest.spyOn(Logger.prototype, 'warn').mockImplementation();
       for (const amount of [1, 2]) {
         const row = await invoices.findOneByOrFail({ id });
         await underLock(async () => {
           await invoices.save(Object.assign(row, { paid: amount }));
         });
       }
-      const warnings = warn.mock.calls.map(([text]) => text);
+      const warnings = warningsIn(warn, 'READ_BEFORE_LOCK');
       warn.mockRestore();
 
       expect(await paid(application, [id])).toEqual([2]);
@@ -209,26 +210,26 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
     });
 
     it("is rejected with readBeforeLock: 'refuse'", async () => {
-      const strict = await application.connect();
-      guardDataSource(strict, application.locks, { readBeforeLock: 'refuse' });
-      const row = await strict.getRepository(Invoice).findOneByOrFail({ id });
-      const save = underLock(() => strict.manager.save(Object.assign(row, { paid: 1 })));
+      const rejecting = await application.connect();
+      guardDataSource(rejecting, application.locks, { readBeforeLock: 'refuse' });
+      const row = await rejecting.getRepository(Invoice).findOneByOrFail({ id });
+      const save = underLock(() => rejecting.manager.save(Object.assign(row, { paid: 1 })));
 
       await expect(save).rejects.toMatchObject({ code: 'UNFENCED_WRITE' });
       expect(await paid(application, [id])).toEqual([0]);
-      await strict.destroy();
+      await rejecting.destroy();
     });
 
     it('is one that an older transaction shows inside the lock, where it sees one snapshot', async () => {
-      const strict = await application.connect();
-      guardDataSource(strict, application.locks, { readBeforeLock: 'refuse' });
+      const rejecting = await application.connect();
+      guardDataSource(rejecting, application.locks, { readBeforeLock: 'refuse' });
       const payFrom = (level: 'READ COMMITTED' | 'REPEATABLE READ'): Promise<unknown> =>
-        strict.transaction(level, async (older) => {
+        rejecting.transaction(level, async (older) => {
           await older.count(Invoice);
           await billing.pay(id, () => Promise.resolve());
           await underLock(async () => {
             const row = await older.findOneByOrFail(Invoice, { id });
-            await strict.manager.save(Object.assign(row, { paid: row.paid + 1 }));
+            await rejecting.manager.save(Object.assign(row, { paid: row.paid + 1 }));
           });
         });
 
@@ -236,7 +237,7 @@ describeWithServers(['redis', 'postgres'], 'A row is saved under the hold that i
       expect(await paid(application, [id])).toEqual([100]);
       await payFrom('READ COMMITTED');
       expect(await paid(application, [id])).toEqual([201]);
-      await strict.destroy();
+      await rejecting.destroy();
     });
   });
 

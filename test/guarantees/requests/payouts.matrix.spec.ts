@@ -40,7 +40,7 @@ class Payouts {
   constructor(@InjectRepository(Invoice) private readonly invoices: Repository<Invoice>) {}
 
   /** The documented pattern: `lease.run()` restores the lock's async context inside the limiter's task. */
-  @Idempotent('payout:<id>', { sharedKey: true })
+  @Idempotent('payout:<id>', { sharedKey: true, onCrash: 'rerun' })
   @Locked('invoice:<id>')
   async pay(id: string, @IdempotencyKey() key?: string, @CurrentLease() lease?: Lease): Promise<string> {
     return this.limited(() => lease!.run(() => this.#chargeAndSave(id, key)));
@@ -50,7 +50,7 @@ class Payouts {
    * Runs the limiter's task without `lease.run()`. That is correct only if the limiter keeps the async context of its
    * callers.
    */
-  @Idempotent('payout:<id>', { sharedKey: true })
+  @Idempotent('payout:<id>', { sharedKey: true, onCrash: 'rerun' })
   @Locked('invoice:<id>')
   async payWithoutLease(id: string, @IdempotencyKey() key?: string): Promise<string> {
     return this.limited(() => this.#chargeAndSave(id, key));

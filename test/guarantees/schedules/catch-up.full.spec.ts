@@ -2,7 +2,7 @@
 // stores' clocks are real, so no marker expires here: test/nest/job-history.spec.ts covers that.
 import fc from 'fast-check';
 
-import { Replica } from '../../compatibility/releases.js';
+import { LAST_RELEASE, Replica } from '../../compatibility/releases.js';
 import { eventually } from '../../support/eventually.js';
 import { SEED } from '../../support/seed.js';
 import { describeWithServers } from '../../support/servers/index.js';
@@ -48,14 +48,16 @@ const round = fc.record({
 
 let replicas: Replica<Commands>[];
 let old: Replica<Commands>;
+let neighbour: Replica<Commands>;
 beforeAll(() => {
   replicas = SKEWS.map(() => new Replica<Commands>('present', APPLICATION));
   old = new Replica<Commands>('0.6', APPLICATION);
+  neighbour = new Replica<Commands>(LAST_RELEASE, APPLICATION);
 });
-afterAll(() => Promise.all([...replicas, old].map((one) => one.kill())));
+afterAll(() => Promise.all([...replicas, old, neighbour].map((one) => one.kill())));
 
 async function seen(kind: 'runs' | 'missed') {
-  const all = await Promise.all([...replicas, old].map((one) => one.do('seen')));
+  const all = await Promise.all([...replicas, old, neighbour].map((one) => one.do('seen')));
   return all
     .flatMap((one) => one[kind])
     .sort()
@@ -74,7 +76,7 @@ describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb', 
         store = lockServer.place(server.port).replace(/^http:/, 'etcd:http:');
       }, SLOW_MS);
       afterEach(async () => {
-        for (const one of [...replicas, old])
+        for (const one of [...replicas, old, neighbour])
           for (const command of ['stop', 'forget'] as const) await one.do(command);
       });
       afterAll(() => server.stop());
@@ -157,45 +159,59 @@ describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb', 
         SLOW_MS,
       );
 
-      it(
-        'runs no tick twice beside 0.6, and calls none of its ticks missed',
-        async () => {
-          const setup = { store, namespace: 'mixed', cron: '30 2 * * *' };
-          const [present, plain] = replicas as [Replica<Commands>, Replica<Commands>];
-          const restart = async (atMs: number) => {
-            await present.do('stop');
-            await present.do('boot', { ...setup, catchUpMs: 6 * HOUR }, atMs);
-          };
-          await Promise.all([old.do('boot', setup, daily(0) - HOUR), restart(daily(0) - HOUR)]);
-          await Promise.all([old.do('fire', daily(0)), present.do('fire', daily(0))]);
-          await present.do('fire', daily(1));
-          await old.do('fire', daily(1));
+      const setupIn = (namespace: string) => ({ store, namespace, cron: '30 2 * * *' });
+      async function restart(setup: JobSetup, atMs: number) {
+        await replicas[0]!.do('stop');
+        await replicas[0]!.do('boot', { ...setup, catchUpMs: 6 * HOUR }, atMs);
+      }
 
+      it(
+        'calls no tick missed that 0.6 has run, and does not repeat it',
+        async () => {
+          const [setup, present] = [setupIn('upgraded'), replicas[0]!];
+          await restart(setup, daily(0) - HOUR);
           for (const [day, fails] of [
-            [2, false],
-            [3, true],
+            [0, false],
+            [1, true],
           ] as const) {
+            await present.do('stop');
+            await old.do('boot', setup, daily(day) - HOUR);
             await old.do('fire', daily(day), fails);
-            await restart(daily(day) + HOUR);
+            await old.do('stop');
+            await restart(setup, daily(day) + HOUR);
             expect(await present.do('lastTick', daily(day) + HOUR)).toEqual([daily(day), 'ended']);
             await expect(present.do('repeat', daily(day), daily(day) + HOUR)).rejects.toThrow(
               'without a recorded result',
             );
           }
+          expect([await seen('runs'), await seen('missed')]).toEqual([[iso(daily(0)), iso(daily(1))], []]);
+        },
+        SLOW_MS,
+      );
 
-          // Once the current release has caught up a tick, 0.6 must not run it again, whether its timer fires late or
+      it(
+        'runs no tick twice beside the last release',
+        async () => {
+          const setup = setupIn('mixed');
+          const [present, plain] = replicas as [Replica<Commands>, Replica<Commands>];
+          await Promise.all([neighbour.do('boot', setup, daily(0) - HOUR), restart(setup, daily(0) - HOUR)]);
+          await Promise.all([neighbour.do('fire', daily(0)), present.do('fire', daily(0))]);
+          await present.do('fire', daily(1));
+          await neighbour.do('fire', daily(1));
+
+          // Once this version has caught up a tick, its neighbour must not run it again, whether its timer fires late or
           // it boots afterwards.
-          await restart(daily(4) + 1_000);
-          await eventually(async () => expect(await seen('runs')).toContain(iso(daily(4))));
-          await old.do('fire', daily(4));
-          await old.do('stop');
-          await old.do('boot', setup, daily(4) + HOUR);
+          await restart(setup, daily(2) + 1_000);
+          await eventually(async () => expect(await seen('runs')).toContain(iso(daily(2))));
+          await neighbour.do('fire', daily(2));
+          await neighbour.do('stop');
+          await neighbour.do('boot', setup, daily(2) + HOUR);
 
-          await plain.do('boot', setup, daily(5) + HOUR);
-          await eventually(async () => expect(await seen('missed')).toEqual([iso(daily(5))]));
-          await plain.do('repeat', daily(5), daily(5) + HOUR);
-          await old.do('fire', daily(5));
-          expect(await seen('runs')).toEqual([0, 1, 2, 3, 4, 5].map((day) => iso(daily(day))));
+          await plain.do('boot', setup, daily(3) + HOUR);
+          await eventually(async () => expect(await seen('missed')).toEqual([iso(daily(3))]));
+          await plain.do('repeat', daily(3), daily(3) + HOUR);
+          await neighbour.do('fire', daily(3));
+          expect(await seen('runs')).toEqual([0, 1, 2, 3].map((day) => iso(daily(day))));
         },
         SLOW_MS,
       );

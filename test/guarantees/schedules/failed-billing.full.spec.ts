@@ -1,9 +1,9 @@
-// A monthly billing fails halfway, in real processes on real stores, also beside 0.7. SCREENSHOTS names a folder for pictures.
+// A monthly billing fails halfway, in real processes on real stores, also after an upgrade. SCREENSHOTS names a folder for pictures.
 import { Redis } from 'ioredis';
 import type { Browser, Page } from 'playwright-core';
 
 import type { Commands } from '../../compatibility/billing-job-process.js';
-import { Replica } from '../../compatibility/releases.js';
+import { LAST_RELEASE, Replica } from '../../compatibility/releases.js';
 import { eventually } from '../../support/eventually.js';
 import { startBrowser } from '../../support/servers/browser.js';
 import {
@@ -23,14 +23,16 @@ jest.setTimeout(240_000);
 
 let present: Replica<Commands>;
 let old: Replica<Commands>;
+let neighbour: Replica<Commands>;
 let namespaces = 0;
 const placeOn = (store: string) => ({ store, namespace: `shop-${(namespaces += 1)}` });
 
 beforeAll(() => {
   [present, old] = [new Replica<Commands>('present', APPLICATION), new Replica<Commands>('0.7', APPLICATION)];
+  neighbour = new Replica<Commands>(LAST_RELEASE, APPLICATION);
 });
-afterEach(() => Promise.all([present.do('stop'), old.do('stop')]));
-afterAll(() => Promise.all([present.kill(), old.kill()]));
+afterEach(() => Promise.all([present, old, neighbour].map((one) => one.do('stop'))));
+afterAll(() => Promise.all([present, old, neighbour].map((one) => one.kill())));
 
 /** The first view of a dashboard that lists jobs. */
 async function viewAt(url: string): Promise<unknown> {
@@ -45,7 +47,7 @@ async function viewAt(url: string): Promise<unknown> {
 describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb'].includes(kind)))(
   'On $kind',
   (lockServer) => {
-    describeWithServers([lockServer.kind], 'beside 0.7', () => {
+    describeWithServers([lockServer.kind], 'with another release', () => {
       let server: TestServer;
       let place: ReturnType<typeof placeOn>;
       beforeAll(async () => {
@@ -56,13 +58,15 @@ describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb'].
       });
       afterAll(() => server.stop());
 
-      it('each tick runs once, and the list and dashboard of 0.7 work', async () => {
-        const [url] = await Promise.all([old, present].map((one) => one.do('boot', place, tickOf(0) - HOUR)));
-        for (const one of [present, old]) await one.do('fire', tickOf(0));
-        for (const one of [old, present]) await one.do('fire', tickOf(1));
+      it('each tick runs once beside the last release, whose list and dashboard work', async () => {
+        const [url] = await Promise.all(
+          [neighbour, present].map((one) => one.do('boot', place, tickOf(0) - HOUR)),
+        );
+        for (const one of [present, neighbour]) await one.do('fire', tickOf(0));
+        for (const one of [neighbour, present]) await one.do('fire', tickOf(1));
         for (const month of [2, 3, 4, 5])
-          await Promise.all([old, present].map((one) => one.do('fire', tickOf(month))));
-        expect(`${await old.do('bills')} ${await present.do('bills')}`).toBe(
+          await Promise.all([neighbour, present].map((one) => one.do('fire', tickOf(month))));
+        expect(`${await neighbour.do('bills')} ${await present.do('bills')}`).toBe(
           Array(6).fill('run a b c').join(' '),
         );
         expect(await viewAt(url!)).toMatchObject({
@@ -72,26 +76,17 @@ describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb'].
         });
       });
 
-      it('0.7 cannot repeat a tick whose records are kept for longer', async () => {
+      it('a tick that has failed on 0.7 needs a confirmation, and can be marked as handled', async () => {
+        await old.do('boot', place, TICK - HOUR);
+        await old.do('fire', TICK, 'b');
+        const billed = await old.do('bills');
+        await old.do('stop');
         await present.do('boot', place, TICK - HOUR);
         await present.do('fire', TICK, 'b');
-        await old.do('boot', place, TICK + HOUR);
-        await expect(old.do('repeat', TICK, TICK + HOUR)).rejects.toThrow('nothing ran');
-        await present.do('repeat', TICK, TICK + 2 * DAY);
-        expect([await present.do('bills'), await old.do('lastState')]).toEqual(['run a run b c', 'done']);
-        expect((await present.do('history')).runs).toMatchObject([
-          { result: 'succeeded' },
-          { error: expect.stringContaining('502') },
-        ]);
-      });
-
-      it('a tick that has failed on 0.7 needs a confirmation, and can be marked as handled', async () => {
-        await Promise.all([old, present].map((one) => one.do('boot', place, TICK - HOUR)));
-        for (const one of [old, present]) await one.do('fire', TICK, 'b');
         await expect(present.do('repeat', TICK, TICK + 2 * DAY)).rejects.toThrow('would run a second time');
         await present.do('markHandled', TICK);
-        await expect(old.do('repeat', TICK, TICK + HOUR)).rejects.toThrow('has succeeded');
-        expect([await old.do('bills'), await present.do('bills')]).toEqual(['run a', 'run']);
+        await expect(present.do('repeat', TICK, TICK + 2 * DAY)).rejects.toThrow('was marked as handled');
+        expect([billed, await present.do('bills')]).toEqual(['run a', 'run']);
       });
     });
   },

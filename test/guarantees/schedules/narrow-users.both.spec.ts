@@ -9,7 +9,6 @@ import { eventually } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
 import { startMongoReplicaSet } from '../../support/servers/mongodb-server.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 interface NarrowUser {
   readonly url: string;
@@ -71,7 +70,7 @@ for (const [server, userOn] of [
       const app = await Test.createTestingModule({
         imports: [
           ScheduleModule.forRoot(),
-          DistributedLockModule.forRoot({ store: user.url, namespace: 'shop', strict: NEWEST_STRICT }),
+          DistributedLockModule.forRoot({ store: user.url, namespace: 'shop' }),
         ],
         providers: [Sweeper],
       }).compile();

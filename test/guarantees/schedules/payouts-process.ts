@@ -13,7 +13,7 @@ const report = (line: string) => writeSync(1, `${line}\n`);
 
 class Payouts {
   @Cron(CronExpression.EVERY_SECOND)
-  @Locked('payouts')
+  @Locked('payouts', { onCrash: 'rerun' })
   async run(plannedAt: Date) {
     for (let invoice = 0; invoice < 20; invoice += 1) await this.pay(plannedAt.getTime(), invoice);
   }

@@ -58,14 +58,16 @@ describe.each(
     });
     afterAll(() => server.stop());
 
-    it('is finished by the only replica after a pause', async () => {
+    it('is listed by the only replica after a pause, and its repeat charges each customer once', async () => {
       await first.do('boot', placeOn(server), TICK - HOUR);
       await first.do('fire', TICK, { halfway: 'blocks' });
       await eventually(
-        async () =>
-          expect(await historyOf(first)).toEqual({ runs: ['succeeded', 'interrupted'], unresolved: [] }),
+        async () => expect(await historyOf(first)).toEqual({ runs: ['interrupted'], unresolved: ['failed'] }),
         SLOW_MS,
       );
+      expect(await chargedBy(first)).toEqual(EVERYBODY.slice(0, 9));
+      await first.do('repeat', TICK);
+      expect(await historyOf(first)).toEqual({ runs: ['succeeded', 'interrupted'], unresolved: [] });
       expect(await chargedBy(first)).toEqual(EVERYBODY);
     });
 
@@ -79,16 +81,17 @@ describe.each(
       expect(await second.do('seen')).toMatchObject({ charged: EVERYBODY.slice(4), caught: [] });
     });
 
-    it('that has failed on 0.8 shows a killed repeat, and 0.8 can finish it', async () => {
+    it('that has failed on 0.8 shows a killed repeat, and can be finished', async () => {
       const place = placeOn(server);
       await old.do('boot', place, TICK - HOUR);
       await old.do('fire', TICK, { isDown: true });
+      const chargedBefore = await chargedBy(old);
+      await old.do('stop');
       await Promise.all([first, second].map((one) => one.do('boot', place, TICK + HOUR)));
       await second.do('setFaults', { halfway: 'hangs' });
       await second.do('startRepeat', TICK);
       await untilHalfway(second);
-      for (const one of [first, old])
-        expect(await historyOf(one)).toEqual({ runs: ['failed'], unresolved: [] });
+      expect(await historyOf(first)).toEqual({ runs: ['failed'], unresolved: [] });
       const charged = await chargedBy(second);
       await second.kill();
       second = spawn();
@@ -97,9 +100,10 @@ describe.each(
           expect(await historyOf(first)).toEqual({ runs: ['interrupted', 'failed'], unresolved: ['failed'] }),
         SLOW_MS,
       );
-      await old.do('setFaults', {});
-      await old.do('repeat', TICK);
-      expect([...charged, ...(await chargedBy(old))].sort((a, b) => a - b)).toEqual(EVERYBODY);
+      await first.do('repeat', TICK);
+      expect([...chargedBefore, ...charged, ...(await chargedBy(first))].sort((a, b) => a - b)).toEqual(
+        EVERYBODY,
+      );
       expect((await historyOf(first)).unresolved).toEqual([]);
     });
   });

@@ -38,15 +38,10 @@ describe('after generated faults', () => {
 describe('the stories of jobs', () => {
   leaveToMatrix();
 
-  const previous: Record<string, LoadedRelease> = {};
+  let old: LoadedRelease | undefined;
 
-  it.each([
-    ['1.6', 0],
-    ['1.6', 25],
-    ['1.5', 50],
-    ['1.5', 75],
-  ] as const)('keep all invariants beside replicas of %s (from story %i)', async (version, offset) => {
-    const old = (previous[version] ??= await loadRelease(time, { root: sourcesOf(version) }));
+  it.each([0, 25, 50, 75])('keep all invariants beside replicas of 1.7 (from story %i)', async (offset) => {
+    old ??= await loadRelease(time, { root: sourcesOf('1.7') });
     const { broken, completedCalls } = await exploreTicks(
       time,
       [present, old],
@@ -97,8 +92,8 @@ describe('the stories of jobs', () => {
     {
       invariant: 'no tick is running without a holder',
       file: 'core/scheduling/ticks.ts',
-      instead: 'unfinished.unshift(tick);',
-      write: ';',
+      instead: 'else if (markers.mayStartLate) unfinished.unshift(tick);',
+      write: 'else if (markers.mayStartLate);',
     },
     {
       invariant: 'no completed call runs again',

@@ -106,7 +106,7 @@ describeWithServers(
       }
     });
 
-    it('another replica does the run of one that was killed, and a run that found its lock busy comes late', async () => {
+    it("with onCrash: 'rerun', another replica does the run of one that was killed, and a run that found its lock busy comes late", async () => {
       const holds = await Promise.all(others.map((locks) => locks.acquire('comes late')));
       const tick = nextTick(10 * SECOND_MS);
       const runsOf = (job: Run['job']): number[][] =>
@@ -125,6 +125,20 @@ describeWithServers(
 
       await sleep(SECOND_MS); // the last replica gets in, and finds that both are done
       expect([runsOf('hangs'), runsOf('comes late')]).toEqual([onEach([tick, tick]), onEach([tick])]);
+    });
+
+    it('by default, the run of a killed replica is reported once, and does not run again', async () => {
+      const tick = nextTick(10 * SECOND_MS) + 5 * SECOND_MS;
+      const runsOf = (job: Run['job'], at = tick): number[][] =>
+        all.map((replicas) => replicas.ticksOf(job, at, at + 1));
+      for (const replicas of all) replicas.broadcast(tick);
+      await eventually(() => expect(runsOf('stops')).toEqual(onEach([tick])));
+      for (const { runs } of all)
+        for (const run of runs) if (run.job === 'stops' && run.tick === tick) run.by.kill('SIGKILL');
+
+      const next = tick + 10 * SECOND_MS;
+      await eventually(() => expect(runsOf('stops', next)).toEqual(onEach([next])));
+      expect([runsOf('stops'), runsOf('interruption')]).toEqual([onEach([tick]), onEach([tick])]);
     });
   },
 );

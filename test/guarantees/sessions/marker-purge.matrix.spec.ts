@@ -35,6 +35,7 @@ describeOnDatabases(['postgres'], 'The purge of markers', (start) => {
       adapter: pgAdapter(pool),
       database: pool,
       keys: ['loan:<id>'],
+      unguardedKeys: ['loan:<id>'],
       locks,
       tenant: 'acme',
     });

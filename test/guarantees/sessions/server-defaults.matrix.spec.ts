@@ -159,9 +159,9 @@ describeWithServers(['postgres'], 'The defaults of PostgreSQL', () => {
       ];
       const noted = (...fixes: string[]) => Array.from({ length: 3 }, () => ({ code: 0, fixes }));
       await admins[0].query('ALTER DATABASE postgres SET synchronous_commit = off');
-      expect(await inEachRole()).toEqual(noted('synchronous_commit = on', 'fsync = on'));
-      await admins[0].query('ALTER DATABASE postgres SET synchronous_commit = on');
-      expect(await inEachRole()).toEqual(noted('fsync = on'));
+      expect(await inEachRole()).toEqual(noted('fsync = on')); // our sessions raise the other setting
+      const unflushed = await doctor('--store', `${other.url}?options=-csynchronous_commit%3Doff`);
+      expect(unflushed).toEqual({ code: 0, fixes: ['synchronous_commit = on'] });
       expect(await doctor('--store', other.url)).toEqual({ code: 0, fixes: [] });
     } finally {
       await Promise.all(admins.map((admin) => admin.destroy()));

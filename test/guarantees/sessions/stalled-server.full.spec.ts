@@ -11,7 +11,6 @@ import { DataSource } from 'typeorm';
 import { eventually } from '../../support/eventually.js';
 import { inRotation } from '../../support/rotation.js';
 import { describeWithServers, startPgBouncer } from '../../support/servers/index.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { exportsOf } from '../payments/recipe-files.js';
 import { type AtEnd, withCleanup } from './cleanup.js';
 import { SERVERS, type Stall } from './stalls.js';
@@ -95,8 +94,6 @@ async function startShop({ kind, setup }: (typeof CASES)[number], atEnd: AtEnd) 
       DistributedLockModule.forRoot({
         store: SETUPS[setup].store(url),
         namespace: `shop-${server.port}`,
-        strict: NEWEST_STRICT,
-        finishOnShutdown: true,
       }),
       DistributedLockTypeOrmModule.forRoot(),
     ],

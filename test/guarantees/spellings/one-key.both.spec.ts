@@ -1,20 +1,19 @@
-// For one row, writes pass under at most one lock key. Each column and spelling is crossed with each write path.
+// Even without second keys, the writes to one row pass under at most one lock key. Each column and spelling is crossed with each write path.
 import { sampleFor } from '../../../scripts/ci-plan.mjs';
 import { describeOnEachDatabase } from '../../support/databases.js';
 import { elsewhere, type Owner, type Owners, withOwners } from '../../support/owners.js';
 import { inRotation } from '../../support/rotation.js';
 import { SEED } from '../../support/seed.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { sized } from '../../support/suites.js';
 import { loanKey, type Model, modelOf } from './model.js';
-import { type Spelling, SPELLINGS, withCollations } from './spellings.js';
+import { type Spelling, SPELLINGS, withCollations, withoutSecondKeys } from './spellings.js';
 import { type Call, type PathName, WRITE_PATHS, type WritePath } from './write-paths.js';
 
 const INSERTS: PathName[] = ['insert() of a child', 'insert() of a deleted id', 'orIgnore() of a deleted id'];
 
 /** The paths that still accept a second key. docs/reference/limits.md states them. */
-function openPaths({ name, cause, isInteger }: Spelling, isStrict: boolean): PathName[] {
-  if (isStrict && isInteger) return [];
+function openPaths({ name, cause, isInteger }: Spelling): PathName[] {
+  if (isInteger) return [];
   // The database rejects a malformed number in each write, unless IGNORE turns that into a warning.
   if (cause === 'comparison') return ['orIgnore() of a deleted id'];
   const open: PathName[] = ['update() that matches nothing', ...INSERTS];
@@ -24,11 +23,9 @@ function openPaths({ name, cause, isInteger }: Spelling, isStrict: boolean): Pat
   return open;
 }
 
-type Strict = typeof NEWEST_STRICT | false;
-
 /** Tries each path on two fresh rows: under the stored spelling, and under the typed one. */
-async function tryPaths(owners: Owners, model: Model, spelling: Spelling, strict: Strict) {
-  const [owner, rival] = [await owners.add({ strict }), await owners.add({ strict })];
+async function tryPaths(owners: Owners, model: Model, spelling: Spelling) {
+  const [owner, rival] = [withoutSecondKeys(await owners.add()), withoutSecondKeys(await owners.add())];
   const { manager } = owner.dataSource;
   await manager.insert(model.Tag, { id: 1 });
   let rows = 0;
@@ -74,21 +71,16 @@ beforeEach(() => void jest.spyOn(process, 'emitWarning').mockImplementation());
 afterEach(() => jest.restoreAllMocks());
 
 describeOnEachDatabase('Writes to one row pass under one key', (start, _, kind) => {
-  const cases = SPELLINGS.filter(({ on }) => on.includes(kind)).flatMap((spelling) =>
-    ([NEWEST_STRICT, false] as const).map((strict) => ({ spelling, strict })),
-  );
+  const cases = SPELLINGS.filter(({ on }) => on.includes(kind));
   const sample = sampleFor(String(SEED), Object.keys(cases), 2).map((index) => cases[Number(index)]!);
 
-  it.each(sized({ short: sample, full: inRotation(cases, 3, kind) }))(
-    '$spelling.name, strict: $strict',
-    async ({ spelling, strict }) => {
-      const model = modelOf(spelling.column);
-      const test = async (owners: Owners) =>
-        expect(await tryPaths(owners, model, spelling, strict)).toEqual({
-          rejectedOwners: [],
-          secondKeys: openPaths(spelling, strict !== false).sort(),
-        });
-      await withOwners(() => start().then(withCollations), test, Object.values(model));
-    },
-  );
+  it.each(sized({ short: sample, full: inRotation(cases, 3, kind) }))('$name', async (spelling) => {
+    const model = modelOf(spelling.column);
+    const test = async (owners: Owners) =>
+      expect(await tryPaths(owners, model, spelling)).toEqual({
+        rejectedOwners: [],
+        secondKeys: openPaths(spelling).sort(),
+      });
+    await withOwners(() => start().then(withCollations), test, Object.values(model));
+  });
 });

@@ -8,7 +8,7 @@ import { SentStatements } from '../../support/sent-statements.js';
 import { sized } from '../../support/suites.js';
 import { exportsOf } from '../payments/recipe-files.js';
 import { accountKey, loanKey, modelOf } from './model.js';
-import { ignoringCase, withCollations } from './spellings.js';
+import { ignoringCase, withCollations, withoutSecondKeys } from './spellings.js';
 
 afterEach(() => jest.restoreAllMocks());
 
@@ -38,7 +38,7 @@ describeOnEachDialect('With ids that ignore case', (start, _, kind) => {
 
   beforeAll(async () => {
     owners = await Owners.on(await start().then(withCollations), Object.values(model));
-    owner = await owners.add({}, { logger: sent });
+    owner = withoutSecondKeys(await owners.add({}, { logger: sent }));
     ({ manager } = owner.dataSource);
   });
   beforeEach(async () => {

@@ -4,7 +4,6 @@ import type { ColumnOptions } from 'typeorm';
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { describeOnDatabases, describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
 import { type OwnerOptions, Owners } from '../../support/owners.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { loanKey, modelOf } from './model.js';
 import { SPELLINGS } from './spellings.js';
 
@@ -25,14 +24,15 @@ describeOnEachDatabase('A lock on an id that its column rewrites', (start, _, ki
   it.each(SPELLINGS.filter(({ on, cause }) => on.includes(kind) && cause !== 'collation'))(
     'runs, and logs one warning with the stored spelling: $name',
     async ({ column, stored, typed, isInteger }) => {
-      const isRejectedByStrict = isInteger && !column.transformer;
-      const { locked, warn } = await bank(start, column, { strict: !isRejectedByStrict && NEWEST_STRICT });
+      // An enforcing guard rejects such a lock.
+      const isRejected = isInteger && !column.transformer;
+      const { locked, warn } = await bank(start, column, { mode: isRejected ? 'observe' : 'enforce' });
       for (const id of [stored(7), 'all']) await locked(id);
       expect(warn).not.toHaveBeenCalled();
 
       for (const n of [7, 8]) expect(await locked(typed(String(stored(n))))).toBe('ran');
       expect(warn).toHaveBeenCalledTimes(1);
-      expect(warningsIn(warn, isRejectedByStrict ? 'KEY_NOT_CANONICAL' : 'KEY_REWRITTEN')).toEqual([
+      expect(warningsIn(warn, isRejected ? 'KEY_NOT_CANONICAL' : 'KEY_REWRITTEN')).toEqual([
         expect.stringMatching(`Loan.id.* as "${stored(7)}"`),
       ]);
     },
@@ -49,12 +49,6 @@ describeOnDatabases(['postgres'], 'A rewritten id', (start) => {
     const { locks, warn } = await bank(start, { type: 'uuid' });
     await locks.withLock(key, () => undefined);
     expect(warningsIn(warn, 'KEY_REWRITTEN')).toEqual([expect.stringContaining(`as "${stored}"`)]);
-  });
-
-  it('only warns in observing mode, although strict rejects an integer', async () => {
-    const { locked, warn } = await bank(start, { type: 'int' }, { mode: 'observe' });
-    expect(await locked('07')).toBe('ran');
-    expect(warningsIn(warn, 'KEY_NOT_CANONICAL')).toEqual([expect.stringContaining('as "7"')]);
   });
 
   it('is named by the error of an update', async () => {

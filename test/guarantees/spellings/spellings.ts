@@ -2,6 +2,7 @@
 import type { ColumnOptions } from 'typeorm';
 
 import type { DatabaseKind, TestDatabase } from '../../support/databases.js';
+import type { Owner } from '../../support/owners.js';
 
 export interface Spelling {
   readonly name: string;
@@ -12,7 +13,7 @@ export interface Spelling {
   readonly typed: (stored: string) => string;
   /** Why both name one row: the collation equates them, the type rewrites one, or only a comparison converts it. */
   readonly cause: 'collation' | 'type' | 'comparison';
-  /** True if `strict` rejects the lock of the typed spelling. */
+  /** True if the lock of the typed spelling is rejected. */
   readonly isInteger?: boolean;
 }
 
@@ -92,4 +93,12 @@ export async function withCollations(database: TestDatabase): Promise<TestDataba
     CREATE COLLATION base_letters (provider = icu, locale = '@colStrength=primary', deterministic = false)`);
   await admin.destroy();
   return database;
+}
+
+/** Leaves the spellings to the guard alone, as for a key without a fenced child, or on a replica of 1.7. */
+export function withoutSecondKeys(owner: Owner): Owner {
+  const { fences } = owner.locks;
+  const checkKey = fences.checkKey.bind(fences);
+  fences.checkKey = (...args) => (checkKey(...args), []);
+  return owner;
 }

@@ -78,7 +78,7 @@ describeOnDatabases(['postgres'], 'The fence of an unchanged row', (start) => {
     });
   });
 
-  describe('in a transaction whose snapshot is older than the lock', () => {
+  describe('in a transaction whose snapshot is observer than the lock', () => {
     const afterSnapshot = (by: Owner, work: (manager: EntityManager) => Promise<unknown>) =>
       by.dataSource.transaction('REPEATABLE READ', async (transaction) => {
         await note(transaction);
@@ -106,14 +106,14 @@ describeOnDatabases(['postgres'], 'The fence of an unchanged row', (start) => {
     });
   });
 
-  describe("under strict: '0.8'", () => {
-    it('is not reported as stale if its COMMIT has failed', async () => {
+  describe('in observing mode', () => {
+    it('is not reported as a stale commit if its COMMIT has failed', async () => {
       const { owners, owner, key, plain } = fixture;
-      const older = await owners.add({ strict: '0.8' });
+      const observer = await owners.add({ mode: 'observe' });
       await plain.query('CREATE TABLE once (id int UNIQUE DEFERRABLE INITIALLY DEFERRED)');
-      const lease = await owners.hold(older, key);
+      const lease = await owners.hold(observer, key);
       const call = lease.run(() =>
-        older.dataSource.transaction(async (manager) => {
+        observer.dataSource.transaction(async (manager) => {
           await owners.takeOver(lease, owner);
           await updateNothing(manager);
           await manager.query('INSERT INTO once VALUES (1), (1)');
@@ -121,18 +121,18 @@ describeOnDatabases(['postgres'], 'The fence of an unchanged row', (start) => {
       );
 
       await expect(call).rejects.toMatchObject({ code: '23505' });
-      expect(reportsOf(older)).toEqual([]);
+      expect(reportsOf(observer)).toMatchObject([{ problem: 'came after its lock had ended' }]);
     });
 
     it('is not reported as stale if it has no row, which proves no newer owner', async () => {
-      const older = await fixture.owners.add({ strict: '0.8' });
+      const observer = await fixture.owners.add({ mode: 'observe' });
       await locked(async (manager) => {
         await elsewhere(() => fixture.plain.query('DELETE FROM lock_fence'));
         await updateNothing(manager);
         await note(manager);
-      }, older);
+      }, observer);
 
-      expect([await notes(), reportsOf(older)]).toEqual([1, []]);
+      expect([await notes(), reportsOf(observer)]).toEqual([1, []]);
     });
   });
 

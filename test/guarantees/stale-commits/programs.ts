@@ -19,20 +19,17 @@ export interface Way {
   readonly write: (manager: EntityManager, rows: Rows) => Promise<unknown>;
   /** True for one call of `save()`, which needs no transaction around it. */
   readonly isAtomic?: boolean;
-  /** True if a correct program can look the same, so that only `strict: '1.0'` rejects it. */
-  readonly mayBeCorrect?: boolean;
 }
 
 const paid = (invoice: Invoice): Invoice => Object.assign(invoice, { status: 'PAID' });
 const ignore = (): undefined => undefined;
 
-function oneSave(rowsOf: (manager: EntityManager, rows: Rows) => object, mayBeCorrect = false): Way {
-  return { write: (manager, rows) => manager.save(rowsOf(manager, rows)), isAtomic: true, mayBeCorrect };
+function oneSave(rowsOf: (manager: EntityManager, rows: Rows) => object): Way {
+  return { write: (manager, rows) => manager.save(rowsOf(manager, rows)), isAtomic: true };
 }
 
-function thenPay(write: Way['write'], mayBeCorrect = false): Way {
+function thenPay(write: Way['write']): Way {
   return {
-    mayBeCorrect,
     async write(manager, rows) {
       const result = await write(manager, rows);
       await manager.insert(Payment, rows.payment);
@@ -44,7 +41,6 @@ function thenPay(write: Way['write'], mayBeCorrect = false): Way {
 /** The payment comes first, because PostgreSQL accepts no statement after a failed one. */
 function payAndCatch(write: Way['write']): Way {
   return {
-    mayBeCorrect: true,
     async write(manager, rows) {
       await manager.insert(Payment, rows.payment);
       return write(manager, rows).catch(ignore);
@@ -65,47 +61,39 @@ export const WAYS = {
     write: (m, { invoice, payment }) => m.save([paid(invoice), payment], { listeners: false }),
     isAtomic: true,
   },
-  'save(payment), with a cascade to its invoice': oneSave(
-    (_, { invoice, payment }) => Object.assign(payment, { invoice: paid(invoice) }),
-    true,
+  'save(payment), with a cascade to its invoice': oneSave((_, { invoice, payment }) =>
+    Object.assign(payment, { invoice: paid(invoice) }),
   ),
-  'save(receipt), with cascades through its payment to the invoice': oneSave(
-    (m, { invoice, payment }) =>
-      Object.assign(m.create(Receipt), { payment: Object.assign(payment, { invoice: paid(invoice) }) }),
-    true,
+  'save(receipt), with cascades through its payment to the invoice': oneSave((m, { invoice, payment }) =>
+    Object.assign(m.create(Receipt), { payment: Object.assign(payment, { invoice: paid(invoice) }) }),
   ),
-  'save(payment), with cascades through its invoice to an item': oneSave(
-    (m, { id, payment }) =>
-      Object.assign(payment, { invoice: { id, items: [m.create(Item, { id, status: 'PAID' })] } }),
-    true,
+  'save(payment), with cascades through its invoice to an item': oneSave((m, { id, payment }) =>
+    Object.assign(payment, { invoice: { id, items: [m.create(Item, { id, status: 'PAID' })] } }),
   ),
-  'save([line by its id alone, payment])': oneSave(
-    (m, { id, payment }) => [m.create(Line, { id, status: 'PAID' }), payment],
-    true,
-  ),
-  'save([item without its relation, payment])': oneSave(
-    (m, { id, payment }) => [m.create(Item, { id, status: 'PAID' }), payment],
-    true,
-  ),
+  'save([line by its id alone, payment])': oneSave((m, { id, payment }) => [
+    m.create(Line, { id, status: 'PAID' }),
+    payment,
+  ]),
+  'save([item without its relation, payment])': oneSave((m, { id, payment }) => [
+    m.create(Item, { id, status: 'PAID' }),
+    payment,
+  ]),
   'save(invoice)': thenPay((m, { invoice }) => m.save(paid(invoice))),
   'save(Invoice, values)': thenPay((m, { id }) => m.save(Invoice, { id, status: 'PAID' })),
   'update()': thenPay((m, { id }) => m.update(Invoice, id, { status: 'PAID' })),
-  'update() of an open invoice': thenPay(
-    (m, { id }) => m.update(Invoice, { id, status: 'OPEN' }, { status: 'PAID' }),
-    true,
+  'update() of an open invoice': thenPay((m, { id }) =>
+    m.update(Invoice, { id, status: 'OPEN' }, { status: 'PAID' }),
   ),
-  'an update query builder for open lines': thenPay(
-    (m, { id }) =>
-      m
-        .createQueryBuilder()
-        .update(Line)
-        .set({ status: 'PAID' })
-        .where({ invoiceId: id })
-        .andWhere("status = 'OPEN'")
-        .execute(),
-    true,
+  'an update query builder for open lines': thenPay((m, { id }) =>
+    m
+      .createQueryBuilder()
+      .update(Line)
+      .set({ status: 'PAID' })
+      .where({ invoiceId: id })
+      .andWhere("status = 'OPEN'")
+      .execute(),
   ),
-  'transition()': thenPay((m, { id }) => transition(m.getRepository(Invoice), id, 'OPEN', 'PAID'), true),
+  'transition()': thenPay((m, { id }) => transition(m.getRepository(Invoice), id, 'OPEN', 'PAID')),
   'upsert()': thenPay((m, { id }) => m.upsert(Invoice, { id, status: 'PAID' }, ['id'])),
   'an insert that ignores a duplicate': thenPay((m, { id }) =>
     m

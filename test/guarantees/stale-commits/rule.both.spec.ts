@@ -78,18 +78,22 @@ describeOnEachDialect('The fence of a row that a transaction has not changed', (
     );
   }
 
-  describe.each(CORRECT_PROGRAMS)('in $name', ({ owner: kind, write, advised }) => {
-    it.each([{ strict: '0.8' }, { strict: false }] as const)('commits and warns with %j', async (options) => {
-      expect(await stale(write, await takeovers.addOwner(options), kind)).toMatchObject({
+  // In observing mode no write throws LEASE_LOST, so there is none to log.
+  it.each(CORRECT_PROGRAMS.filter(({ owner }) => owner === 'is unaware'))(
+    'lets $name commit in observing mode, and warns',
+    async ({ write }) => {
+      expect(await stale(write, await takeovers.addOwner({ mode: 'observe' }))).toMatchObject({
         ...COMMITTED,
         isReported: true,
       });
       expect(warningsIn(warn, 'STALE_COMMIT')).toEqual([
         expect.stringContaining('a transaction of their own'),
       ]);
-    });
+    },
+  );
 
-    it("is rejected under strict: '1.0', with advice that lets it commit", async () => {
+  describe.each(CORRECT_PROGRAMS)('in $name', ({ owner: kind, write, advised }) => {
+    it('is rejected, with advice that lets it commit', async () => {
       const { hasCommitted, error } = await stale(write, owner, kind);
       expect([hasCommitted, error?.message]).toEqual([
         false,
@@ -210,24 +214,20 @@ describeOnEachDialect('The fence of a row that a transaction has not changed', (
     ['an unchanged save()', (m, invoice) => m.save(invoice)],
     ['a delete() that matches nothing', (m, { id }) => m.delete(Invoice, { id, status: 'VOID' })],
   ])('stops a stale owner at %s, and commits nothing although the error is caught', async (_, write) => {
-    for (const strict of [false, '0.8', '1.0'] as const) {
-      const seen: string[] = [];
-      const run = await stale(
-        (manager, invoice) =>
-          manager.transaction(async (m) => {
-            await m.save(note(m, invoice.id));
-            seen.push(
-              await write(m, invoice).then(
-                () => 'mail',
-                ({ code }: { code: string }) => code,
-              ),
-            );
-          }),
-        await takeovers.addOwner({ strict }),
-      );
-      expect(seen).toEqual(['FENCED_OUT']);
-      expect(run).toMatchObject(FENCED_OUT);
-    }
+    const seen: string[] = [];
+    const run = await stale((manager, invoice) =>
+      manager.transaction(async (m) => {
+        await m.save(note(m, invoice.id));
+        seen.push(
+          await write(m, invoice).then(
+            () => 'mail',
+            ({ code }: { code: string }) => code,
+          ),
+        );
+      }),
+    );
+    expect(seen).toEqual(['FENCED_OUT']);
+    expect(run).toMatchObject(FENCED_OUT);
   });
 
   it('costs no statement if a guard has passed a row', async () => {
@@ -414,14 +414,14 @@ describeOnEachDialect('The fence of a row that a transaction has not changed', (
   });
 
   it('does not fail a REPEATABLE READ transaction that is only reported', async () => {
-    const older = await takeovers.addOwner({ strict: '0.8' });
+    const observer = await takeovers.addOwner({ mode: 'observe' });
     const program = {
       way: 'save(payment), with a cascade to its invoice',
       unit: 'REPEATABLE READ',
       owner: 'is unaware',
       status: 'PAID',
     } as const;
-    expect(await takeovers.runStale(older, { ...program, pause: 'after its read' })).toMatchObject({
+    expect(await takeovers.runStale(observer, { ...program, pause: 'after its read' })).toMatchObject({
       ...COMMITTED,
       isReported: true,
     });

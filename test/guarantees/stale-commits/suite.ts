@@ -2,15 +2,11 @@
 import { isDeepStrictEqual } from 'node:util';
 
 import type { TestDatabase } from '../../support/databases.js';
-import type { OwnerOptions } from '../../support/owners.js';
-import { generatePrograms, type Program, UNITS, type Way, WAYS } from './programs.js';
+import { generatePrograms, type Program, UNITS } from './programs.js';
 import { type StaleRun, Takeovers } from './takeovers.js';
 
 /** The last two are how PostgreSQL and MariaDB reject the pin of a fence that has changed since the snapshot. */
 const REJECTIONS = ['FENCED_OUT', 'LEASE_LOST', 'STALE_TOKEN', '40001', 'ER_CHECKREAD'];
-
-/** Says what is wrong with a run. Undefined if nothing is. */
-type Judge = (run: StaleRun, way: Way) => string | undefined;
 
 function falseOutcome({ hasCommitted, error }: StaleRun): string | undefined {
   if (error && hasCommitted) return `committed, but threw ${error.message}`;
@@ -20,24 +16,10 @@ function falseOutcome({ hasCommitted, error }: StaleRun): string | undefined {
   return REJECTIONS.includes(error.code ?? '') ? undefined : `threw ${error.code}: ${error.message}`;
 }
 
-const RULES: readonly { title: string; options: OwnerOptions; share: number; judge: Judge }[] = [
-  {
-    title: "commit nothing for a stale owner under strict: '1.0'",
-    options: { strict: '1.0' },
-    share: 1,
-    judge: (run) => falseOutcome(run) ?? (run.isStale && run.hasCommitted ? 'committed' : undefined),
-  },
-  ...(['0.8', false] as const).map((strict) => ({
-    title: `commit only what may be correct, and report it, under strict: ${strict}`,
-    options: { strict },
-    share: 1 / 4,
-    judge: ((run, { mayBeCorrect }) => {
-      if (!run.isStale || !run.hasCommitted) return falseOutcome(run);
-      if (!mayBeCorrect) return 'committed';
-      return falseOutcome(run) ?? (run.isReported ? undefined : 'committed in silence');
-    }) satisfies Judge,
-  })),
-];
+/** Says what is wrong with a run. Undefined if nothing is. */
+function faultOf(run: StaleRun): string | undefined {
+  return falseOutcome(run) ?? (run.isStale && run.hasCommitted ? 'committed' : undefined);
+}
 
 export function testStaleCommits(start: () => Promise<TestDatabase>, count: number, units = UNITS): void {
   const timeoutMs = 90_000 + count * 1_000;
@@ -49,17 +31,17 @@ export function testStaleCommits(start: () => Promise<TestDatabase>, count: numb
   beforeEach(() => void jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined));
   afterEach(() => jest.restoreAllMocks());
 
-  it.each(RULES)(
-    '$title',
-    async ({ title, options, share, judge }) => {
-      const owner = await takeovers.addOwner(options);
+  it(
+    'commit nothing for a stale owner',
+    async () => {
+      const owner = await takeovers.addOwner();
       const faults: string[] = [];
       let staleRuns = 0;
-      for (const program of sample(title, share)) {
+      for (const program of sample('stale', 1)) {
         const run = await takeovers.runStale(owner, program).catch((cause: unknown) => {
           throw new Error(`Could not run: ${describe(program)}`, { cause });
         });
-        const fault = judge(run, WAYS[program.way]);
+        const fault = faultOf(run);
         if (fault) faults.push(`${describe(program)}: ${fault}`);
         if (run.isStale) staleRuns += 1;
       }
@@ -72,18 +54,13 @@ export function testStaleCommits(start: () => Promise<TestDatabase>, count: numb
   it(
     'give a rightful owner the results and rows of plain TypeORM',
     async () => {
-      const owners = [
-        await takeovers.addOwner({ strict: '1.0' }),
-        await takeovers.addOwner({ strict: '0.8' }),
-      ];
+      const owner = await takeovers.addOwner();
       const differences: unknown[] = [];
       for (const program of sample('rightful', 1 / 4)) {
         const expected = await takeovers.runRightful(takeovers.plain, program);
-        for (const owner of owners) {
-          const actual = await takeovers.runRightful(owner, program);
-          if (!isDeepStrictEqual(actual, expected))
-            differences.push(JSON.stringify({ program, expected, actual }));
-        }
+        const actual = await takeovers.runRightful(owner, program);
+        if (!isDeepStrictEqual(actual, expected))
+          differences.push(JSON.stringify({ program, expected, actual }));
       }
       expect(differences).toEqual([]);
     },

@@ -16,7 +16,6 @@ import { driver } from '../../orm/libraries.js';
 import { describeOnEachDialect, type TestDatabase } from '../../support/databases.js';
 import { deferred } from '../../support/deferred.js';
 import { eventually } from '../../support/eventually.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { describeWithAdapter } from './adapter-books.js';
 import { attemptTransactionRules } from './attempt-transactions.js';
 
@@ -29,7 +28,7 @@ class Account {
 }
 
 describeOnEachDialect('attempt.transaction() with TypeORM', (start, dialect) => {
-  const locks = new LockService({ stores: { default: memoryStore() }, strict: NEWEST_STRICT });
+  const locks = new LockService({ stores: { default: memoryStore() } });
   let database: TestDatabase;
   let db: DataSource;
   let lastId = 0;

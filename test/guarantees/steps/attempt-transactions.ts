@@ -1,12 +1,13 @@
 import {
   type Attempt,
   IdempotencyService,
+  type IdempotencyServiceOptions,
+  systemClock,
   LockService,
   memoryIdempotencyStore,
 } from 'nestjs-distributed-lock';
 
 import { eventually } from '../../support/eventually.js';
-import { type StrictOption } from '../../support/strict.js';
 import { connectionTo, deliver, dropRequest } from './faulty-store.js';
 import { Declined, failing, Provider, RateLimited, told, WITH_KEYS } from './provider.js';
 import { collectWarnings } from './warnings.js';
@@ -28,16 +29,27 @@ const DAY_MS = 86_400_000;
 
 const warnings = collectWarnings();
 
+const LEASE_MS = 60_000;
+/** A rerun waits half a lease for its method to reach the work of earlier runs. This clock ends that wait at once. */
+const IMPATIENT: Partial<IdempotencyServiceOptions> = {
+  defaults: { leaseMs: LEASE_MS },
+  clock: {
+    monotonicMs: () => systemClock.monotonicMs(),
+    wallMs: () => systemClock.wallMs(),
+    schedule: (ms, ...rest) => systemClock.schedule(ms === LEASE_MS / 2 ? 0 : ms, ...rest),
+  },
+};
+
 /**
  * Defines the tests of `attempt.transaction()` that every ORM must pass. The idempotency records are kept in memory,
  * not in the ORM's database.
  */
 export function attemptTransactionRules(open: () => Promise<Books>): void {
-  async function setUp({ strict }: StrictOption = {}) {
+  async function setUp(options: Partial<IdempotencyServiceOptions> = {}) {
     const books = await open();
     const { locks, key } = books;
     const connection = connectionTo(memoryIdempotencyStore());
-    const calls = new IdempotencyService({ store: connection.store, locks, namespace: 'shop', strict });
+    const calls = new IdempotencyService({ store: connection.store, locks, namespace: 'shop', ...options });
     const provider = new Provider();
     const call = { key, operation: expect.getState().currentTestName };
     const classes = { Declined: { type: Declined }, RateLimited: { type: RateLimited } };
@@ -219,9 +231,7 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
   it.each([[false], [true]])(
     'is neither repeated nor joined by the card if a rerun throws the refusal that it followed (a done step: %p)',
     async (hasFee) => {
-      // Turn `strict` off for speed. With it, each rerun would first wait, in real time, for the method to reach its
-      // 'pay from balance' transaction.
-      const { run, charge, book, balance, provider } = await setUp({ strict: false });
+      const { run, charge, book, balance, provider } = await setUp(IMPATIENT);
       const hiccup = failing();
       const pay = async (attempt: Attempt) => {
         if (hasFee) await attempt.step('fee', {}, () => 'paid', WITH_KEYS);
@@ -236,20 +246,6 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
       expect([await balance(), provider.charges]).toEqual([-100, []]);
     },
   );
-
-  it('ends a declined call whose rerun skips the transaction before the charge, without strict', async () => {
-    const { run, charge, book, add, balance, calls } = await setUp({ strict: false });
-    const deadlock = failing();
-    const pay = async (attempt: Attempt) => {
-      if (!attempt.resumed) await book(attempt, 10, 'reserve');
-      await charge(attempt, 'bad').catch(async (error: unknown) => {
-        await attempt.transaction('release', (manager: never) => add(manager, -10).then(deadlock));
-        throw error;
-      });
-    };
-    expect([await told(run(pay)), await told(run(pay))]).toEqual([UNFINISHED, 'card_declined']);
-    expect([await balance(), await calls.unfinished()]).toEqual([0, []]);
-  });
 
   it('never sends a refused step again once a transaction has followed the refusal', async () => {
     const { run, charge, book, balance, provider, calls, call } = await setUp();

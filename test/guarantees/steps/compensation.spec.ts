@@ -11,7 +11,7 @@ import { failing, told, WITH_KEYS } from './provider.js';
 import { timedCall } from './timed-call.js';
 import { collectWarnings } from './warnings.js';
 
-const warnings = collectWarnings();
+collectWarnings();
 
 class SoldOut extends Error {}
 
@@ -19,8 +19,8 @@ class SoldOut extends Error {}
  * An order that refunds its charge if the booking fails. The booking fails only the first time, so a rerun that
  * repeated it would book a refunded payment.
  */
-function order(strict: '0.5' | '0.7') {
-  const call = timedCall({ strict });
+function order() {
+  const call = timedCall();
   const stage = {
     read: () => {},
     reopen: () => {},
@@ -53,88 +53,85 @@ const FAULTS: Record<string, (call: ReturnType<typeof order>) => unknown> = {
   'a failed reopening': ({ stage }) => (stage.reopen = failing()),
 };
 
-describe.each(['0.5', '0.7'] as const)(
-  'under strict %s, a method that catches the error of its booking',
-  (strict) => {
-    it.each(Object.entries(FAULTS))('is undone after %s, and never books', async (_, inject) => {
-      const call = order(strict);
-      inject(call);
-      expect([await call.attempt(), await call.attempt()]).toEqual([UNFINISHED, 'sold out']);
-      expect([call.effects(), call.book.mock.calls.length, await call.reasons()]).toEqual([
-        ['visa', 'refund', 'reopen'],
-        1,
-        [],
-      ]);
-    });
+describe('a method that catches the error of its booking', () => {
+  it.each(Object.entries(FAULTS))('is undone after %s, and never books', async (_, inject) => {
+    const call = order();
+    inject(call);
+    expect([await call.attempt(), await call.attempt()]).toEqual([UNFINISHED, 'sold out']);
+    expect([call.effects(), call.book.mock.calls.length, await call.reasons()]).toEqual([
+      ['visa', 'refund', 'reopen'],
+      1,
+      [],
+    ]);
+  });
 
-    it('is not reported as stuck while its reopening keeps failing', async () => {
-      const { attempt, stage, effects, reasons } = order(strict);
-      stage.reopen = failing(4);
-      for (let retry = 0; retry < 4; retry += 1) expect(await attempt()).toBe(UNFINISHED);
-      expect(await reasons()).toEqual(['no-recover']);
-      expect([await attempt(), effects()]).toEqual(['sold out', ['visa', 'refund', 'reopen']]);
-    });
+  it('is not reported as stuck while its reopening keeps failing', async () => {
+    const { attempt, stage, effects, reasons } = order();
+    stage.reopen = failing(4);
+    for (let retry = 0; retry < 4; retry += 1) expect(await attempt()).toBe(UNFINISHED);
+    expect(await reasons()).toEqual(['no-recover']);
+    expect([await attempt(), effects()]).toEqual(['sold out', ['visa', 'refund', 'reopen']]);
+  });
 
-    it('may throw an error of its own in place of that one', async () => {
-      const { run } = timedCall({ strict });
-      const pay = ({ transaction }: Attempt) =>
-        transaction('book', soldOut).catch(() => Promise.reject(new Error('sorry')));
-      expect(await run(pay)).toBe('sorry');
-    });
+  it('may throw an error of its own in place of that one', async () => {
+    const { run } = timedCall();
+    const pay = ({ transaction }: Attempt) =>
+      transaction('book', soldOut).catch(() => Promise.reject(new Error('sorry')));
+    expect(await run(pay)).toBe('sorry');
+  });
 
-    it('sends no refund before the store has the error', async () => {
-      const { attempt, puts, effects } = order(strict);
-      puts.push(deliver, deliver, dropRequest, dropRequest);
-      expect([await attempt(), effects()]).toEqual(['STORE_UNAVAILABLE', ['visa']]);
-      expect([await attempt(), effects()]).toEqual(['ok', ['visa', 'book']]);
-    });
+  it('sends no refund before the store has the error', async () => {
+    const { attempt, puts, effects } = order();
+    puts.push(deliver, deliver, dropRequest, dropRequest);
+    expect([await attempt(), effects()]).toEqual(['STORE_UNAVAILABLE', ['visa']]);
+    expect([await attempt(), effects()]).toEqual(['ok', ['visa', 'book']]);
+  });
 
-    it('never books if it ends with an error of its own', async () => {
-      const { attempt, stage, effects } = order(strict);
-      stage.end = () => new Error('sorry');
-      for (let retry = 0; retry < 4; retry += 1) expect(await attempt()).toBe(UNFINISHED);
-      expect(effects()).toEqual(['visa', 'refund', 'reopen']);
-    });
+  it('never books if it ends with an error of its own', async () => {
+    const { attempt, stage, effects } = order();
+    stage.end = () => new Error('sorry');
+    for (let retry = 0; retry < 4; retry += 1) expect(await attempt()).toBe(UNFINISHED);
+    expect(effects()).toEqual(['visa', 'refund', 'reopen']);
+  });
 
-    it('gets the error from each call of a retry loop', async () => {
-      const { run, charge, provider } = timedCall({ strict });
-      const book = jest.fn(failing(3));
-      const pay = async (attempt: Attempt) => {
-        await charge(attempt);
-        for (let tries = 0; tries < 3; tries += 1)
-          if (
-            await attempt.transaction('book', book).then(
-              () => true,
-              () => false,
-            )
+  it('gets the error from each call of a retry loop', async () => {
+    const { run, charge, provider } = timedCall();
+    const book = jest.fn(failing(3));
+    const pay = async (attempt: Attempt) => {
+      await charge(attempt);
+      for (let tries = 0; tries < 3; tries += 1)
+        if (
+          await attempt.transaction('book', book).then(
+            () => true,
+            () => false,
           )
-            return;
-        await charge(attempt, 'refund', 'refund');
-        throw new UndoneError(new Error('not booked'));
-      };
-      provider.faults.push(undefined as never, 'timeout');
-      expect([await run(pay), await run(pay), book.mock.calls.length]).toEqual([UNFINISHED, 'not booked', 3]);
-    });
+        )
+          return;
+      await charge(attempt, 'refund', 'refund');
+      throw new UndoneError(new Error('not booked'));
+    };
+    provider.faults.push(undefined as never, 'timeout');
+    expect([await run(pay), await run(pay), book.mock.calls.length]).toEqual([UNFINISHED, 'not booked', 3]);
+  });
 
-    it('may call the transaction again after a step', async () => {
-      const { run, charge } = timedCall({ strict });
-      const book = failing();
-      const pay = ({ transaction }: Attempt) => transaction('book', book);
-      expect(await run((attempt) => pay(attempt).catch(() => charge(attempt).then(() => pay(attempt))))).toBe(
-        'ok',
-      );
-    });
-  },
-);
+  it('may call the transaction again after a step', async () => {
+    const { run, charge } = timedCall();
+    const book = failing();
+    const pay = ({ transaction }: Attempt) => transaction('book', book);
+    expect(await run((attempt) => pay(attempt).catch(() => charge(attempt).then(() => pay(attempt))))).toBe(
+      'ok',
+    );
+  });
+});
 
 const soldOut = () => Promise.reject(new SoldOut('sold out'));
 const turns = async (count: number) => {
   for (let turn = 0; turn < count; turn += 1) await new Promise(setImmediate);
 };
 
-describe.each(['0.5', '0.7'] as const)('under strict %s, a refund beside a slower booking', (strict) => {
+describe('a refund beside a slower booking', () => {
   function trip(flight: (attempt: Attempt) => Promise<unknown>) {
-    const call = timedCall({ strict });
+    const call = timedCall();
     const stage = { read: (): unknown => undefined, sentBeforeRollback: 0 };
     const hotel = jest.fn(async () => void call.ledger.push('hotel'));
     hotel.mockImplementationOnce(async () => {
@@ -175,7 +172,7 @@ describe.each(['0.5', '0.7'] as const)('under strict %s, a refund beside a slowe
 });
 
 it('a refund waits for a transaction that the method has called, but that has not begun', async () => {
-  const { run, charge, provider, ledger } = timedCall({ strict: '0.7' });
+  const { run, charge, provider, ledger } = timedCall();
   const pay = async (attempt: Attempt) => {
     // Cause a refusal first. After a refusal, the library starts each transaction only when the earlier ones have
     // ended. So the transaction 'hotel' has not begun when 'flight' fails.
@@ -191,12 +188,12 @@ it('a refund waits for a transaction that the method has called, but that has no
   expect([await run(pay), ledger]).toEqual(['sold out', ['hotel after 1 charge']]);
 });
 
-describe.each(['0.5', '0.7'] as const)('under strict %s, a transaction that cancels a trip', (strict) => {
+describe('a transaction that cancels a trip', () => {
   const FIRST_PAYMENTS = { 'a charge': 'visa', 'a declined card and a charge': 'bad' };
 
   describe.each(Object.entries(FIRST_PAYMENTS))('after %s', (_, card) => {
     it.each([[['hotel']], [['hotel', 'car']]])('is not followed by the bookings %j', async (bookings) => {
-      const { run, charge, write, sleep, ledger } = timedCall({ strict });
+      const { run, charge, write, sleep, ledger } = timedCall();
       const read = failing();
       const stage = { isSoldOut: true };
       const book = ({ transaction }: Attempt, name: string) =>
@@ -231,7 +228,7 @@ describe('a step beside a transaction that stays open', () => {
       [[], ['ok']],
       [['timeout'], [UNFINISHED, 'ok']],
     ] as const)('is sent if the transaction awaits it, with the faults %j', async (faults, outcomes) => {
-      const { run, charge, sleep, provider, ledger } = timedCall({ strict: '0.7' });
+      const { run, charge, sleep, provider, ledger } = timedCall();
       const pay = async (attempt: Attempt) => {
         await redeem(attempt).catch(() => undefined);
         const charging = sleep(100).then(() => charge(attempt));
@@ -244,7 +241,7 @@ describe('a step beside a transaction that stays open', () => {
     });
 
     it('keeps the error of that transaction, if it fails after the refund was sent', async () => {
-      const { run, charge, sleep, provider, ledger } = timedCall({ strict: '0.7' });
+      const { run, charge, sleep, provider, ledger } = timedCall();
       const hotel = jest.fn(async () => void ledger.push('hotel'));
       hotel.mockImplementationOnce(() => sleep(2 * WAIT_MS).then(soldOut));
       const pay = async (attempt: Attempt) => {
@@ -262,7 +259,7 @@ describe('a step beside a transaction that stays open', () => {
 
 describe('a refund per item', () => {
   function basket(soldOutItem: number, isParallel: boolean) {
-    const { run, charge, ledger, provider } = timedCall({ strict: '0.7' });
+    const { run, charge, ledger, provider } = timedCall();
     const buy = async (attempt: Attempt, item: number) => {
       await charge(attempt, `charge ${item}`, `charge ${item}`);
       await attempt
@@ -292,18 +289,8 @@ describe('a refund per item', () => {
   });
 });
 
-it('without strict, an error that is thrown again after a step counts as uncaught', async () => {
-  const { attempt, stage } = order('0.5');
-  stage.end = (error) => error;
-  expect([await attempt(), await attempt(), warnings.includes('STEP_SKIPPED')]).toEqual([
-    UNFINISHED,
-    'ok',
-    true,
-  ]);
-});
-
-it('under strict, an error that is thrown again after a refund blames no deploy, and UndoneError ends the call', async () => {
-  const { attempt, stage, reasons, effects } = order('0.7');
+it('an error that is thrown again after a refund blames no deploy, and UndoneError ends the call', async () => {
+  const { attempt, stage, reasons, effects } = order();
   stage.end = (error) => error;
   for (let retry = 0; retry < 3; retry += 1) expect(await attempt()).toBe(UNFINISHED);
   expect(await reasons()).toEqual(['error-caught']);
@@ -486,18 +473,13 @@ describe('the recovery on another replica gets', () => {
   });
 });
 
-describe('a method that returns after its booking has failed', () => {
-  it.each([
-    ['under strict, without a refund', '0.7', false],
-    ['without strict, also after a refund', '0.5', true],
-  ] as const)('is unfinished %s', async (_, strict, refunds) => {
-    const { run, charge } = timedCall({ strict });
-    const pay = async (attempt: Attempt) => {
-      await charge(attempt);
-      await attempt.transaction('book', soldOut).catch(() => refunds && charge(attempt, 'refund', 'refund'));
-    };
-    expect(await run(pay)).toBe(UNFINISHED);
-  });
+it('a method that returns without a refund after its booking has failed is unfinished', async () => {
+  const { run, charge } = timedCall();
+  const pay = async (attempt: Attempt) => {
+    await charge(attempt);
+    await attempt.transaction('book', soldOut).catch(() => undefined);
+  };
+  expect(await run(pay)).toBe(UNFINISHED);
 });
 
 describe('a stored error of a transaction', () => {
@@ -549,10 +531,11 @@ describe('a stored error of a transaction', () => {
     expect(recognized).toEqual([true, false, true]);
   });
 
-  it('counts as uncaught without strict if the method throws it in an AggregateError', async () => {
-    const { attempt, stage, effects } = order('0.5');
+  it('stays if the method throws it in an AggregateError, so no rerun books', async () => {
+    const { attempt, stage, effects } = order();
     stage.end = (error) => new AggregateError([error]);
-    expect([await attempt(), await attempt(), effects().at(-1)]).toEqual([UNFINISHED, 'ok', 'book']);
+    expect([await attempt(), await attempt()]).toEqual([UNFINISHED, UNFINISHED]);
+    expect(effects()).toEqual(['visa', 'refund', 'reopen']);
   });
 
   it('waits for a slower branch that has its compensation, before the call ends as undone', async () => {
@@ -575,13 +558,18 @@ describe('a stored error of a transaction', () => {
 
   describe('that may be unrelated to the step after it', () => {
     /** The first attempt has stored the errors of both bookings, and then sent a mail. */
-    async function afterFailedBookings(strict: '0.5' | '0.7' = '0.7') {
-      const call = timedCall({ strict });
+    async function afterFailedBookings({ isMailRefused = false } = {}) {
+      const call = timedCall();
       const connect = failing(2);
       const book = ({ transaction }: Attempt, name: string) =>
         transaction(name, () => (connect(), call.ledger.push(name)));
-      const mail = (attempt: Attempt) => call.charge(attempt, 'mail', 'mail');
+      const mail = (attempt: Attempt) =>
+        isMailRefused
+          ? call.charge(attempt, 'bad', 'mail').catch(() => undefined)
+          : call.charge(attempt, 'mail', 'mail');
       const pay = async (attempt: Attempt) => {
+        // Without a done step, the error would end the call.
+        if (isMailRefused) await call.charge(attempt);
         const branches = [
           book(attempt, 'flight'),
           book(attempt, 'hotel'),
@@ -591,7 +579,7 @@ describe('a stored error of a transaction', () => {
         if (ends.some(({ status }) => status === 'rejected')) throw new Error('a branch has failed');
       };
       expect(await call.run(pay)).toBe(UNFINISHED);
-      return { ...call, book, pay };
+      return { ...call, book, mail, pay };
     }
 
     it('lets each of several transactions run again', async () => {
@@ -600,14 +588,19 @@ describe('a stored error of a transaction', () => {
     });
 
     it('does not hold back a new transaction in front of that step', async () => {
-      const { run, book, charge, write, sleep, ledger } = await afterFailedBookings('0.5');
+      // The mail is refused, because a new transaction waits for each done step anyway.
+      const { run, book, mail, charge, write, sleep, ledger } = await afterFailedBookings({
+        isMailRefused: true,
+      });
       const notify = async (attempt: Attempt) => {
         await sleep(100);
         await charge(attempt, 'bad', 'voucher').catch(() => write(attempt, 'note'));
-        await charge(attempt, 'mail', 'mail');
+        await mail(attempt);
       };
       const outcome = await run((attempt) =>
-        Promise.all([book(attempt, 'flight'), book(attempt, 'hotel'), notify(attempt)]),
+        charge(attempt).then(() =>
+          Promise.all([book(attempt, 'flight'), book(attempt, 'hotel'), notify(attempt)]),
+        ),
       );
       expect([outcome, ledger.toSorted()]).toEqual(['ok', ['flight', 'hotel', 'note']]);
     });
@@ -622,8 +615,14 @@ describe('a stored error of a transaction', () => {
     });
 
     it('is not thrown in a slow run, if a wrapper has started another that has booked', async () => {
-      const { service, key, book, pay, sleep, clock, ledger } = await afterFailedBookings('0.5');
-      const runs = [async (attempt: Attempt) => void (await book(attempt, 'flight')), pay];
+      const { service, key, book, charge, pay, sleep, clock, ledger } = await afterFailedBookings({
+        isMailRefused: true,
+      });
+      const slow = async (attempt: Attempt) => {
+        await charge(attempt);
+        await Promise.all([book(attempt, 'flight'), book(attempt, 'hotel')]);
+      };
+      const runs = [slow, pay];
       const around = async (work: () => Promise<void>) =>
         void (await Promise.all([work(), sleep(100).then(work)]));
       const call = told(

@@ -17,7 +17,6 @@ import {
 } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { connectionTo } from './faulty-store.js';
 import { Provider, told, WITH_KEYS } from './provider.js';
 
@@ -67,7 +66,7 @@ export function deployment(options: Partial<DistributedLockOptions> = {}) {
   async function start(providers: Type[], imports: Type[] = [], own: Partial<DistributedLockOptions> = {}) {
     const connection = connectionTo(records);
     const idempotency = { ...options.idempotency, store: connection.store };
-    const defaults = { store, clock, namespace: 'shop', strict: NEWEST_STRICT };
+    const defaults = { store, clock, namespace: 'shop' };
     const locks = DistributedLockModule.forRoot({ ...defaults, ...options, ...own, idempotency });
     const app = await Test.createTestingModule({ imports: [locks, ...imports], providers }).compile();
     await app.init();

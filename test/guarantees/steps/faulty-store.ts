@@ -21,6 +21,7 @@ export function connectionTo(store: IdempotencyStore) {
         if (name === 'journal') return watch(member as object);
         if (name === 'close') return () => Promise.resolve();
         if (typeof member !== 'function') return member;
+        if (name === 'scan') return member.bind(target);
         return (...args: unknown[]) => {
           sent.push(String(name));
           // As after a failover: the end of the call is confirmed, and the store shows it as unfinished.

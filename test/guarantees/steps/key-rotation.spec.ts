@@ -17,7 +17,7 @@ function shop() {
       return Buffer.from(text.slice(vault.key.length + 1), 'base64').toString();
     },
   };
-  const calls = new IdempotencyService({ store, encryption });
+  const calls = new IdempotencyService({ store, encryption, namespace: 'shop' });
   const pay = (card: string) =>
     calls.runOnce('payment:1', {}, ({ step }) => step('charge', { card }, provider.charge, WITH_KEYS));
   /** Leaves the count of one refusal as version 0.5 does: encrypted. */
@@ -39,14 +39,18 @@ describe('after a rotation of the encryption key', () => {
     const { pay, vault, provider } = shop();
     await told(pay('bad'));
     vault.key = 'new';
-    expect([await told(pay('visa')), provider.keys[1], warnings]).toEqual(['ok', 'payment:1:charge#2', []]);
+    expect([await told(pay('visa')), provider.keys[1], warnings]).toEqual([
+      'ok',
+      'shop:payment:1:charge#2',
+      [],
+    ]);
   });
 
   it('a count of refusals that version 0.5 has encrypted starts again, with a warning', async () => {
     const { pay, vault, provider, declineAsIn05 } = shop();
     await declineAsIn05();
     vault.key = 'new';
-    expect([await told(pay('visa')), provider.keys[1]]).toEqual(['ok', 'payment:1:charge']);
+    expect([await told(pay('visa')), provider.keys[1]]).toEqual(['ok', 'shop:payment:1:charge']);
     expect(warnings).toEqual(['REFUSAL_COUNT_UNREADABLE']);
   });
 
@@ -74,7 +78,7 @@ describe('while the service behind the encryption fails', () => {
     vault.failures = 0;
     expect([await told(pay('visa')), provider.keys]).toEqual([
       'ok',
-      ['payment:1:charge', 'payment:1:charge#2'],
+      ['shop:payment:1:charge', 'shop:payment:1:charge#2'],
     ]);
   });
 });

@@ -3,21 +3,15 @@ import { runInNewContext } from 'node:vm';
 import type { Type } from '@nestjs/common';
 import { type Attempt, CurrentAttempt, Idempotent } from 'nestjs-distributed-lock';
 
-import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
-import { codes, deployment, SWEEP_MS } from './deployment.js';
+import { deployment, SWEEP_MS } from './deployment.js';
 import { failing, told } from './provider.js';
 
 /**
  * Leaves a call unfinished in a method with the parameter list `before`, and then recovers it in a version with the
  * parameter list `after`. The last parameter of each list receives the attempt.
  */
-async function recovered(
-  before: string,
-  after: string,
-  strict: StrictOption['strict'] = false,
-  { isRetried = false } = {},
-) {
-  const { start, clock } = deployment({ strict });
+async function recovered(before: string, after: string, { isRetried = false } = {}) {
+  const { start, clock } = deployment();
   const [connect, runs] = [failing(), { count: 0 }];
   async function body(attempt: Attempt) {
     runs.count += 1;
@@ -42,7 +36,7 @@ async function recovered(
   if (isRetried) await app.get(New).pay('1', { card: 'visa' }, { user: 'ann' });
   await clock.advance(2 * SWEEP_MS);
   const reasons = (await calls.unfinished()).map(({ reason }) => reason ?? 'recovery due');
-  return { reruns: runs.count - 1, reasons, isWarned: codes().includes('CALL_CODE_CHANGED') };
+  return { reruns: runs.count - 1, reasons };
 }
 
 describe.each([
@@ -52,11 +46,8 @@ describe.each([
   ['id, card, {user}, attempt', 'id, card, locale, {user}={}, attempt'],
   ['e, {card:t}, {user:n}, r', 'e, {user:t}, {card:n}, r'],
 ])('a recovery after a deploy from (%s) to (%s)', (before, after) => {
-  it('is reported', async () =>
-    expect(await recovered(before, after)).toEqual({ reruns: 1, reasons: [], isWarned: true }));
-
-  it('is left to an operator under strict, before anything runs', async () =>
-    expect(await recovered(before, after, NEWEST_STRICT)).toMatchObject({
+  it('is left to an operator, before anything runs', async () =>
+    expect(await recovered(before, after)).toEqual({
       reruns: 0,
       reasons: ['code-changed'],
     }));
@@ -71,14 +62,13 @@ it.each([
   ['minified anew', 'e, t, n, r', 't, n, e, i'],
   ['destructured and minified anew', 'e, {card:t}, {user:n}, r', 'n, {card:e}, {user:r}, t'],
 ])('parameters that are %s have not moved', async (_, before, after) =>
-  expect(await recovered(before, after, NEWEST_STRICT)).toEqual({ reruns: 1, reasons: [], isWarned: false }),
+  expect(await recovered(before, after)).toEqual({ reruns: 1, reasons: [] }),
 );
 
 it("a client's retry is not stopped by moved parameters, because it brings its own arguments", async () => {
   const [before, after] = ['id, card, user, attempt', 'id, user, card, attempt'];
-  expect(await recovered(before, after, NEWEST_STRICT, { isRetried: true })).toEqual({
+  expect(await recovered(before, after, { isRetried: true })).toEqual({
     reruns: 1,
     reasons: [],
-    isWarned: false,
   });
 });

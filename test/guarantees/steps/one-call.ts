@@ -2,7 +2,6 @@ import { type Attempt, IdempotencyService, type IdempotencyServiceOptions } from
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { markerDatabasesOf, mockDatabase } from '../../../libs/distributed-lock/test/step-internals.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { connectionTo, sharedStore } from './faulty-store.js';
 import { Declined, Provider, RateLimited, told } from './provider.js';
 
@@ -25,7 +24,6 @@ export function oneCall(options: Partial<IdempotencyServiceOptions> = {}) {
       clock,
       fences,
       namespace: 'shop',
-      strict: NEWEST_STRICT,
       ...options,
       ...changes,
     });

@@ -21,8 +21,8 @@ const JOINS: Record<string, (branches: Promise<unknown>[]) => Promise<unknown>> 
  * A payout fixture with one parallel branch for each seller. A branch reads its seller, transfers the money in a step,
  * and books it in a transaction. Later sellers take longer to read.
  */
-function payout(strict: '0.5' | '0.7', { limit = 100, join = JOINS['Promise.allSettled()']! } = {}) {
-  const call = timedCall({ strict });
+function payout({ limit = 100, join = JOINS['Promise.allSettled()']! } = {}) {
+  const call = timedCall();
   const stage = { sellers: SELLERS, read: (_seller: string) => {}, book: (_seller: string) => {} };
   const transfer = (input: { card: string }, key: string) =>
     call.sleep(2_000).then(() => call.provider.charge(input, key));
@@ -45,17 +45,17 @@ const failingFor = (wanted: string, times = 1) => {
   return (seller: string) => void (seller === wanted && fail());
 };
 
-describe.each(['0.5', '0.7'] as const)('under strict %s, branches that read before their steps', (strict) => {
+describe('branches that read before their steps', () => {
   describe.each(Object.entries(JOINS))('in %s', (_, join) => {
     it.each([1, 2, 100])('finish after a timeout, with %d at a time', async (limit) => {
-      const { attempt, provider, money } = payout(strict, { limit, join });
+      const { attempt, provider, money } = payout({ limit, join });
       provider.faults.push(undefined as never, 'timeout');
       expect([await attempt(), await attempt(), money()]).toEqual([UNFINISHED, 'ok', [SELLERS, SELLERS]]);
       expect(warnings).toEqual(['CALL_UNFINISHED']);
     });
 
     it.each([2, 100])('retry a booking whose error is not caught, with %d at a time', async (limit) => {
-      const { attempt, stage, money } = payout(strict, { limit, join });
+      const { attempt, stage, money } = payout({ limit, join });
       stage.book = failingFor('a');
       expect([await attempt(), await attempt(), money()]).toEqual([UNFINISHED, 'ok', [SELLERS, SELLERS]]);
     });
@@ -64,14 +64,14 @@ describe.each(['0.5', '0.7'] as const)('under strict %s, branches that read befo
   it.each(['read', 'book'] as const)(
     'finish in Promise.all(), one at a time, after a failed %s',
     async (what) => {
-      const { attempt, stage, money } = payout(strict, { limit: 1, join: JOINS['Promise.all()'] });
+      const { attempt, stage, money } = payout({ limit: 1, join: JOINS['Promise.all()'] });
       stage[what] = failingFor('b');
       expect([await attempt(), await attempt(), money()]).toEqual([UNFINISHED, 'ok', [SELLERS, SELLERS]]);
     },
   );
 
   it('finish after a rerun in which one read has failed', async () => {
-    const { attempt, provider, stage, money } = payout(strict);
+    const { attempt, provider, stage, money } = payout();
     provider.faults.push('timeout');
     await attempt();
     stage.read = failingFor('c');
@@ -80,7 +80,7 @@ describe.each(['0.5', '0.7'] as const)('under strict %s, branches that read befo
 });
 
 it('branches send nothing new if the data has another seller in place of a paid one', async () => {
-  const { attempt, provider, stage, money, reasons } = payout('0.7');
+  const { attempt, provider, stage, money, reasons } = payout();
   provider.faults.push('timeout');
   await attempt();
   stage.sellers = ['a', 'b', 'c', 'substitute'];
@@ -93,7 +93,7 @@ it('branches send nothing new if the data has another seller in place of a paid 
 });
 
 it('a decline in one branch ends the call, although a slower branch has a reservation', async () => {
-  const { run, write, sleep, provider, reasons } = timedCall({ strict: '0.7' });
+  const { run, write, sleep, provider, reasons } = timedCall();
   const stage = { delayMs: 0 };
   const rules = { ...RULES, isStoredRefusal: (error: unknown) => error instanceof Declined };
   const pay = (attempt: Attempt) =>
@@ -108,7 +108,7 @@ it('a decline in one branch ends the call, although a slower branch has a reserv
 });
 
 it('UndoneError in one branch ends the call, although a slower branch has yet to reach its done step', async () => {
-  const { run, charge, sleep, provider, reasons } = timedCall({ strict: '0.7' });
+  const { run, charge, sleep, provider, reasons } = timedCall();
   const stage = { delayMs: 0 };
   const cancel = async (attempt: Attempt) => {
     await sleep(100);
@@ -124,7 +124,7 @@ it('UndoneError in one branch ends the call, although a slower branch has yet to
 });
 
 it('a branch whose replay has failed does not stop the call for the work behind it', async () => {
-  const { run, charge, write, sleep, database, ledger } = timedCall({ strict: '0.7' });
+  const { run, charge, write, sleep, database, ledger } = timedCall();
   const read = failing();
   const pay = (attempt: Attempt) =>
     JOINS['Promise.allSettled()']([
@@ -140,7 +140,7 @@ it('a branch whose replay has failed does not stop the call for the work behind 
 
 describe('a new step or transaction that waits for the work of earlier attempts', () => {
   it('gets the error that has stopped the attempt in another branch', async () => {
-    const { run, charge, write, sleep, provider, ledger } = timedCall({ strict: '0.5' });
+    const { run, charge, write, sleep, provider, ledger } = timedCall();
     provider.faults.push('timeout', 'timeout');
     await run((attempt) => Promise.allSettled([charge(attempt), charge(attempt, 'fee', 'fee')]));
     const errors: string[] = [];
@@ -154,7 +154,7 @@ describe('a new step or transaction that waits for the work of earlier attempts'
   });
 
   it('blames no deploy if a failed read has ended the branch with that work', async () => {
-    const { run, charge, sleep, provider, reasons } = timedCall({ strict: '0.7' });
+    const { run, charge, sleep, provider, reasons } = timedCall();
     await run((attempt) => charge(attempt).then(failing()));
     const pay = (attempt: Attempt) =>
       Promise.all([
@@ -172,7 +172,7 @@ describe('a new step or transaction that waits for the work of earlier attempts'
   });
 
   it('blames no deploy if a failed step may have ended the branch with that work', async () => {
-    const { run, charge, provider, reasons } = timedCall({ strict: '0.7' });
+    const { run, charge, provider, reasons } = timedCall();
     provider.faults.push('timeout', undefined as never, 'timeout');
     await run((attempt) => Promise.allSettled([charge(attempt), charge(attempt, 'fee', 'fee')]));
     const errors: string[] = [];

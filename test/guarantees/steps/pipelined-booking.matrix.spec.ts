@@ -50,7 +50,7 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
   async function start(extra: object = {}) {
     const stores = await storesAt('memory:');
     const locks = new LockService({ stores: { default: stores.locks } });
-    const calls = new IdempotencyService({ store: stores.records!(), locks });
+    const calls = new IdempotencyService({ store: stores.records!(), locks, namespace: 'shop' });
     const dataSource = await database.connect({
       entities: [Invoice],
       poolSize: 1,

@@ -13,7 +13,6 @@ import { Column, Entity, type EntityManager, PrimaryColumn } from 'typeorm';
 
 import { describeOnEachDialect } from '../../support/databases.js';
 import { Opened } from '../../support/opened.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { programCount } from '../../support/suites.js';
 import { WITH_KEYS } from './provider.js';
 import { collectWarnings } from './warnings.js';
@@ -46,7 +45,6 @@ describeOnEachDialect('a method with steps, whose stores use its own DataSource'
     await createLockTables(dataSource, { only: 'journal' });
     const locks = new LockService({
       stores: { default: typeormStore({ dataSource }) },
-      strict: NEWEST_STRICT,
     });
     guardDataSource(dataSource, locks);
     const store = typeormIdempotencyStore({ dataSource });

@@ -154,16 +154,11 @@ describe('a parameter whose type cannot be stored', () => {
     return Refunds;
   }
 
-  it.each([Function, Symbol, Promise, Observable, Money, URL])('fails the boot under 0.6: %p', (type) =>
+  it.each([Function, Symbol, Promise, Observable, Money, URL])('fails the boot: %p', (type) =>
     expect(deployment().start([serviceWith(type)])).rejects.toThrow(
       new RegExp(`ARGUMENT_UNSTORABLE.*extra of Refunds.refund is a ${type.name}`),
     ),
   );
-
-  it('gets a warning without strict, since it may be optional', async () => {
-    await deployment({ strict: false }).start([serviceWith(Function)]);
-    expect(logged.filter((line) => line.includes('ARGUMENT_UNSTORABLE'))).toHaveLength(1);
-  });
 
   const registered = {
     Money: { type: Money, store: ({ cents }) => cents, revive: (cents) => new Money(cents) },

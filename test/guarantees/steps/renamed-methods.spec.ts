@@ -1,7 +1,6 @@
 import { Injectable, type Type } from '@nestjs/common';
 import { type Attempt, CurrentAttempt, Idempotent, type IdempotentOptions } from 'nestjs-distributed-lock';
 
-import { type StrictOption } from '../../support/strict.js';
 import { codes, deployment, logged, SWEEP_MS } from './deployment.js';
 import { told, WITH_KEYS } from './provider.js';
 
@@ -11,8 +10,8 @@ interface Version extends IdempotentOptions {
 }
 
 /** Starts payment 1 on a replica with the service version `old`, leaves it unfinished, and stops that replica. */
-async function deployAfter(oldName: string, old: Version = {}, settings: StrictOption = {}) {
-  const { start, provider, clock } = deployment(settings);
+async function deployAfter(oldName: string, old: Version = {}) {
+  const { start, provider, clock } = deployment();
   const booked: string[] = [];
   function service(name: string, { key = 'payment:<0>', member = 'pay', ...options }: Version = {}): Type {
     class Service {
@@ -65,6 +64,9 @@ describe('a call of a class that has been renamed', () => {
     expect(booked).toEqual(['b.pay']);
   });
 
+  // The boot would reject a second method with the same template.
+  const BY_FUNCTION = { key: (id: string) => `payment:${id}` };
+
   it.each<[string, [string, Version][]]>([
     ['has another name, and so other parameters', [['Billing', { member: 'payByWallet' }]]],
     ['shares the key on purpose', [['Wallet', { sharedKey: true }]]],
@@ -72,19 +74,18 @@ describe('a call of a class that has been renamed', () => {
       'is one of two',
       [
         ['Cards', {}],
-        ['Wallet', {}],
+        ['Wallet', BY_FUNCTION],
       ],
     ],
     [
       'stands beside the original, which has lost recover',
       [
         ['Billing', { recover: false }],
-        ['Wallet', {}],
+        ['Wallet', BY_FUNCTION],
       ],
     ],
   ])('is reported by its key, and not run by a method that %s', async (_, versions) => {
-    // Turn `strict` off, because it rejects two methods with the same idempotency key at boot.
-    const { service, deploy } = await deployAfter('Billing', {}, { strict: false });
+    const { service, deploy } = await deployAfter('Billing');
     const { booked } = await deploy(...versions.map((version) => service(...version)));
     expect(booked).toEqual([]);
     expect(logged.filter((line) => /^\[RECOVERY_FAILED].*"payment:1"/.test(line))).toHaveLength(1);

@@ -20,8 +20,8 @@ describe('a rerun that passes over earlier work', () => {
     ['a transaction in front', 'charge', 'tx-reserve charge'],
     ['an early return', 'charge', ''],
   ];
-  async function deploy(strict: '0.5' | '0.6', before: string, after: string) {
-    const call = timedCall({ strict });
+  async function deploy(before: string, after: string) {
+    const call = timedCall();
     const version = (names: string) => async (attempt: Attempt) => {
       for (const name of names.split(' ').filter(Boolean))
         await (name.startsWith('tx') ? call.write(attempt, name) : call.charge(attempt, 'visa', name));
@@ -34,25 +34,17 @@ describe('a rerun that passes over earlier work', () => {
   }
 
   it.each(DEPLOYS)(
-    'is stopped under strict before anything runs, until the earlier code is back: %s',
+    'is stopped before anything runs, until the earlier code is back: %s',
     async (_, before, after) => {
-      const { told, earlier, effects, rerun, reasons, service } = await deploy('0.6', before, after);
+      const { told, earlier, effects, rerun, reasons, service } = await deploy(before, after);
       expect([told, await rerun(after), await reasons()]).toEqual([UNFINISHED, UNFINISHED, ['step-missed']]);
       expect((await service.unfinished())[0]?.lastError).toContain('has passed over');
       expect([await rerun(before), effects(), await reasons()]).toEqual(['ok', earlier, []]);
     },
   );
 
-  it.each(DEPLOYS.filter(([name]) => name !== 'a transaction in front'))(
-    'warns once without that: %s',
-    async (_, before, after) => {
-      expect((await deploy('0.5', before, after)).told).toBe('ok');
-      expect(warnings.filter((code) => code === 'STEP_SKIPPED')).toHaveLength(1);
-    },
-  );
-
   it('does not end a declined call whose reservation it does not know', async () => {
-    const { run, charge, write, provider, reasons } = timedCall({ strict: '0.6' });
+    const { run, charge, write, provider, reasons } = timedCall();
     provider.faults.push('lost');
     await run((attempt) => write(attempt, 'hold').then(() => charge(attempt, 'bad')));
     const rules = { ...RULES, isStoredRefusal: () => true };
@@ -65,9 +57,9 @@ describe('a rerun that passes over earlier work', () => {
   });
 });
 
-describe('strict lets the same code finish', () => {
+describe('the same code finishes', () => {
   it('if one parallel branch is further than another', async () => {
-    const { run, charge, write, ledger } = oneCall({ strict: '0.6' });
+    const { run, charge, write, ledger } = oneCall();
     const hiccup = failing();
     const pay = (attempt: Attempt) =>
       Promise.all(
@@ -84,7 +76,7 @@ describe('strict lets the same code finish', () => {
   });
 
   it('if a done step has steps and transactions inside it', async () => {
-    const { run, charge, write, ledger } = oneCall({ strict: '0.6' });
+    const { run, charge, write, ledger } = oneCall();
     const hiccup = failing();
     const pay = async (attempt: Attempt) => {
       await attempt.step('outer', {}, () => charge(attempt).then(() => write(attempt, 'inner')), RULES);
@@ -152,19 +144,11 @@ it('inFlightMs counts from the failure of a request, also after a slow write of 
   expect([await run(pay), provider.keys.length]).toEqual(['ok', 2]);
 });
 
-it.each([
-  ['0.5', 'ok', ['STEP_KEY_TTL_MISSING'], 1],
-  ['0.6', 'LOCK_CONFIG_INVALID', [], 0],
-] as const)(
-  "'rerun' without keyTtlMs under strict %s gives %s",
-  async (strict, outcome, warned, requests) => {
-    const { run, provider } = oneCall({ strict });
-    expect(await run(({ step }) => step('charge', {}, provider.charge, { onUnknown: 'rerun' }))).toBe(
-      outcome,
-    );
-    expect([warnings, provider.keys.length]).toEqual([warned, requests]);
-  },
-);
+it("'rerun' without keyTtlMs is rejected before the step is sent", async () => {
+  const { run, provider } = oneCall();
+  const outcome = await run(({ step }) => step('charge', {}, provider.charge, { onUnknown: 'rerun' }));
+  expect([outcome, warnings, provider.keys]).toEqual(['LOCK_CONFIG_INVALID', [], []]);
+});
 
 it('an instance that a transaction returns is the same input in a rerun', async () => {
   class Reservation {
@@ -182,13 +166,6 @@ it('a rerun that returns without its unknown step is reported at once', async ()
   provider.faults.push('timeout');
   await run((attempt) => charge(attempt));
   expect([await run(async () => 'paid'), await reasons()]).toEqual([UNFINISHED, ['step-missed']]);
-});
-
-it('without strict, a skipped step is reported once, also if a wrapper runs the method twice', async () => {
-  const { run, charge, service, key } = oneCall({ strict: false });
-  await run((attempt) => charge(attempt).then(failing()));
-  await service.runOnce(key, { fingerprint: 'first', around: (work) => work().then(work) }, () => 'paid');
-  expect(warnings.filter((code) => code === 'STEP_SKIPPED')).toHaveLength(1);
 });
 
 it.each([

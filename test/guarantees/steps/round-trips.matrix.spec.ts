@@ -43,9 +43,10 @@ describeWithServers(['redis', 'postgres'], 'The round trips of a payment', () =>
 
   async function start({ url, port }: TestServer) {
     const proxy = opened.server(await startProxy(port, () => void (requests += 1)));
-    const stores = await storesAt(url.replace(String(port), String(proxy.port)));
+    const proxied = url.replace(String(port), String(proxy.port));
+    const stores = await storesAt(proxied, url.startsWith('redis:') ? { requirePersistence: false } : {});
     const locks = new LockService({ stores: { default: stores.locks } });
-    const calls = new IdempotencyService({ store: stores.records!(), locks });
+    const calls = new IdempotencyService({ store: stores.records!(), locks, namespace: 'shop' });
     opened.atEnd(() => calls.close(5_000).then(() => locks.close(5_000)));
     const pay = (work: (attempt: Attempt, id: string) => Promise<unknown>) => {
       const id = String((lastId += 1));
@@ -68,7 +69,10 @@ describeWithServers(['redis', 'postgres'], 'The round trips of a payment', () =>
 
   const steps = (count: number) => async (attempt: Attempt) => {
     for (let index = 0; index < count; index += 1)
-      await attempt.step(`charge ${index}`, {}, () => Promise.resolve('ok'), { onUnknown: 'rerun' });
+      await attempt.step(`charge ${index}`, {}, () => Promise.resolve('ok'), {
+        onUnknown: 'rerun',
+        keyTtlMs: Infinity,
+      });
   };
 
   describe.each(['redis', 'postgres'] as const)('on %s', (kind) => {

@@ -8,6 +8,7 @@ import {
   IdempotencyService,
   Idempotent,
   memoryIdempotencyStore,
+  memoryStore,
 } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
@@ -16,7 +17,8 @@ import { Opened } from '../../support/opened.js';
 import { runCommand } from '../../support/processes/command-line.js';
 import { describeWithServers, startPostgres, startRedis } from '../../support/servers/index.js';
 
-const [VOLATILE, NO_NAMESPACE] = ['STEPS_STORE_VOLATILE', 'STEPS_NAMESPACE_MISSING'];
+const VOLATILE = 'STEPS_STORE_VOLATILE';
+const NO_NAMESPACE = 'has steps and no namespace';
 
 @Injectable()
 class Billing {
@@ -51,23 +53,27 @@ async function boot(options: DistributedLockOptions, provider: typeof Billing | 
 }
 
 describeWithServers(['redis', 'postgres'], 'an application with steps on Redis', () => {
-  it('is warned at boot, and rejected by strict 0.6, until its records are in SQL', async () => {
+  it('fails the boot until its records are in SQL', async () => {
     const [redis, postgres] = [opened.server(await startRedis()), opened.server(await startPostgres())];
     const options = { store: redis.url, namespace: 'shop' };
-    expect(await boot({ store: redis.url, strict: '0.5' })).toEqual([VOLATILE, NO_NAMESPACE]);
-    expect(await boot({ ...options, strict: '0.6' })).toMatch(
-      /rejects STEPS_STORE_VOLATILE.*neither booked nor listed.*idempotency: \{ store:/,
+    expect(await boot(options)).toMatch(
+      /STEPS_STORE_VOLATILE.*neither booked nor listed.*idempotency: \{ store:.*requirePersistence: false/,
     );
-    expect(await boot({ ...options, strict: '0.6', idempotency: { store: postgres.url } })).toEqual([]);
+    expect(await boot({ ...options, idempotency: { store: postgres.url } })).toEqual([]);
+  });
+
+  it('boots with a warning if its store has requirePersistence: false', async () => {
+    const { url } = opened.server(await startRedis());
+    expect(await boot({ store: { url, requirePersistence: false }, namespace: 'shop' })).toEqual([VOLATILE]);
   });
 
   it('is found by the doctor, unlike one without steps', async () => {
     const redis = opened.server(await startRedis({ appendOnly: true }));
     const doctor = async (...more: string[]) =>
       (await runCommand(['doctor', '--store', redis.url, ...more])).said;
-    expect(await boot({ store: redis.url, strict: '0.6' }, Mailer)).toEqual([]);
+    expect(await boot({ store: redis.url }, Mailer)).toEqual([]);
     expect(await doctor()).toContain('all is well');
-    await boot({ store: redis.url, namespace: 'shop' });
+    await boot({ store: { url: redis.url, requirePersistence: false }, namespace: 'shop' });
     expect(await doctor()).toMatch(
       /^- Steps are stored in Redis.*neither booked nor listed.*idempotency: \{ store:/,
     );
@@ -77,34 +83,35 @@ describeWithServers(['redis', 'postgres'], 'an application with steps on Redis',
 });
 
 describe('an application with steps in memory', () => {
+  const inMemory = { store: memoryStore, idempotency: { store: memoryIdempotencyStore } };
   const inEnvironment = (NODE_ENV: string) =>
     jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV });
 
+  it.each(['production', 'development', 'test'])(
+    'fails the boot in %s without a namespace',
+    async (environment) => {
+      inEnvironment(environment);
+      expect(await boot(inMemory)).toContain(NO_NAMESPACE);
+    },
+  );
+
   it.each([
-    ['production', [VOLATILE, NO_NAMESPACE]],
-    ['development', [NO_NAMESPACE]],
+    ['production', expect.stringContaining(VOLATILE)],
+    ['development', []],
     ['test', []],
-  ])('is warned in %s of %j', async (environment, codes) => {
+  ])('with a namespace fails the boot only in production: %s', async (environment, outcome) => {
     inEnvironment(environment);
-    expect(await boot({ store: 'memory:' })).toEqual(codes);
+    expect(await boot({ ...inMemory, namespace: 'shop' })).toEqual(outcome);
   });
 
-  it('is rejected by strict 0.6 in production, and everywhere without a namespace', async () => {
-    const options = { store: 'memory:', strict: '0.6' } as const;
-    expect(await boot(options)).toMatch(/rejects STEPS_NAMESPACE_MISSING/);
-    expect(await boot({ ...options, namespace: 'shop' })).toEqual([]);
-    inEnvironment('production');
-    expect(await boot({ ...options, namespace: 'shop' })).toMatch(/rejects STEPS_STORE_VOLATILE/);
-  });
-
-  it('is shown by audit what strict 0.6 would reject', async () => {
+  it('is shown by audit what fails its boot', async () => {
     @Module({ imports: [DistributedLockModule.forRoot({ store: 'memory:' })], providers: [Billing] })
     class Shop {}
     expect((await reportOn(Shop)).text).toContain(NO_NAMESPACE);
   });
 
-  it('sends no step of runOnce() that strict 0.6 rejects', async () => {
-    const calls = new IdempotencyService({ store: memoryIdempotencyStore(), strict: '0.6' });
+  it('sends no step of runOnce() without a namespace', async () => {
+    const calls = new IdempotencyService({ store: memoryIdempotencyStore() });
     const charge = jest.fn();
     await expect(
       calls.runOnce('payment:1', {}, ({ step }) => step('charge', {}, charge, { onUnknown: 'reject' })),
@@ -113,7 +120,7 @@ describe('an application with steps in memory', () => {
   });
 
   it('needs no namespace under LockTesting', async () => {
-    LockTesting.install({ strict: '0.6' });
+    LockTesting.install();
     opened.atEnd(() => LockTesting.uninstall());
     expect(await new Billing().pay('1')).toBe('paid');
   });

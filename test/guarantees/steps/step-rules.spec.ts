@@ -34,7 +34,7 @@ function setUp(options: Partial<IdempotencyServiceOptions> = {}) {
   const key = `payment-${(keys += 1)}`;
   const replica = () => {
     const connection = connectionTo(shared);
-    const calls = new IdempotencyService({ store: connection.store, clock, ...options });
+    const calls = new IdempotencyService({ store: connection.store, clock, namespace: 'shop', ...options });
     const run = <T>(work: (attempt: Attempt) => Promise<T> | T, given: RunOnceOptions<T> = {}) =>
       calls.runOnce({ key, operation: key }, { waitMs: 0, ...given }, work);
     return { ...connection, calls, run };
@@ -42,7 +42,14 @@ function setUp(options: Partial<IdempotencyServiceOptions> = {}) {
   const provider = new Provider();
   const charge = ({ step }: Attempt, card = 'visa', name = 'charge') =>
     step(name, { card }, provider.charge, WITH_KEYS);
-  return { ...replica(), replica, clock, provider, charge };
+  const first = replica();
+  /** For a rerun that waits for its method to reach an earlier step. */
+  const runPatiently = async (work: (attempt: Attempt) => Promise<unknown>) => {
+    const outcome = told(first.run(work));
+    await clock.advance(60_000);
+    return outcome;
+  };
+  return { ...first, runPatiently, replica, clock, provider, charge };
 }
 
 describe('requests to the store', () => {
@@ -154,7 +161,7 @@ describe('a stale owner', () => {
     const stale = told(run((attempt) => charge(attempt)));
     await reached.promise;
     clock.block(2 * LEASE_MS);
-    await replica().run((attempt) => charge(attempt));
+    await replica().run((attempt) => charge(attempt), { onCrash: 'rerun' });
     resumed.resolve();
     await stale;
     expect([provider.keys.length, await calls.unfinished()]).toEqual([1, []]);
@@ -264,7 +271,7 @@ describe('a method that catches the error of a step', () => {
     ['its class', { Declined: { type: Declined } }, true, []],
     ['a warning', undefined, false, ['REFUSAL_CLASS_UNKNOWN']],
   ])('gets a caught refusal again in a rerun, with %s', async (_, classes, keepsClass, warned) => {
-    const { run, charge, provider } = setUp({ namespace: 'shop' });
+    const { run, charge, provider } = setUp();
     const hiccup = failing();
     const caught: Error[] = [];
     const pay = (attempt: Attempt) =>
@@ -281,7 +288,7 @@ describe('a method that catches the error of a step', () => {
   });
 
   it('never gets the card charged after the wallet, even if a rerun throws the refusal', async () => {
-    const { run, charge, provider } = setUp();
+    const { runPatiently, charge, provider } = setUp();
     provider.faults.push('rate-limit');
     const hiccup = failing();
     const pay = (attempt: Attempt) =>
@@ -291,25 +298,25 @@ describe('a method that catches the error of a step', () => {
           return charge(attempt, 'wallet', 'wallet');
         })
         .then(hiccup);
-    for (let retry = 0; retry < 4; retry += 1) expect(await told(run(pay))).toBe(UNFINISHED);
+    for (let retry = 0; retry < 4; retry += 1) expect(await runPatiently(pay)).toBe(UNFINISHED);
     expect(provider.charges).toEqual([{ card: 'wallet' }]);
   });
 
-  it('gets a refusal again that a step has followed, until an operator resolves it', async () => {
-    const { run, charge, provider, calls } = setUp();
+  it('gets a refusal again that a step has followed, and does not skip that step after an operator has resolved it', async () => {
+    const { runPatiently, charge, provider, calls } = setUp();
     provider.faults.push('rate-limit');
     const pay = (attempt: Attempt) =>
       charge(attempt).catch(async (error: unknown) => {
         await charge(attempt, 'wallet', 'wallet');
         throw error;
       });
-    expect([await told(run(pay)), await told(run(pay)), provider.keys.length]).toEqual([
+    expect([await runPatiently(pay), await runPatiently(pay), provider.keys.length]).toEqual([
       UNFINISHED,
       UNFINISHED,
       2,
     ]);
     await calls.resolveStep((await calls.unfinished())[0]!, 'charge', 'no-effect');
-    expect([await told(run(pay)), provider.keys.length]).toEqual(['ok', 3]);
+    expect([await runPatiently(pay), provider.keys.length]).toEqual([UNFINISHED, 2]);
   });
 });
 
@@ -352,7 +359,7 @@ describe('a call', () => {
     expect(await told(run((attempt) => charge(attempt, 'bad').finally(reportUnknownCommit)))).toBe(
       'card_declined',
     );
-    expect(await run(({ takenOver }) => takenOver)).toBe(true);
+    expect(await run(({ takenOver }) => takenOver, { onCrash: 'rerun' })).toBe(true);
   });
 
   it('is no crash for the next call once it is declined, although its first attempt timed out', async () => {
@@ -412,7 +419,7 @@ describe('a call', () => {
     expect([await told(run(pay)), await calls.unfinished()]).toEqual(['card_declined', []]);
   });
 
-  it('is resumed only after a done step, and warns if it skips one', async () => {
+  it('is resumed only after a done step, and is stopped if it skips one', async () => {
     const { run, charge, provider } = setUp();
     provider.faults.push('timeout');
     const seen: boolean[] = [];
@@ -422,9 +429,9 @@ describe('a call', () => {
     expect([await told(run(pay)), await told(run(pay)), await told(run(pay))]).toEqual([
       UNFINISHED,
       UNFINISHED,
-      'ok',
+      UNFINISHED,
     ]);
-    expect([seen, warnings.includes('STEP_SKIPPED')]).toEqual([[false, false, true], true]);
+    expect(seen).toEqual([false, false, true]);
   });
 
   it('waits for the steps that it has not awaited, and fails with them', async () => {

@@ -1,6 +1,7 @@
 import { randomUUID } from 'node:crypto';
 
 import { type Attempt, IdempotencyService, type StepOptions } from 'nestjs-distributed-lock';
+import { redisIdempotencyStore } from 'nestjs-distributed-lock/redis';
 
 import { describeOnEachStore, type RecordPlace } from '../../support/stores.js';
 import { Declined, failing, type Fault, Provider, told, WITH_KEYS } from './provider.js';
@@ -17,9 +18,13 @@ describeOnEachStore('a step', (start) => {
   let namespace: string;
   beforeAll(async () => void (place = await start()));
   afterAll(() => place.stop());
+  const connect = () =>
+    place.place?.startsWith('redis:')
+      ? redisIdempotencyStore({ url: place.place, requirePersistence: false })
+      : place.connect();
   beforeEach(() => {
     namespace = randomUUID();
-    calls = new IdempotencyService({ store: place.connect(), namespace });
+    calls = new IdempotencyService({ store: connect(), namespace });
   });
   afterEach(() => calls.close());
 

@@ -16,7 +16,7 @@ const LONGER_THAN_WAIT_MS = 20_000;
 
 /** A fixture for one idempotent call that records which library methods each of its runs calls. */
 function observedCall() {
-  const call = timedCall({ strict: '0.7' });
+  const call = timedCall();
   const runs: string[][] = [];
   const pay = (attempt: Attempt, name: string) => {
     runs.at(-1)!.push(`step ${name}`);

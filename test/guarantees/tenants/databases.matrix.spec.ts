@@ -28,7 +28,6 @@ import {
   startPostgres,
   type TestServer,
 } from '../../support/servers/index.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 interface Database {
   transaction(work: (tx: unknown) => Promise<unknown>): Promise<unknown>;
@@ -68,7 +67,7 @@ describeWithServers(['postgres', 'mongodb'], 'The databases of tenants', () => {
   });
   beforeEach(() => {
     const options = { namespace: `shop~${(lastId += 1)}`, tenant: () => current.getStore() ?? 'acme' };
-    locks = new LockService({ ...options, stores: { default: memoryStore() }, strict: NEWEST_STRICT });
+    locks = new LockService({ ...options, stores: { default: memoryStore() } });
     calls = new IdempotencyService({ ...options, store: memoryIdempotencyStore(), locks });
     opened.atEnd(() => calls.close().then(() => locks.close(0)));
   });
@@ -98,7 +97,14 @@ describeWithServers(['postgres', 'mongodb'], 'The databases of tenants', () => {
         synchronize: true,
       }),
     FencedDatabase(tenant: string): Database {
-      const db = new FencedDatabase({ adapter: pgAdapter(pool), database: pool, keys, locks, tenant });
+      const db = new FencedDatabase({
+        adapter: pgAdapter(pool),
+        database: pool,
+        keys,
+        unguardedKeys: keys,
+        locks,
+        tenant,
+      });
       return {
         transaction: (work) => db.transaction(work, { requireLock: false }),
         write: (tx: PoolClient) => tx.query(SQL),
@@ -157,8 +163,10 @@ describeWithServers(['postgres', 'mongodb'], 'The databases of tenants', () => {
     async (layer) => {
       const [leaving, acme] = [await open(layer, 'leaving'), await open(layer, 'acme')];
       await open(layer, 'other');
+      // MongoDB's fence cannot tell whether the call has written, so a rollback counts as its crash.
+      const options = layer === 'FencedMongoDatabase' ? ({ onCrash: 'rerun' } as const) : {};
       const book = (work: () => unknown): Promise<unknown> =>
-        current.run('other', () => calls.runOnce('book', {}, work));
+        current.run('other', () => calls.runOnce('book', options, work));
       const failing = inTransaction(acme, async (tx) => {
         await leaving.close();
         await book(() => acme.write(tx).then(() => 'rolled back'));

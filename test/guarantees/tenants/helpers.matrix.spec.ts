@@ -1,4 +1,4 @@
-/* The helpers for TypeORM use the tenant that they are given, or warn. */
+/* The helpers for TypeORM use the tenant that they are given, or reject it. */
 import { memoryStore } from 'nestjs-distributed-lock';
 import {
   createLockTables,
@@ -11,7 +11,6 @@ import {
 } from 'nestjs-distributed-lock/typeorm';
 import { Column, Entity, EntityManager, PrimaryColumn, type QueryRunner, type Repository } from 'typeorm';
 
-import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { Opened } from '../../support/opened.js';
 
@@ -34,15 +33,12 @@ async function showOnlyNorth(runner: QueryRunner): Promise<void> {
   await runner.query('ALTER TABLE own RENAME TO bill');
 }
 
-let entities = 0;
-
 describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'A helper', (start, dialect) => {
   const opened = new Opened();
   afterEach(() => jest.restoreAllMocks());
 
   async function setUp() {
     class Bill extends Row {}
-    Object.defineProperty(Bill, 'name', { value: `Bill${(entities += 1)}` }); // each name gets one warning
     Reflect.decorate([Entity('bill'), FencedBy('bill:<id>')], Bill);
     const database = opened.server(await start());
     const source = await database.connect({ entities: [Bill], synchronize: true });
@@ -67,19 +63,21 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'A helper', (start, dialec
     };
   }
 
-  it.each(Object.entries(HELPERS))('%s() warns of a tenant in an id, but not of a row', async (_, helper) => {
+  it.each(Object.entries(HELPERS))('%s() rejects a tenant in an id, but not a row', async (_, helper) => {
     const { admin, bills, locks } = await setUp();
-    const spy = jest.spyOn(process, 'emitWarning').mockImplementation();
     await locks.withLock('bill:1', async () => {
-      const filter = { id: 1, tenant: 'north' };
-      const row = await bills.findOneByOrFail(filter);
-      const warnings: number[] = [];
-      for (const id of [{ id: 1 }, row, { ...row, status: 'OUTDATED' }, filter, filter]) {
+      const ofOtherTenant = { id: 1, tenant: 'south' };
+      await expect(async () => helper(bills, ofOtherTenant)).rejects.toMatchObject({
+        code: 'LOCK_CONFIG_INVALID',
+        message: expect.stringMatching(/<tenant>.*findOneByOrFail/),
+      });
+      await expect(bills.findOneByOrFail(ofOtherTenant)).rejects.toThrow('Could not find');
+      const row = await bills.findOneByOrFail({ id: 1, tenant: 'north' });
+      expect(row.status).toBe('OPEN');
+      for (const id of [{ id: 1 }, row, { ...row, status: 'OUTDATED' }]) {
         await admin.query("UPDATE bill SET status = 'OPEN'");
         expect(await helper(bills, id)).toBeTruthy();
-        warnings.push(warningsIn(spy, 'ID_COLUMNS_IGNORED').length);
       }
-      expect(warnings).toEqual([0, 0, 0, 1, 1]);
     });
   });
 

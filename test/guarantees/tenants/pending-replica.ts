@@ -23,7 +23,6 @@ export async function createReplica(manual: Manual, bank: object) {
       DistributedLockModule.forRoot({
         store: url,
         namespace: 'shop',
-        strict: '1.7',
         defaults: { waitMs: 60_000 },
         ...manual.options,
       }),

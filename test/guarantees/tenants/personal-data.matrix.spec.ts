@@ -25,7 +25,6 @@ import { REPOSITORY } from '../../architecture/repository-files.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { eventually } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { Invoice } from '../payments/shop.js';
 
 const MARKS = {
@@ -154,7 +153,6 @@ describeOnDatabases(['postgres'], 'Personal data', (start) => {
         DistributedLockModule.forRoot({
           store: store.place,
           namespace: 'shop',
-          strict: NEWEST_STRICT,
           tenant: () => 'marked-tenant',
           idempotency: {
             enterTenant: (_, run) => run(),

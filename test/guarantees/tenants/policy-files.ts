@@ -121,6 +121,7 @@ function prismaFiles(): Record<string, string> {
       'import ': "import { withTenant } from './with-tenant.js';\nimport ",
       'adapter: prismaAdapter(prisma)': /`(adapter: .*?)`/.exec(TEXT)![1]!,
       'account:<id>': 'invoice:<id>',
+      'keys,': 'keys, unguardedKeys: keys,', // the specs also write as an administrator
     }),
     ...fileOf(GUIDE, 'src/billing/billing.service.ts', {
       "import { Invoice } from './invoice.entity.js';": '',

@@ -32,10 +32,7 @@ export async function startReplica(
         DistributedLockTypeOrmModule.forRoot(),
       ];
   @Module({
-    imports: [
-      DistributedLockModule.forRoot({ store: url, namespace: 'shop', strict: '1.7', ...options }),
-      ...dataLayer,
-    ],
+    imports: [DistributedLockModule.forRoot({ store: url, namespace: 'shop', ...options }), ...dataLayer],
     providers: [BillingService, { provide: PaymentGateway, useValue: { charge } }],
   })
   class Shop {}

@@ -14,7 +14,7 @@ import { Client } from 'pg';
 import { DataSource, EntityManager } from 'typeorm';
 
 import { type Attempt, CurrentAttempt, Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
-import type { FencedDatabase } from 'nestjs-distributed-lock/orm';
+import { type FencedDatabase, installWriteTriggerSql } from 'nestjs-distributed-lock/orm';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
 
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
@@ -74,6 +74,9 @@ describeWithServers(['postgres', 'redis'], 'The recipe for a database per tenant
       `CREATE TABLE invoice (id text PRIMARY KEY, status text, "lockToken" bigint NOT NULL DEFAULT 0)`,
     );
     await query('migrated', `INSERT INTO invoice VALUES ('1', 'OPEN')`);
+    // The tests also write without a lock.
+    for (const sql of installWriteTriggerSql('postgres', 'invoice', { key: 'invoice:<id>', observe: true }))
+      await query('migrated', sql);
   });
   beforeEach(() => {
     Object.assign(process.env, {

@@ -46,14 +46,13 @@ describeOnDatabases(['postgres'], 'The recipe for row-level security', (start) =
     const timeOut = () => Promise.reject(new Error('timeout'));
 
     async function replica(options?: DistributedLockOptions) {
-      const { app, lines, pay } = await startReplica(manual, charge, options);
+      const { app, pay } = await startReplica(manual, charge, options);
       opened.atEnd(() => app.close());
       return {
         app,
         pay,
         payForBoth: (id: number) => Promise.all(TENANTS.map((tenant) => pay(tenant, id))),
         unfinished: () => app.get(IdempotencyService).unfinished(),
-        warnings: lines.filter((line) => line.startsWith('[RECOVERY_WITHOUT_TENANT]')),
       };
     }
 
@@ -92,7 +91,7 @@ describeOnDatabases(['postgres'], 'The recipe for row-level security', (start) =
     });
 
     it('shows each tenant only its own rows and results', async () => {
-      const { app, pay, payForBoth, warnings } = await replica();
+      const { app, pay, payForBoth } = await replica();
       expect([await payForBoth(1), await payForBoth(1)]).toEqual([resultsOf(1), resultsOf(1)]);
       expect(await pay('south', 4)).toMatchObject({ status: 409 });
       expect(await pay('north', 4)).toEqual({ invoice: 4, chargeId: 'ch_104' });
@@ -101,7 +100,7 @@ describeOnDatabases(['postgres'], 'The recipe for row-level security', (start) =
 
       const outsideTransaction =
         orm === 'Prisma' ? app.get(manual.PRISMA).invoice : app.get(DataSource).getRepository(manual.Invoice);
-      expect([await outsideTransaction.count(), warnings]).toEqual([0, []]);
+      expect(await outsideTransaction.count()).toBe(0);
     });
 
     if (orm === 'Prisma')
@@ -147,13 +146,7 @@ describeOnDatabases(['postgres'], 'The recipe for row-level security', (start) =
       await expectBookedOnce(...amounts);
     });
 
-    it('warns without the option tenant, and lists what a recovery could not book or release', async () => {
-      const { pay, unfinished, warnings } = await replica({});
-      expect(warnings).toEqual([expect.stringContaining('"invoice" has row-level security')]);
-      afterFirstRequest = timeOut;
-      await Promise.all([pay('north', 1), pay('north', 2, 'tok_declined')]);
-      const failed = { lastError: expect.stringContaining('was not updated') };
-      await eventually(async () => expect(await unfinished()).toMatchObject([failed, failed]), 30_000);
-    });
+    it('fails the boot without the option tenant', () =>
+      expect(replica({})).rejects.toThrow('"invoice" has row-level security'));
   });
 });

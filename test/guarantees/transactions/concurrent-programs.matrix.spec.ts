@@ -7,12 +7,12 @@ import { ENTITIES } from '../differential/calls.js';
 import { describeProgram, generateProgram, type Program } from '../differential/programs.js';
 import { type Outcome, runProgram } from '../differential/run-program.js';
 import { Tables } from '../differential/tables.js';
-import { ambientManager, generateLedgerPrograms, INDIRECT_READS, Ledger, read } from './ledger-programs.js';
+import { ambientManager, generateLedgerPrograms, Ledger, read } from './ledger-programs.js';
 
 const GROUPS = Number(process.env['CONCURRENT_PROGRAMS'] ?? 25);
 const TIMEOUT_MS = 90_000 + GROUPS * 1_000;
 
-describeOnDatabases(['postgres', 'mariadb'], 'Concurrent programs with explicit resume', (start, dialect) => {
+describeOnDatabases(['postgres', 'mariadb'], 'Concurrent programs', (start, dialect) => {
   let owners: Owners;
   let guarded: Owner;
   let unguarded: Owner;
@@ -21,7 +21,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'Concurrent programs with explicit 
   beforeAll(async () => {
     jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     owners = await Owners.on(await start(), ENTITIES);
-    guarded = await owners.add({ resume: 'explicit', currentManager: () => ambientManager.getStore() });
+    guarded = await owners.add({ currentManager: () => ambientManager.getStore() });
     unguarded = await owners.add({ plain: true });
     tables = await Tables.of(owners.database);
   });
@@ -67,9 +67,9 @@ describeOnDatabases(['postgres', 'mariadb'], 'Concurrent programs with explicit 
     async () => {
       const failures = new Set<string>();
       for (let group = 0; group < GROUPS * 2; group += 1) {
-        const programs = generateLedgerPrograms(group, 'explicit');
+        const programs = generateLedgerPrograms(group);
         await tables.reset();
-        const ledger = new Ledger(guarded, 'explicit');
+        const ledger = new Ledger(guarded);
         await ledger.run(programs);
         const { manager } = unguarded.dataSource;
         const stored = {
@@ -84,53 +84,6 @@ describeOnDatabases(['postgres', 'mariadb'], 'Concurrent programs with explicit 
     TIMEOUT_MS,
   );
 });
-
-describeOnDatabases(
-  ['postgres', 'mariadb'],
-  'Concurrent programs that resume on a guess',
-  (start, dialect) => {
-    let owners: Owners;
-    let tables: Tables;
-
-    beforeAll(async () => {
-      jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
-      owners = await Owners.on(await start(), ENTITIES);
-      tables = await Tables.of(owners.database);
-    });
-    afterAll(async () => {
-      await tables.close();
-      await owners.stop();
-    });
-
-    it(
-      'lose no confirmed update of a fenced row, if each call reads what it changes',
-      async () => {
-        const guarded = await owners.add({ strict: false, currentManager: () => ambientManager.getStore() });
-        const { manager } = (await owners.add({ plain: true })).dataSource;
-        for (const sql of INDIRECT_READS[dialect as 'postgres' | 'mysql']) await manager.query(sql);
-        const failures = new Set<string>();
-        const losses: string[] = [];
-        let groupsWithUpdates = 0;
-        for (let group = 0; group < GROUPS; group += 1) {
-          const programs = generateLedgerPrograms(group, 'guess');
-          await tables.reset();
-          const ledger = new Ledger(guarded, 'guess');
-          await ledger.run(programs);
-          // Check only that each confirmed update is stored. The reverse need not hold: the leases are short, and a
-          // call that loses its lease may throw after its update was stored.
-          const lost = ledger.confirmed.fenced & ~((await read(manager, 'fenced')) - 100);
-          if (lost !== 0) losses.push(JSON.stringify({ group, lost, programs }));
-          if (ledger.confirmed.fenced > 0) groupsWithUpdates += 1;
-          for (const code of ledger.failures) failures.add(code);
-        }
-        expect(losses).toEqual([]);
-        expect(groupsWithUpdates).toBeGreaterThan(GROUPS / 2);
-        expect([...failures]).toContain('LOCK_INSIDE_TRANSACTION');
-      },
-      TIMEOUT_MS + GROUPS * 3_000,
-    );
-  },
-);
 
 /**
  * Removes the steps outside the lock from a program's transactions. Such writes may interleave with anything, so their

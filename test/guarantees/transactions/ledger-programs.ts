@@ -1,5 +1,5 @@
 // Generates and runs programs that add amounts to two rows by reading and then writing them, for concurrent-programs.matrix.spec.ts. They include
-// the calls that a wrong guess lets in: listeners, siblings, and calls that forget the manager.
+// calls that must not resume a retained lock: listeners, siblings, and calls that forget the manager.
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { setImmediate, setTimeout } from 'node:timers/promises';
 
@@ -22,40 +22,17 @@ const STEPS = [
   'listener',
   'listener with a transaction',
   'pause',
-] as const;
-/**
- * A call that enters on a guess between the read and the write loses its update. A correct program sends the same statements, so
- * the guard only warns, and these steps need explicit resume.
- */
-const EXPLICIT_STEPS = ['read in one call, write in the next', 'read, listener, write'] as const;
-/** What only matters if calls may enter on a guess. */
-const GUESS_STEPS = [
-  'listener that reads a view',
-  'listener that reads a view, then the table',
-  'listener that reads through a function',
-  'listener that reads outside lease.run()',
+  'read in one call, write in the next',
+  'read, listener, write',
 ] as const;
 const WRITES = ['update', 'save', 'upsert'] as const;
 
-/** The SQL that `GUESS_STEPS` need. */
-export const INDIRECT_READS = {
-  postgres: [
-    'CREATE VIEW balance AS SELECT id, paid FROM invoice',
-    "CREATE FUNCTION paid_of(text) RETURNS int LANGUAGE sql AS 'SELECT paid FROM invoice WHERE id = $1'",
-  ],
-  mysql: [
-    'CREATE VIEW balance AS SELECT id, paid FROM invoice',
-    'CREATE FUNCTION paid_of(wanted text) RETURNS int READS SQL DATA RETURN (SELECT paid FROM invoice WHERE id = wanted)',
-  ],
-};
-
-type Resume = 'explicit' | 'guess';
-type StepKind = (typeof STEPS | typeof EXPLICIT_STEPS | typeof GUESS_STEPS)[number];
+type StepKind = (typeof STEPS)[number];
 
 export interface LedgerProgram {
   readonly style: (typeof STYLES)[number];
   /** How its own calls show the transaction. */
-  readonly shows: 'option' | 'currentManager' | 'nothing';
+  readonly shows: 'option' | 'currentManager';
   readonly steps: readonly LedgerStep[];
   readonly commits: boolean;
 }
@@ -71,21 +48,19 @@ type Row = 'fenced' | 'unfenced';
 type Target = Pick<LedgerStep, 'row' | 'by'>;
 type Totals = Record<Row, number>;
 
-export function generateLedgerPrograms(index: number, resume: Resume): LedgerProgram[] {
+export function generateLedgerPrograms(index: number): LedgerProgram[] {
   const random = seededRandom(`ledger ${index}`);
   const pick = <T>(values: readonly T[]) => values[Math.floor(random() * values.length)] as T;
   const some = <T>(counts: number[], make: () => T) => Array.from({ length: pick(counts) }, make);
-  const isGuess = resume === 'guess';
-  const step = (): LedgerStep => {
-    const by = pick(WRITES);
-    if (isGuess && random() < 0.5) return { kind: pick(GUESS_STEPS), row: 'fenced', by };
-    const kind = pick<StepKind>(isGuess ? STEPS : [...STEPS, ...EXPLICIT_STEPS]);
-    return { kind, row: pick(['fenced', 'unfenced'] as const), by };
-  };
+  const step = (): LedgerStep => ({
+    by: pick(WRITES),
+    kind: pick(STEPS),
+    row: pick(['fenced', 'unfenced'] as const),
+  });
   return some([2, 3], () => ({
     style: pick(STYLES),
-    shows: isGuess && random() < 0.6 ? 'nothing' : pick(['option', 'currentManager'] as const),
-    steps: some(isGuess ? [1, 2, 3] : [1, 2, 3, 4], step),
+    shows: pick(['option', 'currentManager'] as const),
+    steps: some([1, 2, 3, 4], step),
     commits: random() < 0.8,
   }));
 }
@@ -99,14 +74,7 @@ export class Ledger {
   readonly #listeners: Promise<unknown>[] = [];
   readonly #lastAmount: Totals = { fenced: 0.5, unfenced: 0.5 };
 
-  readonly #timing: (typeof TIMING)[Resume];
-
-  constructor(
-    private readonly owner: Owner,
-    resume: Resume,
-  ) {
-    this.#timing = TIMING[resume];
-  }
+  constructor(private readonly owner: Owner) {}
 
   async run(programs: readonly LedgerProgram[]): Promise<void> {
     await Promise.all(programs.map((program) => this.#program(program).catch(this.#failed)));
@@ -115,7 +83,7 @@ export class Ledger {
 
   async #program(program: LedgerProgram): Promise<void> {
     if (program.style === 'none') {
-      for (const step of program.steps) await this.#apart(step, this.#timing.waitMs);
+      for (const step of program.steps) await this.#apart(step, TIMING.waitMs);
       return;
     }
     const pending: Totals = { fenced: 0, unfenced: 0 };
@@ -137,7 +105,7 @@ export class Ledger {
     pending: Totals,
   ): Promise<unknown> {
     const { kind, row } = step;
-    const { waitMs } = this.#timing;
+    const { waitMs } = TIMING;
     const own = <T>(work: () => Promise<T>) =>
       this.#locked(work, waitMs, shows === 'option' ? manager : undefined);
     const addOwn = async () => {
@@ -178,9 +146,6 @@ export class Ledger {
         await this.#listen(this.#apart(step, waitMs));
         return writeOwn(total);
       }
-      default:
-        await addOwn();
-        return this.#listen(this.#addFromIndirectRead(step).catch(this.#failed));
     }
   }
 
@@ -188,28 +153,6 @@ export class Ledger {
   async #listen(listener: Promise<unknown>): Promise<void> {
     this.#listeners.push(listener);
     await Promise.race([listener, setTimeout(LISTENER_HEAD_START_MS)]);
-  }
-
-  /** The guard cannot see from the text of such a read that it misses uncommitted writes. */
-  async #addFromIndirectRead(step: LedgerStep): Promise<void> {
-    const { dataSource, locks } = this.owner;
-    const { manager } = dataSource;
-    const amount = this.#nextAmount(step.row);
-    const store = (total: number) => write(manager, step, total + amount);
-    if (step.kind === 'listener that reads outside lease.run()') {
-      const lease = await locks.acquire(KEY, this.#timing);
-      await read(manager, step.row)
-        .then((total) => lease.run(() => store(total)))
-        .finally(() => lease.release());
-    } else {
-      const source = step.kind.includes('view') ? 'paid FROM balance' : "paid_of('a') AS paid FROM note";
-      await this.#locked(async () => {
-        const [{ paid }] = await manager.query(`SELECT ${source} WHERE id = 'a'`);
-        if (step.kind.endsWith('then the table')) await read(manager, step.row);
-        await store(paid);
-      }, this.#timing.waitMs);
-    }
-    this.confirmed[step.row] += amount;
   }
 
   /** A locked call that belongs to no outer transaction. */
@@ -223,7 +166,7 @@ export class Ledger {
   }
 
   #locked<T>(work: () => Promise<T>, waitMs: number, transaction?: EntityManager): Promise<T> {
-    return this.owner.locks.withLock(KEY, { ttlMs: this.#timing.ttlMs, waitMs, transaction }, work);
+    return this.owner.locks.withLock(KEY, { ttlMs: TIMING.ttlMs, waitMs, transaction }, work);
   }
 
   async #add(manager: EntityManager, target: Target): Promise<number> {
@@ -260,8 +203,7 @@ export class Ledger {
 }
 
 const KEY = 'invoice:a';
-/** A guessed call that its own transaction awaits is blocked for a third of `ttlMs`, or for `waitMs`. */
-const TIMING = { explicit: { ttlMs: 600_000, waitMs: 30_000 }, guess: { ttlMs: 1_800, waitMs: 600 } };
+const TIMING = { ttlMs: 600_000, waitMs: 30_000 };
 const LISTENER_HEAD_START_MS = 150;
 
 class RolledBack extends Error {}

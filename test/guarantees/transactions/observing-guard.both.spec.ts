@@ -17,7 +17,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'Under an observing guard', (start,
 
   beforeAll(async () => {
     owners = await Owners.on(await start());
-    owner = await owners.add({ mode: 'observe', clock, strict: false });
+    owner = await owners.add({ mode: 'observe', clock });
   });
   afterAll(() => owners.stop());
 

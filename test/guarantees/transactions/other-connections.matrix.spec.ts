@@ -47,8 +47,8 @@ describeOnDatabases(['postgres'], 'A write', (start) => {
   });
 
   it('of insertOnce() is rejected beside the transaction of an idempotent call', async () => {
-    const { dataSource, locks } = await owners.add({ strict: false });
-    const calls = new IdempotencyService({ store: memoryIdempotencyStore(), locks });
+    const { dataSource, locks } = await owners.add();
+    const calls = new IdempotencyService({ store: memoryIdempotencyStore(), locks, namespace: 'shop' });
     opened.atEnd(() => calls.close());
 
     const call = calls.runOnce(`label:${id}`, {}, ({ transaction }) =>

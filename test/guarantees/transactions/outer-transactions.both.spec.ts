@@ -11,33 +11,17 @@ import {
   LockService,
   memoryIdempotencyStore,
   type Lease,
-  type StrictVersion,
 } from 'nestjs-distributed-lock';
 import { fencedTransaction, guardDataSource } from 'nestjs-distributed-lock/typeorm';
 
-import { describeOnDatabases, describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
+import { describeOnEachDatabase } from '../../support/databases.js';
 import { Invoice, Label } from '../../support/invoices.js';
 import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
 import { deferred } from '../../support/deferred.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 const LONG = { ttlMs: 120_000, waitMs: 20_000 };
 
-describeOnEachDatabase('A transaction that begins outside the lock', (start, dialect) =>
-  outerTransactionRules(start, dialect, NEWEST_STRICT),
-);
-
-describeOnDatabases(
-  ['postgres', 'mariadb'],
-  'A transaction that begins outside the lock, without strict',
-  (start, dialect) => outerTransactionRules(start, dialect, false),
-);
-
-function outerTransactionRules(
-  start: () => Promise<TestDatabase>,
-  dialect: TestDatabase['dialect'],
-  strict: StrictVersion | false,
-): void {
+describeOnEachDatabase('A transaction that begins outside the lock', (start, dialect) => {
   let owners: Owners;
   let owner: Owner;
   let other: Owner;
@@ -48,9 +32,9 @@ function outerTransactionRules(
 
   beforeAll(async () => {
     owners = await Owners.on(await start());
-    [owner, other] = [await owners.add({ strict }), await owners.add({ strict })];
+    [owner, other] = [await owners.add(), await owners.add()];
     for (const { locks } of [owner, other]) await locks.withLock('invoice:boot', LONG, () => undefined);
-    calls = new IdempotencyService({ store: memoryIdempotencyStore(), fences: owner.locks.fences, strict });
+    calls = new IdempotencyService({ store: memoryIdempotencyStore(), fences: owner.locks.fences });
   });
   beforeEach(async () => {
     await seed(owner, (id = `${++lastId}`));
@@ -70,11 +54,7 @@ function outerTransactionRules(
   const labels = () => other.repository(Label).countBy({ name: id });
   const isHeld = async () => (await other.locks.show(key)).holder !== null;
   const events = (type: string) => owner.events.filter((event) => event.type === type);
-  /**
-   * The lock options that tie a call to its transaction. Without `strict`, the manager is not passed, and the library
-   * guesses the transaction.
-   */
-  const joining = (manager: EntityManager) => ({ transaction: strict ? manager : undefined });
+  const joining = (manager: EntityManager) => ({ transaction: manager });
   const locked = <T>(manager: EntityManager, work: (lease: Lease) => Promise<T>, options = {}) =>
     owner.locks.withLock(key, { ...LONG, ...joining(manager), ...options }, work);
   const transaction = <T>(work: (manager: EntityManager) => Promise<T>) => owner.dataSource.transaction(work);
@@ -173,7 +153,7 @@ function outerTransactionRules(
           await add(request.manager);
         }
       }
-      const imports = [DistributedLockModule.forRoot({ store: 'memory:', strict })];
+      const imports = [DistributedLockModule.forRoot({ store: 'memory:' })];
       const app = (
         await Test.createTestingModule({ imports, controllers: [Payments] }).compile()
       ).createNestApplication();
@@ -210,7 +190,7 @@ function outerTransactionRules(
     ['READ COMMITTED', 'passed'],
     ['REPEATABLE READ', 'LOCK_INSIDE_TRANSACTION'],
   ])('judges an earlier read by the session default %s', async (level, expected) => {
-    const { dataSource, locks } = await owners.add({ strict }, { poolSize: 1 });
+    const { dataSource, locks } = await owners.add({}, { poolSize: 1 });
     await locks.withLock(key, LONG, () => undefined);
     await dataSource.query(
       `SET SESSION ${dialect === 'postgres' ? 'CHARACTERISTICS AS ' : ''}TRANSACTION ISOLATION LEVEL ${level}`,
@@ -270,29 +250,4 @@ function outerTransactionRules(
       },
     );
   });
-
-  if (strict) return; // strict makes no guess, and rejects the write that is only reported here
-
-  it('makes a queued call of another request wait for its COMMIT', async () => {
-    let queued!: Promise<unknown>;
-    await transaction(async (manager) => {
-      await locked(manager, () => add(manager));
-      const entered = deferred();
-      queued = locked(manager, () => (entered.resolve(), add(owner.dataSource.manager)));
-      await entered.promise;
-      for (let turn = 0; turn < 5; turn += 1) await paid(manager);
-    });
-    await queued;
-    expect([await paid(), await isHeld()]).toEqual([2, false]);
-  });
-
-  it('reports an unfenced write under an older snapshot', async () => {
-    await owner.dataSource.transaction('REPEATABLE READ', async (manager) => {
-      await manager.count(Label);
-      await locked(manager, () => label(manager));
-    });
-    expect(events('guard-violation')).toMatchObject([
-      { entity: 'label', fix: expect.stringContaining('READ COMMITTED') },
-    ]);
-  });
-}
+});

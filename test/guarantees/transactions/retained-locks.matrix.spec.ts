@@ -1,4 +1,4 @@
-// Less common programs whose transaction begins before its locks. resume-modes.matrix.spec.ts has the usual ones.
+// Less common programs whose transaction begins before its locks. resumed-locks.matrix.spec.ts has the usual ones.
 import { Column, Entity, PrimaryColumn, type EntityManager } from 'typeorm';
 
 import { Locked } from 'nestjs-distributed-lock';
@@ -10,7 +10,6 @@ import { deferred } from '../../support/deferred.js';
 import { until } from '../../support/eventually.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { Owners, seed, type Owner, type OwnerOptions } from '../../support/owners.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 const LONG = { ttlMs: 120_000, waitMs: 20_000 };
 /** How long a statement waits for a transaction that has passed its manager to the statement's call. */
@@ -38,8 +37,6 @@ describeOnDatabases(['postgres'], 'A transaction that retains its locks', (start
 
   beforeAll(async () => {
     owners = await Owners.on(await start(), [Invoice, InvoiceLine, Label, Receipt]);
-    const { dataSource } = await owners.add({ plain: true });
-    await dataSource.query('CREATE VIEW balance AS SELECT id, paid FROM invoice');
   });
   beforeEach(() => void jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined));
   afterAll(() => owners.stop());
@@ -95,7 +92,7 @@ describeOnDatabases(['postgres'], 'A transaction that retains its locks', (start
   });
 
   it('may begin in one locked method, and call another', async () => {
-    const locks = LockTesting.install({ strict: NEWEST_STRICT });
+    const locks = LockTesting.install();
     const { dataSource } = await owners.add({ plain: true });
     const [id] = (await invoices(await owners.add(), 1)) as [string];
     guardDataSource(dataSource, locks);
@@ -134,22 +131,14 @@ describeOnDatabases(['postgres'], 'A transaction that retains its locks', (start
       return result;
     }
 
-    it('without strict and guarded writes delays only the first read, and reports each', async () => {
+    it('rejects a read of its uncommitted writes, also if they are unfenced', async () => {
       const clock = new ManualClock();
-      const { owner, id, locked, db } = await setUp({ strict: false, clock });
-      const labels = () => db.countBy(Label, { name: id });
+      const { id, locked, db } = await setUp({ clock });
+      const labels = () => outcomeOf(db.countBy(Label, { name: id }));
       await db.transaction('READ COMMITTED', async (manager) => {
         await locked(() => manager.insert(Label, { name: id }));
-        expect(await locked(async () => [await afterWait(clock, labels), await labels()], manager)).toEqual([
-          0, 0,
-        ]);
+        expect(await locked(() => afterWait(clock, labels), manager)).toBe('OUTSIDE_TRANSACTION');
       });
-      expect(owner.events.filter(({ type }) => type === 'guard-violation')).toMatchObject(
-        Array(2).fill({
-          entity: 'label',
-          problem: expect.stringContaining('cannot see its uncommitted writes'),
-        }),
-      );
     });
 
     it('rejects a write, also if it has only checked the fence of an unchanged row', async () => {
@@ -165,7 +154,7 @@ describeOnDatabases(['postgres'], 'A transaction that retains its locks', (start
     });
   });
 
-  describe('and commits while a listener has resumed its lock on a guess', () => {
+  describe('and commits while a listener has resumed its lock with its manager', () => {
     type Work = (manager: EntityManager, id: string) => Promise<unknown>;
 
     /** The listener calls `committed()` after its first read. Resolves with the listener's outcome. */
@@ -173,12 +162,14 @@ describeOnDatabases(['postgres'], 'A transaction that retains its locks', (start
       write: Work,
       listen: (db: EntityManager, id: string, committed: () => Promise<void>) => Promise<unknown>,
     ) {
-      const { id, locked, db } = await setUp({ strict: false });
+      const { id, locked, db } = await setUp();
       const [hasRead, hasCommitted] = [deferred(), deferred()];
       let listener!: Promise<unknown>;
       await db.transaction('READ COMMITTED', async (manager) => {
         await locked(() => write(manager, id));
-        listener = outcomeOf(locked(() => listen(db, id, () => (hasRead.resolve(), hasCommitted.promise))));
+        listener = outcomeOf(
+          locked(() => listen(db, id, () => (hasRead.resolve(), hasCommitted.promise)), manager),
+        );
         await hasRead.promise;
       });
       hasCommitted.resolve();
@@ -197,18 +188,6 @@ describeOnDatabases(['postgres'], 'A transaction that retains its locks', (start
         }),
       );
       expect(outcome).toBe(expected);
-    });
-
-    it('rejects its upsert that meets the new row through another unique column', async () => {
-      const outcome = await listenerAfter(
-        (manager, id) => manager.insert(Receipt, { id: `${id}-own`, invoiceId: id, amount: 1 }),
-        async (db, id, committed) => {
-          await db.query('SELECT paid FROM balance');
-          await committed();
-          await db.upsert(Receipt, { id: `${id}-listener`, invoiceId: id, amount: 9 }, ['invoiceId']);
-        },
-      );
-      expect(outcome).toBe('LOCK_INSIDE_TRANSACTION');
     });
   });
 });

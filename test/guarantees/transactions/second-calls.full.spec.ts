@@ -7,7 +7,7 @@ import { deferred } from '../../support/deferred.js';
 
 const LONG = { ttlMs: 120_000, waitMs: 20_000 };
 
-describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key, without strict', (start) => {
+describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key', (start) => {
   let owners: Owners;
   let owner: Owner;
   let db: EntityManager;
@@ -17,7 +17,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key, 
   beforeAll(async () => {
     jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     owners = await Owners.on(await start());
-    owner = await owners.add({ strict: false });
+    owner = await owners.add();
     db = owner.dataSource.manager;
   });
   beforeEach(async () => {
@@ -47,77 +47,13 @@ describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key, 
       .finally(() => runner.release());
   }
 
-  describe('works as in 0.2', () => {
-    it('in a separate inner transaction', async () => {
-      await db.transaction(async (outer) => {
-        await locked(() => label(outer));
-        await db.transaction((inner) => locked(() => label(inner, 'b'), { transaction: inner }));
-      });
-      expect([await labels(), await isHeld(), violations()]).toEqual([2, false, []]);
-    });
-
-    it('with a guarded write on another connection', async () => {
-      await db.transaction(async (outer) => {
-        await locked(() => label(outer));
-        await locked(() => add());
-        await locked(() => db.transaction(add));
-      });
-      expect([await paid(), await isHeld(), violations()]).toEqual([2, false, []]);
-    });
-
-    it('with a warning if it passes the manager, but reads uncommitted unfenced writes elsewhere', async () => {
-      await db.transaction(async (outer) => {
-        await locked(() => label(outer));
-        const count = () => locked(() => labels(), { transaction: outer });
-        expect([await count(), await count()]).toEqual([0, 0]);
-      });
-      expect(violations()).toMatchObject([{ entity: 'label' }, { entity: 'label' }]);
-    });
-
-    it.each([LONG.waitMs, 0])('in an unidentified transaction, with waitMs %d', async (waitMs) => {
-      await unidentified(async (manager) => {
-        await locked(() => label(manager), { waitMs });
-        await locked(() => label(manager, 'b'), { waitMs });
-      });
-      expect([await labels(), await isHeld()]).toEqual([2, false]);
-    });
-  });
-
-  it('runs concurrent calls of an unidentified transaction one at a time', async () => {
-    await unidentified((manager) => Promise.all([1, 2, 3].map(() => locked(() => add(manager)))));
-    expect([await paid(), await isHeld()]).toEqual([3, false]);
-  });
-
-  it('waits for COMMIT if it was mistaken for a call of an unidentified transaction', async () => {
-    let stranger!: Promise<unknown>;
-    await unidentified(async (manager) => {
-      await locked(() => add(manager));
-      const entered = deferred();
-      stranger = elsewhere(() => locked(() => (entered.resolve(), add())));
-      await Promise.race([entered.promise, stranger]);
-      for (let turn = 0; turn < 5; turn += 1) await paid(manager);
-    });
-    await stranger;
-    expect([await paid(), await isHeld()]).toEqual([2, false]);
-  });
-
-  it('is not let in from outside a transaction that is identified', async () => {
-    await db.transaction(async (manager) => {
-      await locked(() => add(manager));
-      for (const waitMs of [0, 600])
-        await expect(elsewhere(() => locked(() => add(), { waitMs }))).rejects.toMatchObject({
-          code: 'LOCK_TIMEOUT',
-        });
-    });
-  });
-
-  it('retains the lock for an inner transaction that outlives the outer one', async () => {
+  it('retains the lock for an inner transaction that has passed the outer manager, and outlives it', async () => {
     const [written, finish] = [deferred(), deferred()];
     let queued!: Promise<unknown>;
     await db.transaction(async (outer) => {
       await locked(() => label(outer));
       queued = db.transaction((inner) =>
-        locked(() => add(inner)).then(() => (written.resolve(), finish.promise)),
+        locked(() => add(inner), { transaction: outer }).then(() => (written.resolve(), finish.promise)),
       );
       await Promise.race([written.promise, queued]);
     });
@@ -127,20 +63,54 @@ describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key, 
     expect([wasHeld, await paid(), await isHeld()]).toEqual([true, 1, false]);
   });
 
+  it('may make a guarded write on another connection, if the transaction has made none', async () => {
+    await db.transaction(async (outer) => {
+      await locked(() => label(outer));
+      await locked(() => add(), { transaction: outer });
+      await locked(() => db.transaction(add), { transaction: outer });
+    });
+    expect([await paid(), await isHeld(), violations()]).toEqual([2, false, []]);
+  });
+
+  it.each([LONG.waitMs, 0])('enters in an unidentified transaction, with waitMs %d', async (waitMs) => {
+    await unidentified(async (transaction) => {
+      await locked(() => label(transaction), { transaction, waitMs });
+      await locked(() => label(transaction, 'b'), { transaction, waitMs });
+    });
+    expect([await labels(), await isHeld()]).toEqual([2, false]);
+  });
+
+  it('runs concurrent calls of an unidentified transaction one at a time', async () => {
+    await unidentified((transaction) =>
+      Promise.all([1, 2, 3].map(() => locked(() => add(transaction), { transaction }))),
+    );
+    expect([await paid(), await isHeld()]).toEqual([3, false]);
+  });
+
+  it('is not let in from outside the transaction', async () => {
+    await db.transaction(async (manager) => {
+      await locked(() => add(manager));
+      for (const waitMs of [0, 600])
+        await expect(elsewhere(() => locked(() => add(), { waitMs }))).rejects.toMatchObject({
+          code: 'LOCK_TIMEOUT',
+        });
+    });
+  });
+
   it('rejects a write from a snapshot that misses the write of another call', async () => {
-    const outcome = db.transaction('REPEATABLE READ', async (outer) => {
-      await locked(() => paid(outer));
-      await locked(() => add());
-      await locked(() => add(outer));
+    const outcome = db.transaction('REPEATABLE READ', async (transaction) => {
+      await locked(() => paid(transaction));
+      await locked(() => add(), { transaction });
+      await locked(() => add(transaction), { transaction });
     });
     await expect(outcome).rejects.toMatchObject({ code: 'LOCK_INSIDE_TRANSACTION' });
     expect(await paid()).toBe(1);
   });
 
-  it('rejects a read that misses an uncommitted unfenced write, if it entered on a guess', async () => {
+  it('rejects a read that misses an uncommitted unfenced write', async () => {
     await db.transaction(async (outer) => {
       await locked(() => label(outer));
-      await expect(locked(() => labels(), { waitMs: 0 })).rejects.toMatchObject({
+      await expect(locked(() => labels(), { transaction: outer })).rejects.toMatchObject({
         code: 'OUTSIDE_TRANSACTION',
       });
     });
@@ -150,7 +120,9 @@ describeOnDatabases(['postgres', 'mariadb'], 'A second call for a retained key, 
   it('rejects a read that misses an uncommitted guarded write', async () => {
     await db.transaction(async (outer) => {
       await locked(() => add(outer));
-      await expect(db.transaction((inner) => locked(() => add(inner), { waitMs: 0 }))).rejects.toMatchObject({
+      await expect(
+        db.transaction((inner) => locked(() => add(inner), { transaction: outer })),
+      ).rejects.toMatchObject({
         code: 'OUTSIDE_TRANSACTION',
       });
     });

@@ -2,7 +2,7 @@
 import type { EntityManager } from 'typeorm';
 
 import { describeOnDatabases } from '../../support/databases.js';
-import { Invoice, Label } from '../../support/invoices.js';
+import { Invoice } from '../../support/invoices.js';
 import { elsewhere, Owners, seed, type Owner } from '../../support/owners.js';
 
 describeOnDatabases(['sqlite'], 'A lock inside a transaction that a helper began', (start) => {
@@ -15,7 +15,7 @@ describeOnDatabases(['sqlite'], 'A lock inside a transaction that a helper began
 
   beforeAll(async () => {
     owners = await Owners.on(await start());
-    [owner, other] = [await owners.add(), await owners.add({ strict: false })];
+    [owner, other] = [await owners.add(), await owners.add()];
     await owner.locks.withLock('invoice:boot', () => undefined);
   });
   beforeEach(async () => {
@@ -62,17 +62,6 @@ describeOnDatabases(['sqlite'], 'A lock inside a transaction that a helper began
     const late = elsewhere(() => former.run(() => add(other.dataSource.manager)));
     await expect(late).rejects.toMatchObject({ code: 'FENCED_OUT' });
     expect(await paid()).toBe(1);
-  });
-
-  it('may be taken again without the manager and without strict, if it protects no fenced row', async () => {
-    const runner = other.dataSource.createQueryRunner();
-    await Promise.resolve().then(() => runner.startTransaction());
-    for (const transaction of [runner.manager, undefined])
-      await other.locks.withLock('labels', { transaction, waitMs: 0 }, () =>
-        runner.manager.save(Label, { name: transaction ? 'first' : 'second' }),
-      );
-    await runner.commitTransaction();
-    expect(await other.repository(Label).count()).toBe(2);
   });
 
   it('does not start without the manager, and the error names the fix', async () => {

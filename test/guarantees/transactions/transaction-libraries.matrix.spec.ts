@@ -134,14 +134,12 @@ const explicitGuards = {
   'typeorm-transactional': DistributedLockTypeOrmModule.forRootAsync({
     inject: [DataSource],
     useFactory: (dataSource: DataSource) => ({
-      resume: 'explicit',
       currentManager: () => dataSource.manager,
     }),
   }),
   '@nestjs-cls/transactional': DistributedLockTypeOrmModule.forRootAsync({
     inject: [TransactionHost],
     useFactory: (host: TransactionHost<TransactionalAdapterTypeOrm>) => ({
-      resume: 'explicit',
       currentManager: () => host.tx,
     }),
   }),

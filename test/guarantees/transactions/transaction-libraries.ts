@@ -8,7 +8,6 @@ import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import type { Owners } from '../../support/owners.js';
-import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 
 /** The billing service that each test application implements with its own transaction library. */
 export interface Billing {
@@ -26,7 +25,7 @@ export interface Billing {
   label(name: string): Promise<unknown>;
 }
 
-interface Wiring extends StrictOption {
+interface Wiring {
   readonly service: Type<Billing>;
   /** Adapts the DataSource as the transaction library requires. */
   readonly prepare: (dataSource: DataSource) => DataSource;
@@ -38,13 +37,7 @@ interface Wiring extends StrictOption {
 /** A Nest application on the database and lock store of `owners`. */
 export async function startBilling(
   owners: Owners,
-  {
-    service,
-    prepare,
-    guard = DistributedLockTypeOrmModule.forRoot(),
-    imports = [],
-    strict = NEWEST_STRICT,
-  }: Wiring,
+  { service, prepare, guard = DistributedLockTypeOrmModule.forRoot(), imports = [] }: Wiring,
 ): Promise<TestingModule> {
   const entities = [Invoice, InvoiceLine, Label];
   const module = await Test.createTestingModule({
@@ -55,7 +48,6 @@ export async function startBilling(
       }),
       TypeOrmModule.forFeature(entities),
       DistributedLockModule.forRoot({
-        strict,
         store: () => owners.store,
         idempotency: { store: () => memoryIdempotencyStore() },
       }),

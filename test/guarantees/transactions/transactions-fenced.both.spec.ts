@@ -1,3 +1,5 @@
+import { AsyncResource } from 'node:async_hooks';
+
 import type { EntityManager } from 'typeorm';
 
 import { memoryStore, type Lease, type LockStore } from 'nestjs-distributed-lock';
@@ -185,7 +187,7 @@ describeOnEachDatabase('fencedTransaction()', (start, dialect) => {
     expect(entered).toBe(1);
   });
 
-  it('is fenced by the innermost lock, or by the leases that it is given', async () => {
+  it('is fenced by all held locks, or by the leases that it is given', async () => {
     const label = (manager: EntityManager): Promise<unknown> => manager.insert(Label, { name: `${id}` });
     const [outer, inner] = [`invoice:${id}`, `invoice:${id}-b`];
     const stale = await owners.hold(first, outer);
@@ -193,12 +195,22 @@ describeOnEachDatabase('fencedTransaction()', (start, dialect) => {
     await stale.run(() =>
       first.locks.withLock(inner, async (lease) => {
         await expect(fencedTransaction(label, { leases: [stale, lease] })).rejects.toMatchObject(fencedOut);
+        await expect(fencedTransaction(label)).rejects.toMatchObject(fencedOut);
         expect(await elsewhere(() => second.repository(Label).countBy({ name: id }))).toBe(0);
-        await fencedTransaction(label);
+        await fencedTransaction(label, { leases: [lease] });
       }),
     );
     expect(await second.repository(Label).countBy({ name: id })).toBe(1);
     await current.release();
+  });
+
+  it('is not fenced by an outer lock whose call has ended', async () => {
+    const later = await first.locks.withLock(`invoice:${id}-b`, () =>
+      AsyncResource.bind(() => first.locks.withLock(`invoice:${id}`, () => fencedTransaction(settle))),
+    );
+    await second.locks.withLock(`invoice:${id}-b`, () => undefined);
+    await later();
+    expect((await read()).status).toBe('SETTLED');
   });
 
   it('says what is missing: a lock, guards, or a choice between databases', async () => {
@@ -233,7 +245,7 @@ describeOnEachDatabase('fencedTransaction()', (start, dialect) => {
 });
 
 describeOnEachDatabase('fencedTransaction() while renewals get no response', (start) => {
-  it('does not commit in the last third of the lease, and says that the outcome of the lease is not known', async () => {
+  it('commits in the last third of the lease, because the fence decides', async () => {
     const honest = memoryStore();
     const unresponsive: LockStore = {
       kind: honest.kind,
@@ -253,12 +265,14 @@ describeOnEachDatabase('fencedTransaction() while renewals get no response', (st
         fencedTransaction(async (manager) => {
           await manager.update(Invoice, { id: '1' }, { status: 'SETTLED' });
           await clock.advance(41_000);
-          expect(lease.remainingMs).toBeGreaterThan(0);
+          expect(lease.state.kind).toBe('uncertain');
         }),
       );
-      await expect(committing).rejects.toMatchObject({ code: 'LEASE_UNCERTAIN' });
+      await committing;
       await lease.release();
-      expect(await owner.repository(Invoice).findOneByOrFail({ id: '1' })).toMatchObject({ status: 'READY' });
+      expect(await owner.repository(Invoice).findOneByOrFail({ id: '1' })).toMatchObject({
+        status: 'SETTLED',
+      });
     };
     await withOwners(start, work, undefined, unresponsive);
   });

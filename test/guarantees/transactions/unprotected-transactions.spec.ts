@@ -1,4 +1,4 @@
-/* A lock or record that ends inside a transaction of nestjs-cls or typeorm-transactional is reported, unless the library tracks it. */
+/* A lock or record that would end inside a transaction of nestjs-cls or typeorm-transactional is rejected, unless the library tracks it. */
 import { type DynamicModule, Global, Module } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import { ClsPluginTransactional, NoOpTransactionalAdapter, TransactionHost } from '@nestjs-cls/transactional';
@@ -26,14 +26,17 @@ afterEach(async () => {
   for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
 });
 
-let strict: '0.6' | undefined;
-beforeEach(() => void (strict = undefined));
+const rejection = (text: RegExp) => ({
+  code: 'LOCK_INSIDE_TRANSACTION',
+  outcome: 'not-started',
+  message: expect.stringMatching(text),
+});
 
 async function startApplication(...imports: DynamicModule[]) {
   const logged: string[] = [];
   const warn = (message: string): number => logged.push(message);
   const module = await Test.createTestingModule({
-    imports: [DistributedLockModule.forRoot({ store: 'memory:', strict }), ...imports],
+    imports: [DistributedLockModule.forRoot({ store: 'memory:' }), ...imports],
   })
     .setLogger({ log: () => undefined, warn, error: warn })
     .compile();
@@ -55,21 +58,18 @@ describe('a transaction of nestjs-cls with an adapter of its own', () => {
   const start = () =>
     startApplication(clsWith(new NoOpTransactionalAdapter({ tx: {}, disableWarning: true })));
 
-  it('is reported once, with the fix', async () => {
-    const { locks, idempotency, inCls, warnings } = await start();
-    for (const key of ['account:1', 'account:2']) await inCls(() => locks.withLock(key, nothing));
-    await inCls(() => idempotency.runOnce('credit:1', {}, nothing));
-    expect(warnings()).toEqual([
-      expect.stringMatching(
-        /^\[TRANSACTION_UNPROTECTED\] Lock "account:1" .*nestjs-cls.*FencedTransactionalAdapter/,
-      ),
-    ]);
+  it('rejects a lock, with the fix', async () => {
+    const { locks, inCls } = await start();
+    await expect(inCls(() => locks.withLock('account:1', nothing))).rejects.toMatchObject(
+      rejection(/Lock "account:1" .*nestjs-cls.*FencedTransactionalAdapter/),
+    );
   });
 
-  it('is reported for a record', async () => {
-    const { idempotency, inCls, warnings } = await start();
-    await inCls(() => idempotency.runOnce('credit:1', {}, nothing));
-    expect(warnings()).toEqual([expect.stringContaining('Idempotent call "credit:1"')]);
+  it('rejects an idempotent call', async () => {
+    const { idempotency, inCls } = await start();
+    await expect(inCls(() => idempotency.runOnce('credit:1', {}, nothing))).rejects.toMatchObject(
+      rejection(/Idempotent call "credit:1"/),
+    );
   });
 
   it('is reported for a lock that was acquired before it', async () => {
@@ -87,8 +87,7 @@ describe('a transaction of nestjs-cls with an adapter of its own', () => {
     expect(warnings()).toEqual([]);
   });
 
-  it('does not make strict 0.6 reject a permit, a reentrant call, or a lock that may outlast it', async () => {
-    strict = '0.6';
+  it('does not reject a permit, a reentrant call, or a lock that may outlast it', async () => {
     const { locks, inCls, warnings } = await start();
     await inCls(() => locks.withLock('exports', { permits: 2 }, nothing));
     await locks.withLock('account:1', (lease) =>
@@ -96,14 +95,6 @@ describe('a transaction of nestjs-cls with an adapter of its own', () => {
     );
     const lease = await inCls(() => locks.acquire('account:1'));
     await (lease as Awaited<ReturnType<LockService['acquire']>>).release();
-    expect(warnings()).toEqual([]);
-  });
-
-  it('is not reported for a permit, or for an idempotent call that has failed', async () => {
-    const { locks, idempotency, inCls, warnings } = await start();
-    await inCls(() => locks.withLock('exports', { permits: 2 }, nothing));
-    const failing = () => idempotency.runOnce('credit:1', {}, () => Promise.reject(new Error('declined')));
-    await expect(inCls(failing)).rejects.toThrow('declined');
     expect(warnings()).toEqual([]);
   });
 });
@@ -140,22 +131,18 @@ describeOnDatabases(['postgres'], 'a TypeORM transaction', (startDatabase) => {
     ['nestjs-cls', true],
     ['typeorm-transactional', true],
     ['typeorm-transactional', false],
-  ])('of %s is reported without the guard (DataSource is a provider: %s)', async (library, isProvider) => {
+  ])('of %s rejects a lock without the guard (DataSource is a provider: %s)', async (library, isProvider) => {
     const { locks, inTransaction, warnings } = await start(library, { isProvider });
     await locks.withLock('account:1', () => inTransaction(nothing));
     expect(warnings()).toEqual([]);
-    for (const key of ['account:2', 'account:3']) await inTransaction(() => locks.withLock(key, nothing));
-    expect(warnings()).toEqual([
-      expect.stringMatching(
-        `^\\[TRANSACTION_UNPROTECTED\\] Lock "account:2" .*${library}.*DistributedLockTypeOrmModule`,
-      ),
-    ]);
+    await expect(inTransaction(() => locks.withLock('account:2', nothing))).rejects.toMatchObject(
+      rejection(new RegExp(`Lock "account:2" .*${library}.*DistributedLockTypeOrmModule`)),
+    );
   });
 
   it.each(['nestjs-cls', 'typeorm-transactional'])(
     'of %s is neither reported nor rejected with the guard',
     async (library) => {
-      strict = '0.6';
       const { locks, idempotency, inTransaction, warnings } = await start(library, { hasGuard: true });
       await inTransaction(() =>
         locks.withLock('account:1', () => idempotency.runOnce('credit:1', {}, nothing)),

@@ -52,9 +52,6 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     'if (!requesting && transaction.fences.unpinned.length === 0)':
       'It saves three promises. With no fence to pin, they send nothing.',
   },
-  'typeorm/guard/fence/self-test.ts': {
-    "if (dialect === 'sqlite') return; const runner": 'It saves a search that sends nothing on SQLite.',
-  },
   'typeorm/guard/old-reads/row-versions.ts': {
     'if (contextLeases().length === 0)':
       'It saves a map and an async context. Without a lock, no version is selected.',

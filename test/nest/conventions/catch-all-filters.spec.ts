@@ -63,7 +63,7 @@ function controllerWith(...filters: (new () => ExceptionFilter)[]) {
   @UseFilters(...filters)
   class Payments {
     @Post('pay')
-    @Idempotent()
+    @Idempotent({ caller: 'anybody' })
     @Locked('secret', { waitMs: 0 })
     async pay(@Body() body: { lose?: boolean }) {
       runs += 1;

@@ -78,7 +78,10 @@ let app: INestApplication;
 
 async function boot() {
   const controllers = [Routes, WholeClass, DeclaringClass, Sibling, InheritingClass];
-  const module = await Test.createTestingModule({ imports: [LockTesting.module()], controllers }).compile();
+  const module = await Test.createTestingModule({
+    imports: [LockTesting.module({ idempotency: { caller: 'anybody' } })],
+    controllers,
+  }).compile();
   return module.createNestApplication({ logger: false }).init();
 }
 

@@ -38,7 +38,7 @@ class Payments {
   constructor(@Inject(Billing) private readonly billing: Pick<Billing, 'pay'>) {}
 
   @Post('pay/:id')
-  @Idempotent()
+  @Idempotent({ onlyDelegates: true })
   async pay(@Param('id') id: string) {
     return this.billing.pay(id);
   }

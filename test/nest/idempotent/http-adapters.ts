@@ -20,8 +20,6 @@ import {
 } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
-
 const ADAPTERS = ['Express', 'Fastify'] as const;
 export type Adapter = (typeof ADAPTERS)[number];
 
@@ -63,7 +61,7 @@ export class Calls {
   }
 }
 
-export interface AppParts extends StrictOption {
+export interface AppParts {
   readonly controllers: readonly Type[];
   readonly providers?: readonly Provider[];
   readonly idempotency?: IdempotencyModuleOptions;
@@ -92,24 +90,26 @@ export interface Sent {
 /** The `caller` value for a request without a user. The caller is part of an idempotency record's id. */
 export const GUEST = 'guest';
 
-/** `strict` requires a `caller` option. This is the default for specs that do not test callers. */
+/** The boot requires a `caller` option. This is the default for specs that do not test callers. */
 const userOrGuest = ({ user }: { user?: { id: string } }): string => user?.id ?? GUEST;
+
+/** The `idempotency` option of an application that names no caller. */
+export const NO_CALLER: IdempotencyModuleOptions = { caller: undefined };
 
 /** An application that listens on a port of its own. */
 export class HttpApp {
   private constructor(readonly nest: INestApplication) {}
 
   static async start(adapter: Adapter, parts: AppParts): Promise<HttpApp> {
-    const { controllers, providers = [], idempotency, clock, configure, strict = NEWEST_STRICT } = parts;
+    const { controllers, providers = [], idempotency, clock, configure } = parts;
     const metadata: ModuleMetadata = {
       imports: [
         parts.options?.store
-          ? DistributedLockModule.forRoot({ strict, ...parts.options })
+          ? DistributedLockModule.forRoot(parts.options)
           : LockTesting.module({
               ...(parts.options as StaticLockOptions),
               clock,
-              strict,
-              idempotency: { ...(strict && { caller: userOrGuest }), ...idempotency },
+              idempotency: { caller: userOrGuest, ...idempotency },
             }),
       ],
       controllers: [...controllers],

@@ -50,7 +50,7 @@ const place = process.argv[2];
 if (place) {
   const locks = DistributedLockModule.forRoot({
     store: memoryStore(),
-    idempotency: { store: idempotencyStoreAt(place) },
+    idempotency: { store: idempotencyStoreAt(place), caller: 'anybody' },
   });
   class App {}
   Module({ imports: [locks], controllers: [Payments] })(App);

@@ -119,8 +119,12 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
   const post = (key = 'k') => app.send('/idempotent/1', { key });
   const settled = () => app.nest.get(Invoices).settled;
 
-  const callsOnDashboard = () =>
-    recordsOnDashboard(app.nest.get(LockService), app.nest.get(IdempotencyService));
+  async function callsOnDashboard() {
+    const calls = app.nest.get(IdempotencyService);
+    const reported = await recordsOnDashboard(app.nest.get(LockService), calls);
+    const { calls: unfinished } = await calls.inspector.page('', 10, true);
+    return [...unfinished, ...reported];
+  }
 
   it.each<[string, Work]>([
     ['directly', settle],

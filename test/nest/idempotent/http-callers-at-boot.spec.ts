@@ -2,7 +2,7 @@ import { Controller, Get, Injectable, Param, Post, UseGuards, type CanActivate }
 import { APP_GUARD } from '@nestjs/core';
 import { Idempotent, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 
-import { bootErrorOf, type AppParts } from './http-adapters.js';
+import { bootErrorOf, NO_CALLER, type AppParts } from './http-adapters.js';
 
 @Injectable()
 class SignedIn implements CanActivate {
@@ -36,7 +36,7 @@ class Open {
 
 @UseGuards(SignedIn)
 @Controller()
-class Scoped {
+class Identified {
   @Post('a')
   @Idempotent({ caller: 'anybody' })
   async run(): Promise<void> {}
@@ -54,30 +54,21 @@ const knowsCallers = {
   caller: (request: { user: { id: string } }) => request.user.id,
 };
 
-describe.each(['Express', 'Fastify'] as const)(
-  'at boot on %s and without strict, a handler with @Idempotent()',
-  (adapter) => {
-    it.each<[string, AppParts, RegExp]>([
-      ['a guard', { controllers: [Guarded] }, /Guarded\.run: it has guards.*caller: \(request/],
-      ['a guard of its controller', { controllers: [AllGuarded] }, /AllGuarded\.run: it has guards/],
-    ])('is rejected behind %s, unless something identifies the caller', async (_what, parts, why) => {
-      const rejection = { message: expect.stringMatching(why) };
-      expect(await bootErrorOf(adapter, { ...parts, strict: false })).toMatchObject(rejection);
-      expect(await bootErrorOf(adapter, { ...parts, idempotency: knowsCallers })).toBeUndefined();
+describe.each(['Express', 'Fastify'] as const)('at boot on %s, a handler with @Idempotent()', (adapter) => {
+  it.each<[string, AppParts, string]>([
+    ['a guard', { controllers: [Guarded] }, 'Guarded.run'],
+    ['a guard of its controller', { controllers: [AllGuarded] }, 'AllGuarded.run'],
+    ['a guard of the application', { controllers: [Open], providers: [guardOfAll] }, 'Open.run'],
+    ['no guard', { controllers: [Open] }, 'Open.run'],
+  ])('is rejected behind %s, unless something identifies the caller', async (_what, parts, method) => {
+    expect(await bootErrorOf(adapter, { ...parts, idempotency: NO_CALLER })).toMatchObject({
+      code: 'LOCK_CONFIG_INVALID',
+      message: expect.stringContaining(`Nothing names the caller of ${method},`),
     });
+    expect(await bootErrorOf(adapter, { ...parts, idempotency: knowsCallers })).toBeUndefined();
+  });
 
-    it.each<[string, AppParts]>([
-      ['no guard', { controllers: [Open] }],
-      ['a guard and a scope, or a business key', { controllers: [Scoped] }],
-      // A global guard passes the boot check, because it may be a rate limiter and not authentication. A request from
-      // an unidentified user is rejected at run time instead.
-      ['a guard of the application', { controllers: [Open], providers: [guardOfAll] }],
-      [
-        'a guard that the application is given',
-        { controllers: [Open], configure: (app) => app.useGlobalGuards(new SignedIn()) },
-      ],
-    ])('is accepted with %s', async (_what, parts) => {
-      expect(await bootErrorOf(adapter, { ...parts, strict: false })).toBeUndefined();
-    });
-  },
-);
+  it('is accepted with a caller of its own, or a business key', async () => {
+    expect(await bootErrorOf(adapter, { controllers: [Identified], idempotency: NO_CALLER })).toBeUndefined();
+  });
+});

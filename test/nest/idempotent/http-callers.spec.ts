@@ -17,7 +17,14 @@ import type { FastifyInstance } from 'fastify';
 import { Idempotent, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 import { map, type Observable } from 'rxjs';
 
-import { Calls, describeOnEachAdapter, expectReplay, HttpApp, type TestResponse } from './http-adapters.js';
+import {
+  Calls,
+  describeOnEachAdapter,
+  expectReplay,
+  HttpApp,
+  NO_CALLER,
+  type TestResponse,
+} from './http-adapters.js';
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 interface Message {
@@ -166,41 +173,50 @@ describeOnEachAdapter(
       expect(await app().send('/payments/named/2')).toMatchObject({ text: '{"run":2}' });
     });
 
-    it.each([
-      ['plain', 201, '{"data":{"price":9}}'],
-      ['entity', 500, 'IDEMPOTENCY_RESULT_OMITTED'],
-    ])('do not see what an interceptor shows only one of them: %s', async (path, status, text) => {
-      const [first, again] = await app().twice(`/sales/${path}/1`, asUser({ name: 'boss' }));
-      expect(first.text).toBe('{"data":{"price":9,"margin":4}}');
-      expect(again.text).toBe(first.text);
-      const other = await app().send(`/sales/${path}/1`, asUser({ name: 'a' }));
-      expect(other).toMatchObject({ status, text: expect.stringContaining(text) });
-      expect(other.text).not.toContain('margin');
-      expect(app().calls.count).toBe(1);
-    });
+    it.each(['plain', 'entity'])(
+      'do not see what an interceptor shows only one of them: %s',
+      async (path) => {
+        const [first, again] = await app().twice(`/sales/${path}/1`, asUser({ name: 'boss' }));
+        expect(first.text).toBe('{"data":{"price":9,"margin":4}}');
+        expect(again.text).toBe(first.text);
+        const other = await app().send(`/sales/${path}/1`, asUser({ name: 'a' }));
+        expect(other).toMatchObject({ status: 422, text: expect.stringContaining('IDEMPOTENCY_KEY_REUSED') });
+        expect(other.text).not.toContain('margin');
+        expect(app().calls.count).toBe(1);
+      },
+    );
   },
 );
 
-describeOnEachAdapter(
-  'an unidentified caller, without strict',
-  { controllers: [Payments], strict: false },
-  (app) => {
-    it('may use a key in an application without authentication', async () => {
-      expectReplay((await app().twice('/payments', { key }))[1]);
-    });
-  },
-);
+@Controller('payments')
+class UndecoratedPayments {
+  constructor(private readonly calls: Calls) {}
+
+  @Post()
+  async pay(): Promise<object> {
+    return this.calls.run((run) => ({ run }));
+  }
+}
 
 it('credentials that identify no caller cause one warning, and others get no replay', async () => {
-  @Controller('orders')
+  @Injectable()
   class Orders {
-    @Post()
     @Idempotent()
-    async place(): Promise<void> {}
+    async place(_item: string): Promise<void> {}
   }
-  const app = await HttpApp.start('Express', { controllers: [Orders], strict: false });
+  @Controller('orders')
+  class Shop {
+    constructor(private readonly orders: Orders) {}
+
+    @Post()
+    place(): Promise<void> {
+      return this.orders.place('book');
+    }
+  }
+  const parts = { controllers: [Shop], providers: [Orders], configure: signInBefore };
+  const app = await HttpApp.start('Express', { ...parts, idempotency: NO_CALLER });
   const warn = jest.spyOn(Logger.prototype, 'warn').mockImplementation();
-  const sendAs = (session: string) => app.send('/orders', { key, headers: { Cookie: `session=${session}` } });
+  const sendAs = (login: string) => app.send('/orders', asUser({ login }));
   try {
     expect([await sendAs('a'), await sendAs('b')]).toMatchObject([{ status: 201 }, { status: 422 }]);
     expect(warningsIn(warn, 'CALLER_UNIDENTIFIED')).toEqual([expect.stringContaining('Orders.place')]);
@@ -229,8 +245,13 @@ function signInBefore(app: INestApplication): void {
 }
 
 describeOnEachAdapter(
-  'a user whom no guard has let in, without strict',
-  { controllers: [Payments], configure: signInBefore, strict: false },
+  'a user whom no guard has let in, on idempotentRoutes',
+  {
+    controllers: [UndecoratedPayments],
+    configure: signInBefore,
+    options: { idempotentRoutes: true },
+    idempotency: { caller: ({ user }) => user.id ?? user.sub },
+  },
   (app) => {
     it.each([
       ['id', { id: 'a' }, { id: 'b' }],

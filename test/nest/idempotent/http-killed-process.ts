@@ -91,7 +91,7 @@ class Responses {
 
 const locks = DistributedLockModule.forRoot({
   store: memoryStore(),
-  idempotency: { store: idempotencyStoreAt(place) },
+  idempotency: { store: idempotencyStoreAt(place), caller: 'anybody' },
 });
 class App {}
 Module({ imports: [locks], controllers: [Responses] })(App);

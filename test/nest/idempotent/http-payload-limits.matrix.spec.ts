@@ -9,17 +9,10 @@ import {
   UseInterceptors,
   type NestInterceptor,
 } from '@nestjs/common';
-import {
-  CurrentAttempt,
-  fingerprintOf,
-  Idempotent,
-  Locked,
-  LockEvents,
-  type Attempt,
-} from 'nestjs-distributed-lock';
+import { CurrentAttempt, fingerprintOf, Idempotent, Locked, type Attempt } from 'nestjs-distributed-lock';
 import { map } from 'rxjs';
 
-import { Calls, describeOnEachAdapter, expectReplay, HttpApp, problemOf } from './http-adapters.js';
+import { Calls, describeOnEachAdapter, expectReplay, problemOf } from './http-adapters.js';
 
 let rowsRead = 0;
 beforeEach(() => void (rowsRead = 0));
@@ -133,14 +126,6 @@ const KEYED = ['/client-key', '/business-key', '/own-fingerprint', '/argument-ke
 const REJECTED = { status: 400, code: 'IDEMPOTENCY_KEY_INVALID', outcome: 'not-started' };
 const ambiguous = (amount: number) => ({ order: { $: 'undefined', amount } });
 
-function warningsOf(app: HttpApp) {
-  const messages: string[] = [];
-  app.nest.get(LockEvents).subscribe((event) => {
-    if (event.type === 'warning' && event.code === 'FINGERPRINT_INCOMPLETE') messages.push(event.message);
-  });
-  return messages;
-}
-
 describeOnEachAdapter('the limits of a payload', parts, (app) => {
   it('responds with 400 to a body that is nested too deeply', async () => {
     for (const path of KEYED) {
@@ -227,22 +212,6 @@ describeOnEachAdapter('an encryption that compresses', { ...parts, idempotency: 
   });
 });
 
-describeOnEachAdapter("$: 'undefined' under strict: '0.7'", { ...parts, strict: '0.7' }, (app, adapter) => {
-  // A process warns once for each method.
-  const [path, method] =
-    adapter === 'Express' ? ['/client-key', 'Routes.clientKey'] : ['/argument-key', 'Jobs.byArguments'];
-
-  it('keeps its fingerprint, and warns once', async () => {
-    const warnings = warningsOf(app());
-    for (const amount of [1, 2]) await app().send(path, { key, body: ambiguous(amount) });
-    expect([app().calls.count, warnings]).toEqual([1, [expect.stringContaining(method)]]);
-  });
-});
-
-it("warns of $: 'undefined' in fingerprintOf(), which belongs to no application", async () => {
-  const app = await HttpApp.start('Express', parts);
-  const warnings = warningsOf(app);
-  const fingerprints = new Set([1, 2].map((amount) => fingerprintOf(ambiguous(amount))));
-  await app.close();
-  expect([fingerprints.size, warnings]).toEqual([1, [expect.stringContaining('fingerprintOf()')]]);
+it("rejects $: 'undefined' in fingerprintOf()", () => {
+  expect(() => fingerprintOf(ambiguous(1))).toThrow('FINGERPRINT_INCOMPLETE');
 });

@@ -138,7 +138,9 @@ describeOnEachAdapter('an unparsed body', { controllers: [Routes, Scoped], confi
   });
 
   it('stores no response of a handler that catches the failed read', async () => {
-    expect([(await post('catches')).status, (await post('catches')).status]).toEqual([500, 500]);
+    expect((await post('catches')).status).toBe(500);
+    // The handler has run, so its retry stops.
+    expect(JSON.parse((await post('catches')).text)).toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
   });
 
   it('fails before the handler if a parameter decorator has read it', async () => {

@@ -83,17 +83,17 @@ class Billing {
     return (runs += 1);
   }
 
-  @Idempotent('statement', { scope: (user: string) => user, fingerprint: false })
+  @Idempotent('statement', { caller: (user: string) => user, fingerprint: false })
   async statement(user: string) {
     return user;
   }
 
-  @Idempotent('rates', { scope: 'global' })
+  @Idempotent('rates', { caller: 'anybody', tenant: null })
   async rates() {
     return 'fresh';
   }
 
-  @Locked('import', { scope: 'global', waitMs: 0 })
+  @Locked('import', { tenant: null, waitMs: 0 })
   async import() {}
 }
 
@@ -192,12 +192,12 @@ describe('a record of version 0.1', () => {
     expect(await billing.keyless(new Money(99), new RedisContext(['paid']))).toBe(1);
   });
 
-  it.each(['acme', UPPER])('is found through scope, by tenant %s and its caller only', async (name) => {
+  it.each(['acme', UPPER])('is found by tenant %s and its caller only', async (name) => {
     await stored([`~${name}:payment:1`], hashed('1', 10));
     await stored([`~${name}:statement`, null, 'ann'], '');
     await stored(['~:rates'], hashed());
     let tenant = name;
-    const billing = (await boot({}, { scope: () => tenant })).get(Billing);
+    const billing = (await boot({}, { tenant: () => tenant })).get(Billing);
     const all = () =>
       Promise.all([
         billing.pay('1', 10),
@@ -211,11 +211,11 @@ describe('a record of version 0.1', () => {
   });
 });
 
-it("a lock with scope: 'global' belongs to no tenant", async () => {
-  const app = await boot({}, { scope: () => 'acme' });
+it('a lock with tenant: null belongs to no tenant', async () => {
+  const app = await boot({}, { tenant: () => 'acme' });
   const locks = app.get(LockService);
-  await locks.withLock('import', { scope: 'global' }, async ({ qualifiedKey }) => {
-    expect([qualifiedKey, locks.qualify('import', 'global'), locks.qualify('import')]).toEqual([
+  await locks.withLock('import', { tenant: null }, async ({ qualifiedKey }) => {
+    expect([qualifiedKey, locks.qualify('import', null), locks.qualify('import')]).toEqual([
       '~:import',
       '~:import',
       '~acme:import',

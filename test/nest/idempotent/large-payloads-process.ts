@@ -52,7 +52,11 @@ const encryption = {
   decrypt: (text: string) => Buffer.from(text, 'base64').toString(),
 };
 const imports = [
-  DistributedLockModule.forRoot({ store: 'memory:', idempotency: { caller: 'anybody', encryption } }),
+  DistributedLockModule.forRoot({
+    store: 'memory:',
+    namespace: 'test',
+    idempotency: { caller: 'anybody', encryption },
+  }),
 ];
 const app = await NestFactory.create<NestExpressApplication>(
   { module: class Shop {}, imports, controllers: [Routes] },

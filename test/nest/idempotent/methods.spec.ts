@@ -51,18 +51,18 @@ class Payouts {
     };
   }
 
-  @Idempotent('payout:<id>')
+  @Idempotent('payout:<id>', { sharedKey: true })
   async plain(id: string, _amount = 0, @IdempotencyKey() key?: string): Promise<Payout> {
     return this.#pay(id, key);
   }
 
   @Locked('invoice:<id>', { waitMs: 0 })
-  @Idempotent('payout:<id>')
+  @Idempotent('payout:<id>', { sharedKey: true })
   async lockedAbove(id: string, @IdempotencyKey() key?: string): Promise<Payout> {
     return this.#pay(id, key);
   }
 
-  @Idempotent('payout:<id>')
+  @Idempotent('payout:<id>', { sharedKey: true })
   @Locked('invoice:<id>', { waitMs: 0 })
   async lockedBelow(id: string, @IdempotencyKey() key?: string): Promise<Payout> {
     return this.#pay(id, key);
@@ -70,13 +70,13 @@ class Payouts {
 
   @Locked('invoice:<id>', { waitMs: 0 })
   @Between()
-  @Idempotent('payout:<id>')
+  @Idempotent('payout:<id>', { sharedKey: true })
   async lockedFarAbove(id: string, @IdempotencyKey() key?: string): Promise<Payout> {
     return this.#pay(id, key);
   }
 
   @Locked('customer:<id>', { waitMs: 0 })
-  @Idempotent('payout:<id>')
+  @Idempotent('payout:<id>', { sharedKey: true })
   @Between()
   @Locked('invoice:<id>', { waitMs: 0 })
   async lockedTwice(id: string, @IdempotencyKey() key?: string): Promise<Payout> {
@@ -84,19 +84,19 @@ class Payouts {
   }
 
   @Locked('invoice:<id>', { onBusy: 'skip' })
-  @Idempotent('payout:<id>')
+  @Idempotent('payout:<id>', { sharedKey: true })
   async skippedAbove(id: string): Promise<Payout | undefined> {
     return this.#pay(id);
   }
 
-  @Idempotent('payout:<id>')
+  @Idempotent('payout:<id>', { sharedKey: true })
   @Locked('invoice:<id>', { onBusy: 'skip' })
   async skippedBelow(id: string): Promise<Payout | undefined> {
     return this.#pay(id);
   }
 
   @Locked('invoice:<id>')
-  @Idempotent('payout:<id>', { onCrash: 'reject' })
+  @Idempotent('payout:<id>', { sharedKey: true, onCrash: 'reject' })
   async losing(id: string): Promise<Payout> {
     const paid = await this.#pay(id);
     await LockTesting.lose(`invoice:${id}`);

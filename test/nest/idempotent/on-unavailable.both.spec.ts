@@ -8,7 +8,6 @@ import {
   IdempotencyService,
   Idempotent,
   Locked,
-  LockContext,
   memoryIdempotencyStore,
   type IdempotencyEvent,
   type IdempotencyStore,
@@ -311,15 +310,6 @@ describe("a method with onUnavailable: 'run'", () => {
       expect(replica.runs).toBe(1);
     },
   );
-
-  it('does not get the idempotency key of its caller', async () => {
-    const call = replica.comments.around(() => {
-      replica.faultOf = () => 'refused';
-      return replica.comments.around(async () => new LockContext().idempotencyKey, 'inner');
-    });
-    expect((await replica.finish(call)).result).toMatchObject({ code: 'LOCK_NOT_HELD' });
-    expect(replica).toMatchObject({ runs: 2, unprotected: 1 });
-  });
 
   it('still needs its lock', async () => {
     replica.faultOf = () => 'refused';

@@ -194,14 +194,18 @@ class Consumers {
   }
 
   @MessagePattern('by payload')
-  @Idempotent()
+  @Idempotent({ fingerprint: (event) => [event] })
   async byPayload(order: { id: string }, _context?: TcpContext): Promise<string> {
     return `${order.id}, run ${++this.runs}`;
   }
 
   @MessagePattern('by nothing')
+  async passOn(@Ctx() context: TcpContext): Promise<number> {
+    return this.byNothing(context);
+  }
+
   @Idempotent()
-  async byNothing(@Ctx() _context: TcpContext): Promise<number> {
+  async byNothing(_context: TcpContext): Promise<number> {
     return ++this.runs;
   }
 

@@ -217,17 +217,6 @@ it('leaves the key free in any stack, if a method that only delegates has starte
   await fc.assert(holds, { seed: SEED, numRuns: 60 });
 });
 
-it.each(['forwarding', 'tracing', 'bind', 'proxy'] as const)(
-  'judges a method by its own source under the decorator %s',
-  async (layer) => {
-    const stack = ['Idempotent', layer] as const;
-    expect(await run({ stack, body: 'beside' })).toMatchObject({ outcome: 'unknown' });
-    expect(effects).toEqual([1]);
-    expect(await run({ stack, body: 'afterSuccess' })).toMatchObject({ outcome: 'not-started' });
-    expect(effects).toEqual([2]);
-  },
-);
-
 it('lets a retry decorator below @Idempotent repeat the body', async () => {
   await run({ stack: ['Idempotent', 'retry', 'Locked'], body: 'before' });
   expect(effects).toEqual([1, 1]);

@@ -16,7 +16,6 @@ import {
 } from '../../support/servers/index.js';
 import { redisCommand } from '../../support/servers/redis-command.js';
 import { databaseAt } from '../../support/store-places.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { Calls } from './http-adapters.js';
 
 const opened = new Opened();
@@ -51,7 +50,6 @@ async function startReplica(server: TestServer) {
   const note = (line: unknown) => void lines.push(String(line));
   const module = DistributedLockModule.forRoot({
     store: server.url.replace(`:${server.port}`, `:${proxy.port}`),
-    strict: NEWEST_STRICT,
     idempotency: { caller: () => 'alice' },
   });
   const app = await NestFactory.create(

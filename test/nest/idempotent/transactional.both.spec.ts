@@ -53,7 +53,7 @@ class Billing {
   labels!: Repository<Label>;
   #runs = 0;
 
-  @Idempotent('pay:<id>', { transactional })
+  @Idempotent('pay:<id>', { sharedKey: true, transactional })
   @Locked('invoice:<id>', settings)
   async recordAbove(
     id: string,
@@ -65,7 +65,7 @@ class Billing {
   }
 
   @Locked('invoice:<id>', settings)
-  @Idempotent('pay:<id>', { transactional })
+  @Idempotent('pay:<id>', { sharedKey: true, transactional })
   async lockAbove(
     id: string,
     @IdempotencyKey() key?: string,
@@ -75,31 +75,34 @@ class Billing {
     return pay(id, key, lease, manager);
   }
 
-  @Idempotent('label:<name>', { transactional: { claim: 'inside', isolation: 'SERIALIZABLE' } })
+  @Idempotent('label:<name>', {
+    sharedKey: true,
+    transactional: { claim: 'inside', isolation: 'SERIALIZABLE' },
+  })
   async label(name: string, @CurrentManager() manager?: EntityManager): Promise<number> {
     await manager?.insert(Label, { name });
     return (this.#runs += 1);
   }
 
-  @Idempotent('label:<name>', { transactional })
+  @Idempotent('label:<name>', { sharedKey: true, transactional })
   async besides(name: string, @CurrentManager() _manager?: EntityManager): Promise<void> {
     await this.labels.insert({ name });
   }
 
-  @Idempotent('label:<name>', { transactional })
+  @Idempotent('label:<name>', { sharedKey: true, transactional })
   @Locked('label:<name>', settings)
   async besidesUnderLock(name: string, @CurrentManager() _manager?: EntityManager): Promise<void> {
     await this.labels.insert({ name });
   }
 
-  @Idempotent('pay:<id>', { transactional: { claim: 'inside' } })
+  @Idempotent('pay:<id>', { sharedKey: true, transactional: { claim: 'inside' } })
   @Locked('invoice:<id>', settings)
   async claimInside(id: string, @CurrentManager() _manager?: EntityManager): Promise<string> {
     return id;
   }
 
   /** Does not use the manager, so this would be a separate transaction. */
-  @Idempotent('pay:<id>', { transactional })
+  @Idempotent('pay:<id>', { sharedKey: true, transactional })
   @Locked('invoice:<id>', settings)
   async inAnotherTransaction(id: string, @CurrentManager() _manager?: EntityManager): Promise<void> {
     await fencedTransaction((another) => another.insert(Invoice, { id, address: { city: 'Rome' } }));
@@ -182,7 +185,7 @@ describeOnEachDialect('@Idempotent({ transactional }) in an application', (start
             await createIdempotencyTable(source);
             return {
               store: memoryStore(),
-              idempotency: { store: typeormIdempotencyStore({ dataSource: source }) },
+              idempotency: { store: typeormIdempotencyStore({ dataSource: source }), caller: 'anybody' },
             };
           },
         }),

@@ -48,39 +48,42 @@ const Wrapped: MethodDecorator = (_target, _name, descriptor: PropertyDescriptor
 };
 
 type Use = (lease: Lease, locks: LockService) => unknown;
-it.each<[string, number, { before?: Use; after?: Use; above?: MethodDecorator }]>([
-  ['never looks at its lease', 1, {}],
-  ['checks its lease only before the loss', 1, { before: (lease) => lease.assertHeld() }],
-  ['has taken the signal', 2, { before: (lease) => lease.signal }],
-  ['has taken the token', 2, { before: (lease) => lease.token }],
-  ['has seen the state', 2, { after: (lease) => lease.state }],
-  ['has caught LEASE_LOST', 2, { after: (lease) => lease.assertHeld() }],
-  ['has made a locked call', 2, { after: (_, locks) => locks.withLock('other', {}, () => 1) }],
-  ['has a decorator above @Locked', 2, { above: Wrapped }],
-])(
-  'a job that returns after a lost lock, and %s, runs %i times',
-  async (_, expected, { before, after, above = () => undefined }) => {
-    let runs = 0;
-    class Reports {
-      @Cron(DAILY, { timeZone: 'UTC' })
-      @above
-      @Locked('report')
-      async write(_plannedAt: Date, @CurrentLease() lease?: Lease) {
-        if ((runs += 1) > 1) return;
-        before?.(lease!, locks);
-        await loseLocks();
-        await ignoringErrors(() => after?.(lease!, locks));
+describe.each(['stop', 'rerun'] as const)("with onCrash: '%s'", (onCrash) => {
+  it.each<[string, string, { before?: Use; after?: Use; above?: MethodDecorator }]>([
+    ['never looks at its lease', 'finished', {}],
+    ['checks its lease only before the loss', 'finished', { before: (lease) => lease.assertHeld() }],
+    ['has taken the signal', 'interrupted', { before: (lease) => lease.signal }],
+    ['has taken the token', 'interrupted', { before: (lease) => lease.token }],
+    ['has seen the state', 'interrupted', { after: (lease) => lease.state }],
+    ['has caught LEASE_LOST', 'interrupted', { after: (lease) => lease.assertHeld() }],
+    ['has made a locked call', 'interrupted', { after: (_, locks) => locks.withLock('other', {}, () => 1) }],
+    ['has a decorator above @Locked', 'interrupted', { above: Wrapped }],
+  ])(
+    'a job that returns after a lost lock, and %s, counts as %s',
+    async (_, expected, { before, after, above = () => undefined }) => {
+      let runs = 0;
+      class Reports {
+        @Cron(DAILY, { timeZone: 'UTC' })
+        @above
+        @Locked('report', { onCrash })
+        async write(_plannedAt: Date, @CurrentLease() lease?: Lease) {
+          if ((runs += 1) > 1) return;
+          before?.(lease!, locks);
+          await loseLocks();
+          await ignoringErrors(() => after?.(lease!, locks));
+        }
       }
-    }
-    const locks = (await cluster.boot(Reports)).get(LockService);
-    await advance(MINUTE);
-    const app = await cluster.restartAt('03-01T06:05', Reports);
-    expect([runs, await lastState(app)]).toEqual([expected, 'done']);
-    expect(cluster.logged('LOCK_LOST')[0]).toMatch(/blocked the event loop.*ttlMs/);
-  },
-);
+      const locks = (await cluster.boot(Reports)).get(LockService);
+      await advance(MINUTE);
+      const app = await cluster.restartAt('03-01T06:05', Reports);
+      const ifInterrupted = onCrash === 'rerun' ? [2, 'done'] : [1, 'failed'];
+      expect([runs, await lastState(app)]).toEqual(expected === 'finished' ? [1, 'done'] : ifInterrupted);
+      expect(cluster.logged('LOCK_LOST')[0]).toMatch(/blocked the event loop.*ttlMs/);
+    },
+  );
+});
 
-it('repeats a job that has caught the rejection of a guarded write', async () => {
+it('fails the tick of a job that has caught the rejection of a guarded write', async () => {
   @Entity()
   @FencedBy('report')
   class Line {
@@ -102,10 +105,10 @@ it('repeats a job that has caught the rejection of a guarded write', async () =>
   guardDataSource(source, app.get(LockService));
   await advance(MINUTE);
   expect(await source.manager.count(Line)).toBe(0);
-  await cluster.restartAt('03-01T06:05', report(DAILY));
+  const state = await lastState(await cluster.restartAt('03-01T06:05', report(DAILY)));
   await source.destroy();
   removeDatabaseFolder(folder);
-  expect(cluster.runs).toHaveLength(2);
+  expect([cluster.runs.length, state]).toEqual([1, 'failed']);
 });
 
 it('stores a success after an outage that outlasts the lock', async () => {

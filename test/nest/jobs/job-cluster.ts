@@ -17,8 +17,6 @@ import {
 import { LockMetricsModule } from 'nestjs-distributed-lock/metrics';
 import { Registry } from 'prom-client';
 
-import { NEWEST_STRICT } from '../../support/strict.js';
-
 export const MINUTE = 60_000;
 export const HOUR = 60 * MINUTE;
 export const DAY = 24 * HOUR;
@@ -64,7 +62,6 @@ class JobCluster {
         DistributedLockModule.forRoot({
           store: this.store,
           namespace: 'shop',
-          strict: NEWEST_STRICT,
           ...options,
           idempotency,
         }),

@@ -29,9 +29,10 @@ function ownErrors() {
 
 describe.each(['decorated', 'dynamic'])('a %s job', (kind) => {
   async function boot(work: () => unknown, { name = 'worker', maxHoldMs = HOUR } = {}) {
-    if (kind === 'decorated') return cluster.boot(report(DAILY, { work, lock: { maxHoldMs } }), { name });
+    const lock = { maxHoldMs, onCrash: 'rerun' } as const;
+    if (kind === 'decorated') return cluster.boot(report(DAILY, { work, lock }), { name });
     const app = await cluster.boot([], { name });
-    const onTick = app.jobs.oncePerTick('report', work, { maxHoldMs });
+    const onTick = app.jobs.oncePerTick('report', work, lock);
     app.scheduler.addCronJob('report', new CronJob(DAILY, onTick, null, true, 'UTC'));
     return app;
   }

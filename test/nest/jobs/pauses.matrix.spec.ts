@@ -124,19 +124,20 @@ describe('a pause', () => {
   });
 
   it('lists a killed run, and neither takes it over nor uses up its recoveries', async () => {
-    let app = await cluster.boot(report(DAILY, { work: () => sleep(HOUR) }));
-    await cluster.boot(report(DAILY));
+    const lock = { onCrash: 'rerun' } as const;
+    let app = await cluster.boot(report(DAILY, { lock, work: () => sleep(HOUR) }));
+    await cluster.boot(report(DAILY, { lock }));
     await until('03-01T06:00:01');
     await app.jobs.pause('report');
     await cluster.stop([app]);
     cluster.log.length = 0;
     await advance(MINUTE);
     for (let boot = 2; boot <= 8; boot += 1)
-      app = await cluster.restartAt(`03-01T06:0${boot}`, report(DAILY));
+      app = await cluster.restartAt(`03-01T06:0${boot}`, report(DAILY, { lock }));
     expect([cluster.runs.length, await unresolved(app)]).toEqual([1, ['missed']]);
     expect([cluster.logged('RUN_INTERRUPTED'), cluster.logged('RUN_MISSED')]).toEqual([[], []]);
     await app.jobs.resume('report');
-    expect(await lastState(await cluster.restartAt('03-01T06:10', report(DAILY)))).toBe('done');
+    expect(await lastState(await cluster.restartAt('03-01T06:10', report(DAILY, { lock })))).toBe('done');
   });
 
   it('makes a tick wait while it cannot be read', async () => {

@@ -23,6 +23,8 @@ import {
 
 const CUSTOMERS = ['a', 'b', 'c', 'd', 'e', 'f'];
 const CALL_MS = 3_000;
+/** The jobs here are safe to repeat. interrupted-ticks.spec.ts covers the default. */
+const lock = { onCrash: 'rerun' } as const;
 let bills: string[];
 let caught: string[];
 let failing: string[];
@@ -39,7 +41,7 @@ class Billing {
   constructor(@Inject(LockService) private readonly locks: LockService) {}
 
   @Cron(DAILY, { timeZone: 'UTC' })
-  @Locked('billing')
+  @Locked('billing', lock)
   async run() {
     if (failing.includes('start')) await fail();
     if (!hasCalls) return;
@@ -79,14 +81,14 @@ async function historyOf({ jobs }: JobReplica, name = 'report') {
 describe('a tick that has lost its lock', () => {
   it('is recovered by the only replica, if its job has thrown', async () => {
     const work = () => cluster.runs.length === 1 && loseLocks().then(fail);
-    const app = await cluster.boot(report(DAILY, { work }));
+    const app = await cluster.boot(report(DAILY, { work, lock }));
     await advance(2 * MINUTE);
     expect(await historyOf(app)).toEqual({ runs: ['succeeded', 'interrupted'], unresolved: [] });
     expect(cluster.logged('RUN_INTERRUPTED')).toEqual([expect.stringContaining('ttlMs')]);
   });
 
   it('is listed if that recovery loses its lock too', async () => {
-    const app = await cluster.boot(report(DAILY, { work: () => loseLocks().then(fail) }));
+    const app = await cluster.boot(report(DAILY, { work: () => loseLocks().then(fail), lock }));
     await advance(5 * MINUTE);
     expect(await historyOf(app)).toEqual({ runs: ['interrupted', 'interrupted'], unresolved: ['missed'] });
   });
@@ -97,7 +99,7 @@ describe('a tick that has lost its lock', () => {
         .get(LockService)
         .withLock('other', {}, () => 1)
         .then(loseLocks);
-    const app: JobReplica = await cluster.boot(report(DAILY, { work }));
+    const app: JobReplica = await cluster.boot(report(DAILY, { work, lock }));
     await advance(2 * MINUTE);
     expect(await historyOf(app)).toEqual({ runs: ['interrupted'], unresolved: ['missed'] });
   });
@@ -107,8 +109,8 @@ describe('a tick that has lost its lock', () => {
       if (cluster.runs.length === 1) await loseLocks().then(() => sleep(MINUTE));
       await fail();
     };
-    const app = await cluster.boot(report(DAILY, { work }));
-    await cluster.boot(report(DAILY, { work }));
+    const app = await cluster.boot(report(DAILY, { work, lock }));
+    await cluster.boot(report(DAILY, { work, lock }));
     await advance(3 * MINUTE);
     expect(await historyOf(app)).toEqual({ runs: ['interrupted', 'failed'], unresolved: ['failed'] });
   });
@@ -116,7 +118,7 @@ describe('a tick that has lost its lock', () => {
   it('is listed if onBusy drops its takeover', async () => {
     await cluster.mark('report (report)', 'begun');
     await cluster.store.tryAcquire({ key: 'shop:report', ownerId: 'a'.repeat(32), ttlMs: MINUTE }, 1_000);
-    const app = await cluster.boot(report(DAILY, { lock: { onBusy: 'skip' } }));
+    const app = await cluster.boot(report(DAILY, { lock: { ...lock, onBusy: 'skip' } }));
     await advance(2 * MINUTE);
     expect(await historyOf(app)).toEqual({ runs: [], unresolved: ['missed'] });
     expect(cluster.logged('RUN_MISSED')).toHaveLength(1);
@@ -124,7 +126,7 @@ describe('a tick that has lost its lock', () => {
 
   it('is listed if a stale holder marks it as skipped', async () => {
     await cluster.mark('report (report)', 'begun');
-    const app = await cluster.boot(report(DAILY, { work: () => loseLocks().then(fail) }));
+    const app = await cluster.boot(report(DAILY, { work: () => loseLocks().then(fail), lock }));
     await until('03-01T06:00:01');
     for (const marker of ['done', 'ended']) await cluster.mark('report (report)', marker);
     await advance(2 * MINUTE);
@@ -138,7 +140,7 @@ describe('a tick that has lost its lock', () => {
     let runs = 0;
     class Reports {
       @Interval(MINUTE)
-      @Locked('report')
+      @Locked('report', lock)
       async write() {
         if ((runs += 1) === 1) await loseLocks().then(fail);
       }
@@ -160,12 +162,16 @@ it('a replica that boots just after a tick takes it over from a slower replica',
 
 it('a failure is listed if the store fails between done and the result', async () => {
   const tryAcquire = cluster.store.tryAcquire.bind(cluster.store);
-  jest
+  const outage = jest
     .spyOn(cluster.store, 'tryAcquire')
     .mockImplementation((claim, ms) => (claim.key.endsWith(' failed') ? fail() : tryAcquire(claim, ms)));
-  await cluster.boot(report(DAILY, { work: fail }));
+  await cluster.boot(report(DAILY, { work: fail, lock }));
   await advance(15_000);
-  expect(await lastState(await cluster.restartAt('03-01T06:05', report(DAILY)))).toBe('failed');
+  // A script only reads. The next replica writes the missing result.
+  expect(await lastState(await cluster.restartAt('03-01T06:05', report(DAILY), { script: true }))).toBe(
+    'failed',
+  );
+  outage.mockRestore();
   expect(await lastState(await cluster.restartAt('03-02T05:55', report(DAILY)))).toBe('failed');
 });
 

@@ -142,7 +142,7 @@ describeOnEachAdapter('a retry with a business key and encryption, after a timeo
     expect(await app().send('/shared', as('ann'))).toMatchObject({ status: 408 });
     // Before the first replay, and after it.
     for (let round = 0; round < 2; round += 1) {
-      expect((await app().send('/shared', as('bob'))).text).toContain('IDEMPOTENCY_RESULT_OMITTED');
+      expect((await app().send('/shared', as('bob'))).text).toContain('IDEMPOTENCY_KEY_REUSED');
       expect(await app().send('/shared', as('ann'))).toMatchObject({ status: 201, text: '{"id":1}' });
     }
     expect(app().calls.count).toBe(1);

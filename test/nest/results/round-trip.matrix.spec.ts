@@ -153,7 +153,10 @@ describeWithServers(['postgres'], 'a replay without registered classes', () => {
       for (const source of sources) {
         const module = await Test.createTestingModule({
           imports: [
-            DistributedLockModule.forRoot({ store: memoryStore(), idempotency: { store: place.connect() } }),
+            DistributedLockModule.forRoot({
+              store: memoryStore(),
+              idempotency: { store: place.connect(), caller: 'anybody' },
+            }),
           ],
           providers: [Shop, { provide: DataSource, useValue: source }],
           controllers: [Routes],

@@ -126,12 +126,7 @@ export function describeApi(api: () => Replica<Commands>): void {
         expect((await send(url, 'POST /login', { key })).headers).toHaveProperty('set-cookie');
         for (const route of UNPROTECTED) await send(url, route, { key, user: 'ann' });
       }
-      expect(await warned('CLIENT_KEY_IGNORED')).toEqual([
-        'Site.login',
-        'Site.upload',
-        'Site.events',
-        'Site.manual',
-      ]);
+      expect(await warned('CLIENT_KEY_IGNORED')).toEqual(['Site.login', 'Site.upload', 'Site.events']);
       expect(await warned('LOCKED_ROUTE_NOT_IDEMPOTENT')).toEqual([]);
     });
 

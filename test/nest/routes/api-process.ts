@@ -146,6 +146,7 @@ class Site {
   }
 
   @Post('manual')
+  @SkipIdempotency()
   manual(@Res() response: Response) {
     response.status(200).send(this.runs.next());
   }
@@ -234,7 +235,6 @@ const commands = {
         library.DistributedLockModule.forRoot({
           store: 'memory:',
           namespace: 'api',
-          strict: '0.8',
           idempotency: { caller },
           ...options,
         }),

@@ -7,7 +7,6 @@ import { DistributedLockModule, Idempotent, Locked, SkipIdempotency } from 'nest
 
 import { exportsOf } from '../../guarantees/payments/recipe-files.js';
 import { Opened } from '../../support/opened.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { loadContractLibraries } from './contract-libraries.js';
 
 const { oc, Implement, implement, TsRestHandler, tsRestHandler, Ctx, Mutation, Router, TRPCModule } =
@@ -32,7 +31,6 @@ async function start({ imports = [], ...metadata }: ModuleMetadata, path = '/dep
   const warn = (line: unknown) => void codes.push(/^\[(\w+)\]/.exec(String(line))?.[1]);
   const locks = DistributedLockModule.forRoot({
     store: 'memory:',
-    strict: NEWEST_STRICT,
     idempotency: { caller: 'anybody' },
     idempotentRoutes: true,
   });
@@ -83,27 +81,31 @@ async function expectProtectedService({ providers = [], ...metadata }: ModuleMet
   ]);
 }
 
-describe.each(STYLES)('a handler in the style %s', (style, route, resultOf) => {
+describe.each(STYLES)('a handler in the style %s', (_style, route, resultOf) => {
   const locked = Locked('account') as MethodDecorator;
 
   it.each<[string, MethodDecorator[], Record<string, string>]>([
     ['@Locked below', [route, locked], {}],
     ['@Locked above', [locked, route], {}],
     ['idempotentRoutes', [route], { 'idempotency-key': 'k' }],
-  ])('warns once with %s', async (title, decorators, headers) => {
+  ])('is rejected before its work runs, with %s', async (_, decorators, headers) => {
     const decorated: MethodDecorator = (...target) => Reflect.decorate(decorators, ...target);
-    const name = `${style} ${title}`; // A process warns once for each name.
+    const work = jest.fn(async () => ({}));
     @Controller()
     class Api {
       @decorated
-      async [name]() {
-        return resultOf(async () => ({}));
+      async handle() {
+        return resultOf(work);
       }
     }
-    const { codes, post } = await start({ controllers: [Api] });
-    expect(await post(headers)).toBe(200);
-    await post(headers);
-    expect(codes.filter((code) => code === 'HANDLER_RETURNS_WORK')).toHaveLength(1);
+    const outcome = await start({ controllers: [Api] }).then(
+      async ({ post }) => [await post(headers), await post(headers)].join(),
+      (error: Error) => error.message,
+    );
+    expect([outcome, work.mock.calls]).toEqual([
+      expect.stringMatching(/^500,500$|^Api.handle returns its work/),
+      [],
+    ]);
   });
 
   it('is protected by the service of the manual', async () => {

@@ -33,41 +33,64 @@ class Orders {
   }
 }
 
-describe('the boot of an application without tenants', () => {
-  const apps = new Applications('Express');
-
-  it('warns of each @HostParam() that is missing from the key', async () => {
+describe.each(['Express', 'Fastify'] as const)(
+  'a route with @HostParam() and no tenants, on %s',
+  (adapter) => {
     @Controller({ host: ':org.example.test' })
     class Reports {
-      constructor(@Inject(Calls) private readonly calls: Calls) {}
+      @Inject(Calls) calls!: Calls;
 
-      @Post('a')
+      @Post('client-key')
       @Idempotent()
       byHeader(@HostParam('org') org: string) {
         return this.calls.run(org);
       }
 
-      @Post('b')
+      @Post('business-key')
       @Idempotent('summary')
-      withoutHost(@HostParam('org') org: string) {
+      withoutHost(@HostParam() host: { org: string }) {
+        return this.calls.run(host.org);
+      }
+
+      @Post('covered')
+      covered(@HostParam('org') org: string) {
         return this.calls.run(org);
       }
 
-      @Post('c')
+      @Post('host-in-key')
       @Idempotent('report:<org>')
       withHost(@HostParam('org') org: string) {
         return this.calls.run(org);
       }
 
-      @Post('d')
-      notIdempotent(@HostParam('org') org: string) {
+      @Post('shared')
+      @Idempotent({ tenant: null })
+      shared(@HostParam('org') org: string) {
         return this.calls.run(org);
       }
     }
-    await apps.start([Reports], { options: {} });
-    expect(apps.warned('HOST_WITHOUT_TENANT')).toEqual(['Reports.byHeader', 'Reports.withoutHost']);
-  });
-});
+    const apps = new Applications(adapter);
+
+    it.each([
+      ['/client-key', ['acme', 'beta', 'acme'], [201, 422, 201], 1],
+      ['/business-key', ['acme', 'beta', 'acme'], [201, 422, 201], 1],
+      ['/covered', ['acme', 'beta', 'acme'], [201, 422, 201], 1],
+      ['/client-key', ['acme', 'ACME'], [201, 201], 1],
+      ['/host-in-key', ['acme', 'beta', 'acme'], [201, 201, 201], 2],
+      ['/shared', ['acme', 'beta'], [201, 201], 1],
+    ])('%s answers the hosts %j with %j, and runs %i times', async (path, hosts, statuses, runs) => {
+      const app = await apps.start([Reports]);
+      const found = [];
+      for (const org of hosts)
+        found.push(
+          (await app.send(path, { key: 'k', headers: { host: `${org}.example.test`, 'x-user': 'ann' } }))
+            .status,
+        );
+
+      expect([found, app.calls.count]).toEqual([statuses, runs]);
+    });
+  },
+);
 
 describeWithServers(['redis', 'postgres'], 'adding tenants as docs/production/changes.md says', () => {
   describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
@@ -85,7 +108,7 @@ describeWithServers(['redis', 'postgres'], 'adding tenants as docs/production/ch
       const { options, tenantFromHost } = await exportsOf('docs/locks/tenants.md');
       const store = apps.opened.server(await startRedis()).url;
       const { url } = apps.opened.server(await startPostgres());
-      async function deploy(more: object) {
+      async function deploy(more: { idempotency?: object }) {
         const database = await new DataSource({
           type: 'postgres',
           url,
@@ -98,7 +121,13 @@ describeWithServers(['redis', 'postgres'], 'adding tenants as docs/production/ch
           `INSERT INTO account (id, orders) VALUES ('acme', 0), ('beta', 0) ON CONFLICT DO NOTHING`,
         );
         const app = await apps.start([Orders], {
-          options: { store, namespace: 'shop', idempotentRoutes: true, ...more },
+          options: {
+            store,
+            namespace: 'shop',
+            idempotentRoutes: true,
+            ...more,
+            idempotency: { ...more.idempotency, caller: ({ user }) => user.id },
+          },
           providers: [{ provide: DataSource, useValue: database }],
           configure: (nest) => guardDataSource(database, nest.use(tenantFromHost).get(LockService)),
         });
@@ -106,15 +135,13 @@ describeWithServers(['redis', 'postgres'], 'adding tenants as docs/production/ch
       }
 
       const before = await deploy({});
-      expect(apps.warned('HOST_WITHOUT_TENANT')).toEqual(['Orders.create']);
       expect([await order(before.app, 'acme', 'old'), await order(before.app, 'beta', 'old')]).toEqual([
         'acme',
-        'acme',
+        expect.stringContaining('IDEMPOTENCY_KEY_REUSED'),
       ]);
       await before.app.close();
 
       const { app, orders } = await deploy(options);
-      expect(apps.warned('HOST_WITHOUT_TENANT')).toEqual([]);
       for (const org of ['acme', 'beta', 'acme', 'beta']) expect(await order(app, org, 'new')).toBe(org);
       expect(await orders()).toEqual([{ orders: 2 }, { orders: 1 }]);
 

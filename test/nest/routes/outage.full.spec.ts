@@ -24,7 +24,12 @@ describeWithServers(['redis'], 'a route that returns a class instance during an 
   it('replays its response once the store is back', async () => {
     const proxy = apps.opened.server(await startProxy(apps.opened.server(await startRedis()).port));
     const app = await apps.start([Orders], {
-      options: { store: `redis://127.0.0.1:${proxy.port}`, namespace: 'shop', idempotentRoutes: true },
+      options: {
+        store: `redis://127.0.0.1:${proxy.port}`,
+        namespace: 'shop',
+        idempotentRoutes: true,
+        idempotency: { caller: ({ user }) => user.id },
+      },
     });
     const open = app.calls.close();
     const first = app.send('/', OF_ANN);

@@ -17,7 +17,7 @@ const PLACES: Record<string, Keep> = {
   "Node's own request": (request, manager) => Object.assign(request['raw'] ?? request, { manager }),
 };
 
-describeOnDatabases(['postgres'], 'a transaction on the request, under the newest strict', (start) => {
+describeOnDatabases(['postgres'], 'a transaction on the request', (start) => {
   let database: TestDatabase;
   beforeAll(async () => void (database = await start()));
   afterAll(() => database.stop());

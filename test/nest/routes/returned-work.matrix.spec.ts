@@ -6,14 +6,16 @@ import { Applications, OF_ANN } from './applications.js';
 
 const work = () => 'done';
 
-describe('HANDLER_RETURNS_WORK', () => {
+describe('a route that returns its work', () => {
   const apps = new Applications('Express');
 
-  it('names each locked or idempotent route that returns its work, once', async () => {
+  it('fails in each call if it is locked or idempotent, and a retry does not run it again', async () => {
+    const runs = jest.fn();
     @Controller()
     class Contract {
       @Post('idempotent')
       idempotent() {
+        runs();
         return { deposit: work, withdraw: work };
       }
 
@@ -29,14 +31,17 @@ describe('HANDLER_RETURNS_WORK', () => {
       }
     }
     const app = await apps.start([Contract]);
-    for (const key of ['a', 'b'])
-      for (const path of ['/idempotent', '/both']) await app.send(path, { ...OF_ANN, key });
-    await app.send('/unprotected');
-    expect(apps.warned('HANDLER_RETURNS_WORK')).toEqual(['Contract.idempotent', 'Contract.both']);
+    const statuses = [];
+    for (const key of ['a', 'a', 'b', undefined])
+      for (const path of ['/idempotent', '/both'])
+        statuses.push((await app.send(path, { ...OF_ANN, key })).status);
+    statuses.push((await app.send('/unprotected')).status);
+
+    expect([statuses, runs.mock.calls.length]).toEqual([[500, 500, 500, 500, 500, 500, 201, 500, 201], 3]);
   });
 
   it.each([[{}], [[]], [null], [{ id: 1, work }], [{ toJSON: work }], [{ '~orpc': {} }]])(
-    'ignores the response %p, a service that returns a function, and a route that is named like a generated one',
+    'is not suspected of the response %p, a service that returns a function, and a route that is named like a generated one',
     async (response) => {
       class Prices {
         @Locked('prices')
@@ -60,7 +65,7 @@ describe('HANDLER_RETURNS_WORK', () => {
         }
       }
       const app = await apps.start([Orders], { providers: [Prices] });
-      expect([(await app.send('/', OF_ANN)).status, apps.warned('HANDLER_RETURNS_WORK')]).toEqual([201, []]);
+      expect((await app.send('/', OF_ANN)).status).toBe(201);
     },
   );
 });

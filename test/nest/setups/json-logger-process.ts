@@ -1,26 +1,20 @@
-// Causes one warning while its classes load, and one in NestFactory.create(). The argument says how it sets its logger.
+// Causes one warning before an application exists, and one in NestFactory.create(). The argument says how it sets its logger.
 import 'reflect-metadata';
 
-import { Controller, Post, Res } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
-import { DistributedLockModule, Idempotent } from 'nestjs-distributed-lock';
+import { DistributedLockModule, memoryStore } from 'nestjs-distributed-lock';
 
-@Controller()
-@Idempotent()
-class Downloads {
-  @Post()
-  send(@Res() response: { end(): void }) {
-    response.end();
-  }
-}
+import { warn as raise } from '../../../libs/distributed-lock/test/core-internals.js';
+
+raise('TTL_TOO_SHORT', { place: 'a store factory', option: 'ttlMs', value: 30, meant: 30_000 });
 
 const setup = process.argv[2];
 const warn = (message: string) => console.log(JSON.stringify({ message }));
 const logger = { log: () => undefined, warn, error: warn };
-const imports = [DistributedLockModule.forRoot({ store: 'memory:' })];
+const imports = [DistributedLockModule.forRoot({ store: memoryStore() })];
 if (setup !== 'no application') {
   const app = await NestFactory.create(
-    { module: class App {}, imports, controllers: [Downloads] },
+    { module: class App {}, imports },
     { logger: setup === 'create()' ? logger : undefined, bufferLogs: setup === 'bufferLogs' },
   );
   app.useLogger(logger);

@@ -1,6 +1,6 @@
-import type { INestApplicationContext, Type } from '@nestjs/common';
+import { type INestApplicationContext, Scope, type Type } from '@nestjs/common';
 import { LazyModuleLoader, ModuleRef } from '@nestjs/core';
-import { Idempotent } from 'nestjs-distributed-lock';
+import { Idempotent, Locked } from 'nestjs-distributed-lock';
 
 import { Opened } from '../../support/opened.js';
 import { loggedApp } from './logged-app.js';
@@ -46,13 +46,52 @@ describe.each<[string, Create]>([
   it.each([
     ['order:<id>', 'BUSINESS_KEY_SHARED'],
     ['refund/:id', 'KEY_PLACEHOLDER_MISSED'],
-  ])('with the key %s warns once of %s', async (template, code) => {
-    const { app, logged } = await boot();
+  ])('with the key %s rejects each call with %s, and no other method', async (template, code) => {
+    const { app } = await boot();
     const Refunds = refundsWith(template);
-    await create(app, Refunds);
-    await create(app, Refunds);
-    await create(app, refundsWith('other:<id>'));
-    expect(logged(code)).toEqual([expect.stringContaining('Refunds.refund')]);
+    const rejected = {
+      code: 'LOCK_CONFIG_INVALID',
+      outcome: 'not-started',
+      message: expect.stringContaining(`[${code}]`),
+    };
+    for (const refunds of [await create(app, Refunds), await create(app, Refunds)])
+      await expect(refunds.refund('7')).rejects.toMatchObject(rejected);
+
+    const other = await create(app, refundsWith('other:<id>'));
+    expect([await app.get(Payments).pay('7'), await other.refund('7')]).toEqual(['paid 7', 'refunded 7']);
+  });
+
+  it('rejects a locked call whose key has missed its placeholder', async () => {
+    class Invoices {
+      @Locked('invoices/:id')
+      async settle(_id: string) {}
+    }
+    const invoices = await create((await boot()).app, Invoices);
+    await expect(invoices.settle('7')).rejects.toThrow("Write 'invoices/<_id>'");
+  });
+
+  it('may inherit or override a method with its key', async () => {
+    class Overriding extends Payments {
+      @Idempotent('order:<id>')
+      override async pay(id: string) {
+        return `paid ${id} late`;
+      }
+    }
+    const { app } = await boot();
+    const [inheriting, overriding] = [
+      await create(app, class Inheriting extends Payments {}),
+      await create(app, Overriding),
+    ];
+    expect([await inheriting.pay('7'), await overriding.pay('8')]).toEqual(['paid 7', 'paid 8 late']);
+  });
+
+  it('does not get the result of the provider that it extends', async () => {
+    const Sender = newSender();
+    const { app } = await loggedApp(opened, { store: 'memory:' }, { providers: [Sender] });
+    await app.get(Sender).send();
+
+    const sms = await create(app, class Sms extends Sender {});
+    await expect(sms.send()).rejects.toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED' });
   });
 
   it('warns if it shares its name, and so its records, with another class', async () => {
@@ -66,5 +105,16 @@ describe.each<[string, Create]>([
     const refunds = await create(app, refundsWith('refund:<id>'));
     expect([await app.get(Payments).pay('7'), await refunds.refund('7')]).toEqual(['paid 7', 'refunded 7']);
     expect(logged('BUSINESS_KEY_SHARED')).toEqual([]);
+  });
+});
+
+describe('a class of a request-scoped factory', () => {
+  const opened = new Opened();
+
+  it('rejects a call whose key another method has', async () => {
+    const Refunds = refundsWith('order:<id>');
+    const providers = [Payments, { provide: Refunds, scope: Scope.REQUEST, useFactory: () => new Refunds() }];
+    const { app } = await loggedApp(opened, { store: 'memory:' }, { providers });
+    await expect((await app.resolve(Refunds)).refund('7')).rejects.toThrow('BUSINESS_KEY_SHARED');
   });
 });

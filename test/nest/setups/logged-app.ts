@@ -3,7 +3,6 @@ import { NestFactory } from '@nestjs/core';
 import { DistributedLockModule, type DistributedLockOptions } from 'nestjs-distributed-lock';
 
 import type { Opened } from '../../support/opened.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 /** Boots an application as main.ts does. `logged()` returns its log lines with one warning code. */
 export async function loggedApp(
@@ -13,7 +12,7 @@ export async function loggedApp(
 ) {
   const lines: string[] = [];
   const note = (line: unknown) => void lines.push(String(line));
-  const imports = [DistributedLockModule.forRoot({ strict: NEWEST_STRICT, ...options })];
+  const imports = [DistributedLockModule.forRoot(options)];
   const app = await NestFactory.createApplicationContext(
     { module: class App {}, imports, providers },
     { logger: { log: () => undefined, warn: note, error: note }, abortOnError: false },

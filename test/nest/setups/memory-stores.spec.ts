@@ -1,6 +1,6 @@
 import cluster from 'node:cluster';
 
-import { LockService, memoryStore } from 'nestjs-distributed-lock';
+import { Idempotent, LockService, memoryIdempotencyStore, memoryStore } from 'nestjs-distributed-lock';
 
 import { databases } from '../../support/databases.js';
 import { Opened } from '../../support/opened.js';
@@ -11,12 +11,56 @@ afterEach(() => jest.restoreAllMocks());
 
 const sharedFile = async () => `sqlite:${opened.server(await databases.sqlite.start()).place}`;
 
-describe('a store in memory', () => {
+describe("the URL 'memory:'", () => {
+  const rejection = (option: string) => ({
+    code: 'LOCK_CONFIG_INVALID',
+    message: expect.stringContaining(`and ${option} is 'memory:'`),
+  });
+
   it.each([
     ['store', { store: 'memory:' }],
+    ['store', { store: { url: 'memory:' } }],
+    ['idempotency.store', { idempotency: { store: 'memory:' } }],
+  ])('fails the boot in production as %s: %j', async (option, options) => {
+    setNodeEnv('production');
+    const booted = loggedApp(opened, { store: await sharedFile(), ...options });
+    await expect(booted).rejects.toMatchObject(rejection(option));
+  });
+
+  it('fails the boot in development only in a cluster worker', async () => {
+    setNodeEnv('development');
+    await loggedApp(opened, { store: 'memory:' });
+    jest.replaceProperty(cluster, 'isWorker', true);
+    await expect(loggedApp(opened, { store: 'memory:' })).rejects.toMatchObject(rejection('store'));
+  });
+
+  it.each(['memory:', undefined])(
+    'as %s, names the factories with which one process pays once',
+    async (store) => {
+      setNodeEnv('production');
+      await expect(loggedApp(opened, { store })).rejects.toThrow(
+        'store: memoryStore(), idempotency: { store: memoryIdempotencyStore() }',
+      );
+      const paid: number[] = [];
+      class Payouts {
+        @Idempotent('payout:<id>')
+        async pay(id: number): Promise<void> {
+          paid.push(id);
+        }
+      }
+      const advised = { store: memoryStore(), idempotency: { store: memoryIdempotencyStore() } };
+      const { app } = await loggedApp(opened, advised, { providers: [Payouts] });
+      for (const id of [7, 7]) await app.get(Payouts).pay(id);
+      expect(paid).toEqual([7]);
+    },
+  );
+});
+
+describe('a store in memory', () => {
+  it.each([
     ['store', { store: memoryStore }],
     ['stores.jobs', { stores: { jobs: { url: 'memory:' } } }],
-    ['idempotency.store', { idempotency: { store: 'memory:' } }],
+    ['idempotency.store', { idempotency: { store: memoryIdempotencyStore } }],
   ])('warns in production, and names the option %s', async (option, options) => {
     setNodeEnv('production');
     const { logged } = await loggedApp(opened, { store: await sharedFile(), ...options });
@@ -29,7 +73,7 @@ describe('a store in memory', () => {
   ])('warns in development only in a cluster worker (%s)', async (isWorker, warnings) => {
     setNodeEnv('development');
     jest.replaceProperty(cluster, 'isWorker', isWorker);
-    const { logged } = await loggedApp(opened, { store: 'memory:' });
+    const { logged } = await loggedApp(opened, { store: memoryStore() });
     expect(logged('STORE_IN_MEMORY')).toHaveLength(warnings);
   });
 

@@ -1,4 +1,4 @@
-// Three set-ups replay a result to a call that may be a new one. Each warns once, and its advice makes it right.
+// In three set-ups, a call that may be a new one finds a stored result. Each warns once, and its advice makes it right.
 
 import {
   Body,
@@ -6,6 +6,7 @@ import {
   Headers,
   Inject,
   Logger,
+  mixin,
   Module,
   Post,
   Req,
@@ -13,10 +14,13 @@ import {
   type ModuleMetadata,
 } from '@nestjs/common';
 import { ModuleRef, NestFactory } from '@nestjs/core';
-import { DistributedLockModule, Idempotent, type DistributedLockOptions } from 'nestjs-distributed-lock';
+import {
+  DistributedLockModule,
+  Idempotent,
+  memoryIdempotencyStore,
+  type DistributedLockOptions,
+} from 'nestjs-distributed-lock';
 import request from 'supertest';
-
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 const cleanUps: (() => unknown)[] = [];
 let warned: jest.SpyInstance;
@@ -29,7 +33,7 @@ afterEach(async () => {
 });
 
 async function boot(metadata: ModuleMetadata, options: DistributedLockOptions = {}) {
-  const locks = DistributedLockModule.forRoot({ store: 'memory:', strict: NEWEST_STRICT, ...options });
+  const locks = DistributedLockModule.forRoot({ store: 'memory:', ...options });
   @Module({ imports: [locks], ...metadata })
   class App {}
   const app = await NestFactory.create(App, { logger: false, abortOnError: false });
@@ -40,7 +44,7 @@ async function boot(metadata: ModuleMetadata, options: DistributedLockOptions = 
   });
   await app.init();
   const post = async (headers: Record<string, string>) =>
-    (await request(app.getHttpServer()).post('/').set(headers).send({ cents: 50 }).expect(201)).body;
+    request(app.getHttpServer()).post('/').set(headers).send({ cents: 50 });
   return { app, post };
 }
 
@@ -70,24 +74,29 @@ describe('a service that a request with an idempotency key calls', () => {
       }
     }
     const { post } = await boot({ controllers: [Payments], providers: [Loans] });
-    for (const key of keys)
-      await post(key?.startsWith('id-') ? { [header]: key, payment: key } : key ? { [header]: key } : {});
-    return { booked, warnings: warnings() };
+    let rejected = 0;
+    for (const key of keys) {
+      const { ok } = await post(
+        key?.startsWith('id-') ? { [header]: key, payment: key } : key ? { [header]: key } : {},
+      );
+      rejected += Number(!ok);
+    }
+    return { booked, rejected, warnings: warnings() };
   }
 
-  it('warns once if its arguments replay another payment', async () => {
+  it('is rejected, and warns once, if its arguments would replay another payment', async () => {
     const found = await pay(['a', 'b', 'c'], { onService: Idempotent() as MethodDecorator });
-    expect(found).toEqual({ booked: 50, warnings: ['ARGUMENT_KEY_REPLAYED'] });
+    expect(found).toEqual({ booked: 50, rejected: 2, warnings: ['RESULT_OF_OTHER_CALL'] });
   });
 
-  it("warns also if the key is in the route's own header", async () => {
+  it("is rejected also if the key is in the route's own header", async () => {
     const header = 'X-Request-Id';
     const [onService, onRoute] = [
-      Idempotent(),
+      Idempotent({ name: 'Loans.post' }),
       Idempotent({ header, caller: 'anybody' }),
     ] as MethodDecorator[];
     const found = await pay(['a', 'b'], { onService, onRoute, header });
-    expect(found).toEqual({ booked: 50, warnings: ['ARGUMENT_KEY_REPLAYED'] });
+    expect(found).toEqual({ booked: 50, rejected: 1, warnings: ['RESULT_OF_OTHER_CALL'] });
   });
 
   it.each([
@@ -108,7 +117,7 @@ describe('a service that a request with an idempotency key calls', () => {
     ['nothing is replayed', ['id-1', 'id-2'], { onService: Idempotent() }, 100],
     ['the requests have no key', [undefined, undefined], { onService: Idempotent() }, 50],
   ])('is silent if %s', async (_, keys, decorators, booked) => {
-    expect(await pay(keys, decorators as object)).toEqual({ booked, warnings: [] });
+    expect(await pay(keys, decorators as object)).toEqual({ booked, rejected: 0, warnings: [] });
   });
 });
 
@@ -124,14 +133,17 @@ describe("the module's caller: 'anybody'", () => {
     }
     const { post } = await boot({ controllers: [Orders] }, { idempotency: { caller: caller as never } });
     const responses = [];
-    for (const user of users) responses.push((await post({ 'Idempotency-Key': '1', user })).of);
+    for (const user of users) {
+      const { body } = await post({ 'Idempotency-Key': '1', user });
+      responses.push(body.of ?? body.code);
+    }
     return { responses, warnings: warnings() };
   }
 
-  it('warns once if it meets a user', async () => {
+  it('rejects a second user, and warns once', async () => {
     expect(await order(['alice', 'bob'], 'anybody')).toEqual({
-      responses: ['alice', 'alice'],
-      warnings: ['USERS_SHARE_RESPONSES'],
+      responses: ['alice', 'IDEMPOTENCY_KEY_REUSED'],
+      warnings: ['RESULT_OF_OTHER_CALL'],
     });
   });
 
@@ -153,9 +165,9 @@ describe("the module's caller: 'anybody'", () => {
 describe('two subclasses of a class with an idempotent method', () => {
   type Channel = new () => { send(text: string): Promise<string> };
 
-  function inheriting(): Channel[] {
+  function inheriting(options = {}): Channel[] {
     class Base {
-      @Idempotent()
+      @Idempotent(options)
       async send(_text: string) {
         return this.constructor.name;
       }
@@ -201,17 +213,28 @@ describe('two subclasses of a class with an idempotent method', () => {
         source === 'create()'
           ? moduleRef.create(type)
           : moduleRef.resolve(type, undefined, { strict: false });
-      results.push(await (await made).send('shipped'));
+      results.push(await (await made).send('shipped').catch(({ code }) => code));
     }
     return { results: results.slice(0, 2), warnings: warnings() };
   }
 
   describe.each(['create()', 'a factory'] as const)('from %s', (source) => {
-    it('warn once', async () => {
-      expect(await sendBy(inheriting(), source)).toEqual({
-        results: ['Mail', 'Mail'],
-        warnings: ['METHOD_IN_SEVERAL_PROVIDERS'],
-      });
+    it("do not get each other's results", async () => {
+      const { results } = await sendBy(inheriting(), source);
+      expect(results).toEqual(['Mail', 'IDEMPOTENCY_KEY_REUSED']);
+    });
+
+    it('share their results under a name', async () => {
+      const found = await sendBy(inheriting({ name: 'Base.send' }), source);
+      expect(found).toEqual({ results: ['Mail', 'Mail'], warnings: [] });
+    });
+
+    it('share their results if they are mixins, whose names are random', async () => {
+      const found = await sendBy(
+        inheriting().map((type) => mixin(type)),
+        source,
+      );
+      expect([new Set(found.results).size, found.warnings]).toEqual([1, []]);
     });
 
     it('are right and silent once the decorator is on their own methods', async () => {
@@ -226,5 +249,13 @@ describe('two subclasses of a class with an idempotent method', () => {
 
   it('are right and silent as ordinary providers', async () => {
     expect(await sendBy(inheriting(), 'a provider')).toEqual({ results: ['Mail', 'Sms'], warnings: [] });
+  });
+
+  it('share their results if one replaces the other as a provider', async () => {
+    const idempotency = { store: memoryIdempotencyStore() };
+    const results = [];
+    for (const type of inheriting())
+      results.push(await (await boot({ providers: [type] }, { idempotency })).app.get(type).send('shipped'));
+    expect(results).toEqual(['Mail', 'Mail']);
   });
 });

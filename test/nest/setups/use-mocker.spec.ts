@@ -27,7 +27,7 @@ class Orders {
 }
 
 const operatorModules = () => [
-  LockDashboardModule.forRoot(),
+  LockDashboardModule.forRoot({ guards: [{ canActivate: () => true }] }),
   LockMetricsModule.forRoot({ registry: new Registry() }),
 ];
 const options = { store: 'memory:', idempotency: { store: 'memory:' } };

@@ -19,20 +19,14 @@ import { graphQlShop, grpcShop, httpShop, natsShop, post, socketShop } from './s
 const newOrder = () => ({ id: randomUUID(), cents: 10 });
 
 function itSupportsUndecoratedParameters(shop: () => RunningShop) {
-  it('uses the key, or else the payload, of a handler without parameter decorators', async () => {
-    const [order, other, first, second] = [newOrder(), newOrder(), randomUUID(), randomUUID()];
-    for (const [key, run] of [
-      [first, 1],
-      [first, 1],
-      [second, 2],
-    ] as const)
-      expect(await shop().send('bare', order, { key })).toEqual({ run, cents: 10 });
+  it('uses the payload of a handler without parameter decorators', async () => {
+    const order = newOrder();
     for (const [cents, run] of [
-      [10, 3],
-      [10, 3],
-      [2 ** 32 + 10, 4],
+      [10, 1],
+      [10, 1],
+      [2 ** 32 + 10, 2],
     ] as const)
-      expect(await shop().send('bare', { ...other, cents }, {})).toEqual({ run, cents });
+      expect(await shop().send('bare', { ...order, cents }, {})).toEqual({ run, cents });
   });
 }
 
@@ -50,6 +44,7 @@ describeWithServers(['redis', 'nats'], '@Idempotent()', () => {
       const order = { id, cents: 10 };
       const call = { key: fingerprintOf([order]), operation: 'Billing.subscribe' };
       const service = shop().app.get(IdempotencyService);
+      service.mayHaveOldRecords = true; // as if the boot had found this record
       await Promise.allSettled([service.runOnce(call, {}, work)]);
       return {
         retry: (token = 'ann.1') => shop().send('subscribe', order, { token }),
@@ -68,13 +63,13 @@ describeWithServers(['redis', 'nats'], '@Idempotent()', () => {
       expect(shop().app.get(Calls).count).toBe(0);
     });
 
-    it('takes over a crashed attempt of version 0.2 in its own record', async () => {
+    it('stops at a crashed attempt of version 0.2 in its own record', async () => {
       const { retry, record } = await storeAsReleased('crashed', () =>
         Promise.reject(new LeaseLostError('lost', { reason: 'expired' })),
       );
-      expect(await retry()).toEqual({ run: 1 });
-      expect(await record()).toMatchObject({ state: 'done', attempt: 2 });
-      await expect(retry('bob.1')).rejects.toMatchObject({ code: 'IDEMPOTENCY_RESULT_OMITTED' });
+      for (const token of ['ann.1', 'bob.1'])
+        await expect(retry(token)).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+      expect([await record(), shop().app.get(Calls).count]).toMatchObject([{ state: 'abandoned' }, 0]);
     });
 
     it('retries a failed attempt of version 0.2 in its own record', async () => {
@@ -112,7 +107,7 @@ describeWithServers(['redis', 'nats'], '@Idempotent()', () => {
     });
 
     it('keeps users apart and redacts errors in field resolvers, which have no interceptors', async () => {
-      const query = 'mutation { settle(order: { id: "1", cents: 10 }) { voucher } }';
+      const query = 'mutation { share(order: { id: "1", cents: 10 }) { voucher } }';
       const voucherOf = async (token: string) =>
         (await post(`${await shop().app.getUrl()}/graphql`, { query }, { token })).text();
       expect(await voucherOf('ann.1')).toContain('"voucher":2');

@@ -7,7 +7,6 @@ import { Test } from '@nestjs/testing';
 import { retryDelayMs, didNotRun, DistributedLockModule, LockService } from 'nestjs-distributed-lock';
 
 import { Calls } from '../idempotent/http-adapters.js';
-import { NEWEST_STRICT, type StrictOption } from '../../support/strict.js';
 import { Billing, type Order } from './shop.js';
 
 export interface Envelope {
@@ -28,15 +27,11 @@ export function headersOf({ key, token }: Envelope): Record<string, string> {
   return { ...(key && { 'Idempotency-Key': key }), ...(token && { authorization: token }) };
 }
 
-export async function createApp(
-  store: string,
-  { strict = NEWEST_STRICT, ...parts }: ModuleMetadata & StrictOption,
-  adapter?: AbstractHttpAdapter,
-) {
+export async function createApp(store: string, parts: ModuleMetadata, adapter?: AbstractHttpAdapter) {
   const idempotency = { caller: (request: { user: { name: string } }) => request.user.name };
   const module = await Test.createTestingModule({
     imports: [
-      DistributedLockModule.forRoot({ store, name: 'replica-7', idempotency, strict }),
+      DistributedLockModule.forRoot({ store, name: 'replica-7', idempotency }),
       ...(parts.imports ?? []),
     ],
     controllers: parts.controllers ?? [],
@@ -107,10 +102,16 @@ export function transportContract(start: () => Promise<RunningShop>): () => Runn
     expect(calls.count).toBe(1);
   });
 
-  it('deduplicates a business key across users and jobs', async () => {
+  it('gives the result of a business key to its user and to jobs, and rejects another user', async () => {
     await send('settle');
-    expect(await send('settle', { token: 'bob.1' })).toMatchObject({ run: 1 });
+    await expectRejection(send('settle', { token: 'bob.1' }), 'IDEMPOTENCY_KEY_REUSED');
+    expect(await send('settle', { token: 'ann.2' })).toMatchObject({ run: 1 });
     expect(await shop.app.get(Billing).settle(id)).toEqual({ run: 1 });
+  });
+
+  it("gives the result of a business key to each user with caller: 'anybody'", async () => {
+    await send('share');
+    expect(await send('share', { token: 'bob.1' })).toMatchObject({ run: 1 });
   });
 
   it('withholds the result of a business key from another user if the handler reads the user', async () => {

@@ -38,6 +38,7 @@ import {
   Locked,
   LockTimeoutError,
   memoryIdempotencyStore,
+  SkipIdempotency,
   UnfencedWriteError,
 } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
@@ -47,6 +48,7 @@ import {
   Calls,
   expectReplay,
   HttpApp,
+  NO_CALLER,
   problemOf,
   type Adapter,
   type AnyResponse,
@@ -112,6 +114,7 @@ class Orders extends Crud {
   }
 
   @Post('manual')
+  @SkipIdempotency()
   async manual(@Res() response: AnyResponse) {
     response.send(JSON.stringify(await this.run()));
   }
@@ -291,31 +294,13 @@ describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
 
   describe('without a caller function', () => {
     it.each([
-      ['Cookie', '/pay'],
-      ['Authorization', '/pay'],
-      ['Cookie', '/uncompared'],
-    ])('replays only to the same %s: %s', async (name, path) => {
-      await start({ strict: false });
-      expectReplay((await app.twice(path, { key, headers: { [name]: 'a=1' } }))[1]);
-      for (const headers of [{ [name]: 'a=2' }, {}])
-        expect(await app.send(path, { key, headers })).toMatchObject({ status: 422 });
-      expect(app.calls.count).toBe(1);
-    });
-
-    it('replays an anonymous request after a load balancer has set a cookie', async () => {
-      await start({ strict: false });
-      await app.send('/pay', { key });
-      expectReplay(await app.send('/pay', { key, headers: { Cookie: 'lb=1' } }));
-    });
-
-    it.each([
       ['/subscribe', 'id', 201],
       ['/subscribe', 'login', 422],
       ['/trial', 'id', 201],
       ['/own', 'id', 422],
       ['/own', 'login', 422],
     ])('does not give the result of %s to a user with another %s', async (path, field, status) => {
-      await start({ controllers: [Subscriptions], providers: [Plans], strict: false });
+      await start({ controllers: [Subscriptions], providers: [Plans], idempotency: NO_CALLER });
       for (const own of await app.twice(path, as({ [field]: 'ann' }))) expect(own.text).toContain('"ann"');
       expect(await app.send(path, as({ [field]: 'bob' }))).toMatchObject({
         status,
@@ -385,12 +370,12 @@ describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
       expect(app.calls.count).toBe(1);
     });
 
-    it('run again for another user of a business key', async () => {
+    it('show another user of a business key nothing of the failure', async () => {
       await start();
       await app.send('/missing', as({ id: 'ann' }));
       expect(await app.send('/missing', as({ id: 'bob' }))).toMatchObject({
-        status: 404,
-        text: '{"incident":2}',
+        status: 422,
+        text: expect.stringContaining('IDEMPOTENCY_KEY_REUSED'),
       });
     });
   });
@@ -457,6 +442,8 @@ describe('uploads', () => {
     return body;
   }
   const csv = (content: string) => new Blob([content || '-'], { type: 'text/csv' });
+  /** The handler has begun before its read fails, so its retries stop. */
+  const STOPPED = [500, 503, 503];
   const [COMPARED, REJECTED, IGNORED] = [
     [201, 201, 422, 422],
     [500, 500, 500],
@@ -464,7 +451,7 @@ describe('uploads', () => {
   ];
 
   it('compares a record of version 0.2 by file name and size, as that version did', async () => {
-    app = await HttpApp.start('Express', { controllers: [Imports], strict: false });
+    app = await HttpApp.start('Express', { controllers: [Imports], idempotency: { caller: 'anybody' } });
     const compared = [[{}, {}, { account: '7' }], [['file', 'payouts.csv', 7, undefined]]];
     const fingerprint = fingerprintOf(compared).replace('1:', '2:');
     await app.nest
@@ -482,10 +469,10 @@ describe('uploads', () => {
     ['Express', 'disk', {}, form, COMPARED],
     ['Express', 'business', {}, form, COMPARED],
     ['Express', 'external', {}, form, REJECTED],
-    ['Express', 'stream', {}, csv, REJECTED],
+    ['Express', 'stream', {}, csv, STOPPED],
     ['Express', 'digest', {}, csv, COMPARED],
     ['Express', 'body', {}, csv, IGNORED],
-    ['Fastify', 'stream', {}, form, REJECTED],
+    ['Fastify', 'stream', {}, form, STOPPED],
     ['Fastify', 'body', { attachFieldsToBody: true }, form, COMPARED],
     ['Fastify', 'business-body', { attachFieldsToBody: true }, form, COMPARED],
     ['Fastify', 'body', { attachFieldsToBody: 'keyValues' }, form, COMPARED],
@@ -516,8 +503,9 @@ describe('uploads', () => {
         statuses.push(response.status);
       }
       expect(statuses).toEqual(expected);
-      expect(app.calls.count).toBe(expected === REJECTED ? 0 : 1);
-      expect(String(reported[0]).includes('fingerprint:')).toBe(expected === REJECTED);
+      const isRejected = expected === REJECTED || expected === STOPPED;
+      expect(app.calls.count).toBe(isRejected ? 0 : 1);
+      expect(String(reported[0]).includes('fingerprint:')).toBe(isRejected);
     },
   );
 });

@@ -29,7 +29,7 @@ import {
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 import { defer, lastValueFrom, tap, timeout } from 'rxjs';
 
-import { Calls, HttpApp, type AnyResponse } from '../idempotent/http-adapters.js';
+import { Calls, HttpApp, NO_CALLER, type AnyResponse } from '../idempotent/http-adapters.js';
 
 let app: HttpApp;
 let broker: Broker;
@@ -154,7 +154,7 @@ class Handlers {
 
   @Post('upload')
   @UseInterceptors(FileInterceptor('file'))
-  @Idempotent()
+  @Idempotent({ caller: 'anybody' })
   async upload(@Body() body: object) {
     return body;
   }
@@ -164,7 +164,7 @@ beforeEach(async () => {
   log = [];
   broker = new Broker();
   app = await HttpApp.start('Express', {
-    strict: false, // it would require a caller function, and the tests of stored results are about having none
+    idempotency: NO_CALLER, // the tests of stored results are about having none
     controllers: [Handlers],
     providers: [Billing],
     configure: (nest) => void nest.connectMicroservice({ strategy: broker }),

@@ -32,6 +32,11 @@ export class Billing {
   async settle(_id: string) {
     return this.calls.run((run) => ({ run }));
   }
+
+  @Idempotent('statement:<0>', { caller: 'anybody' })
+  async share(_id: string) {
+    return this.calls.run((run) => ({ run }));
+  }
 }
 
 /** How the same handlers are declared on one transport. */
@@ -93,6 +98,11 @@ export function shopFor({
     @handler('settle')
     async settle(@payload() order: Order) {
       return this.billing.settle(order.id);
+    }
+
+    @handler('share')
+    async share(@payload() order: Order) {
+      return this.billing.share(order.id);
     }
   }
   return Shop;

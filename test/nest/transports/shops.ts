@@ -139,7 +139,7 @@ class BareRpc {
   constructor(private readonly billing: Billing) {}
 
   @GrpcMethod('Shop', 'bare')
-  @Idempotent()
+  @Idempotent({ fingerprint: (event) => [event] })
   async bare(order: Order) {
     return this.billing.charge(order);
   }
@@ -190,7 +190,7 @@ class BareGateway {
   constructor(private readonly billing: Billing) {}
 
   @SubscribeMessage('bare')
-  @Idempotent()
+  @Idempotent({ fingerprint: (_, event) => [undefined, event] })
   async bare(_client: unknown, order: Order) {
     return this.billing.charge(order);
   }
@@ -228,7 +228,7 @@ class BareConsumer {
   constructor(private readonly billing: Billing) {}
 
   @MessagePattern('bare')
-  @Idempotent()
+  @Idempotent({ fingerprint: (event) => [event] })
   async bare(order: Order) {
     return this.billing.charge(order);
   }

@@ -10,7 +10,6 @@ import type { DataSource } from 'typeorm';
 
 import type { DatabaseKind, TestDatabase } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { gate, urlOf } from '../bank.js';
 import { drain, type Handle, type Reader, update, type Writer } from './drivers.js';
 import { LAYERS, type OpenLayer, POOL_SIZE } from './layers.js';
@@ -74,7 +73,6 @@ class Scene {
   readonly locks = new LockService({
     stores: { default: this.#store },
     defaults: { ttlMs: 120_000, waitMs: HANG_LIMIT_MS },
-    strict: NEWEST_STRICT,
   });
   layer!: OpenLayer;
 

@@ -72,6 +72,7 @@ function adapted(
         adapter: client.adapter,
         database: url,
         keys: ['account:<id>'],
+        unguardedKeys: ['account:<id>'],
         locks,
       });
       await db.open();

@@ -27,13 +27,24 @@ it.each([
   ['show --key a:1', 'applies only'],
   ['schema postgres --trigger= --down', 'cannot name'],
   ['schema postgres --trigger a";b --key a:<id>', 'cannot name'],
-  ['schema postgres --trigger a --key a:<dto.id>', 'cannot name'],
+  ['schema postgres --trigger entry --key a:<a_id>', '--inserts or --no-inserts'],
+  ['schema postgres --trigger a --key a:<id> --inserts --no-inserts', 'not both'],
+  ['schema postgres --no-inserts', 'applies only'],
+  ['schema postgres --trigger a --key a:<dto.id> --inserts', 'cannot name'],
   ['schema postgres --trigger a --key a:{id}', "Write 'a:<id>'"],
   ['schema mysql --trigger a --key a:<id> --columns b,c`', 'cannot name'],
   ['schema mysql --trigger a --key a:<id> --observe', 'only on PostgreSQL'],
   ['schema sqlite --trigger a --key a:<id>', 'only on PostgreSQL, MySQL'],
 ])('rejects %s', async (line, advice) => {
   expect(await cli(...line.split(' '))).toEqual({ code: 2, text: expect.stringContaining(advice) });
+});
+
+it.each([
+  ['--inserts', true],
+  ['--no-inserts', false],
+])('prints the trigger of a child table with %s', async (flag, checksInserts) => {
+  const { code, text } = await cli('schema', 'postgres', '--trigger', 'entry', '--key', 'a:<a_id>', flag);
+  expect([code, text.includes('BEFORE INSERT')]).toEqual([0, checksInserts]);
 });
 
 describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the printed trigger', (_start, dialect, kind) => {

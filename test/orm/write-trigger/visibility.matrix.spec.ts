@@ -16,7 +16,6 @@ import { describeOnEachDatabase, type TestDatabase } from '../../support/databas
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { Opened } from '../../support/opened.js';
 import { runCommand } from '../../support/processes/command-line.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { urlOf } from '../bank.js';
 
 const entities = [Invoice, InvoiceLine, Label];
@@ -58,7 +57,7 @@ describeOnEachDatabase('an installed trigger', (start, dialect, kind) => {
         providers: [{ provide: DataSource, useValue: source }],
         exports: [DataSource],
       },
-      DistributedLockModule.forRoot({ store: 'memory:', strict: NEWEST_STRICT }),
+      DistributedLockModule.forRoot({ store: 'memory:' }),
       DistributedLockTypeOrmModule.forRoot(),
     ];
     await (await (await Test.createTestingModule({ imports }).compile()).init()).close();

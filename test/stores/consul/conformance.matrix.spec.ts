@@ -26,7 +26,7 @@ describeWithServers(['consul'], 'the Consul store', () => {
       },
       tokenFloor: () => OFFSET,
       tellsRemainingTime: false,
-      endsLateByMs: 500, // sessions last twice their TTL, which is 400 ms in the cases that wait for an expiry
+      endsLateByMs: 900, // sessions last twice their TTL, and their lock-delay a third. The TTL is 400 ms in the cases that wait for an expiry
       peek: async (key) => ((await server.send('GET', pathOf(key))) === undefined ? 'free' : 'taken'),
     };
   });

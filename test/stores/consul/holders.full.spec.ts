@@ -29,7 +29,7 @@ describeWithServers(['consul'], 'a process that holds a lock on Consul', () => {
     await server.stop();
   });
 
-  it('is succeeded within two ttls and a second when it is killed, but not at once', async () => {
+  it('is succeeded within two ttls and a second when it is killed and has no lock-delay, but not at once', async () => {
     const holder = await stopped('killed');
     holder.kill();
     await expectTaken(successor, 'killed');

@@ -38,8 +38,8 @@ export class ConsulPlace {
   }
 
   async empty(): Promise<void> {
+    await this.server.send('DELETE', 'kv/?recurse'); // first, or a lock-delay would begin
     for (const { ID } of await this.sessions()) await this.server.send('PUT', `session/destroy/${ID}`);
-    await this.server.send('DELETE', 'kv/?recurse');
   }
 
   /** Also when the test failed. */

@@ -159,7 +159,9 @@ describeWithServers(['consul'], 'the Consul store on its server', () => {
 
   it('binds its sessions to no health check', async () => {
     await place.store.tryAcquire(claim, TIMEOUT_MS);
-    expect(await place.sessions()).toMatchObject([{ Behavior: 'delete', LockDelay: 0, NodeChecks: [] }]);
+    expect(await place.sessions()).toMatchObject([
+      { Behavior: 'delete', LockDelay: Math.min(claim.ttlMs, 60_000) * 1e6, NodeChecks: [] },
+    ]);
   });
 
   it.each(['', '{"ownerId":"a"}'])(

@@ -21,12 +21,13 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
     'wakes all who wait for locks that are %s, at once and without a crowd of tries',
     async (how, ttlMs, clock) => {
       const claims = Array.from({ length: 8 }, (_, i) => ({ ...claim, key: `invoice:${i}`, ttlMs }));
-      for (const each of claims) await place.store.tryAcquire(each, TIMEOUT_MS);
+      const holder = place.storeAt({ lockDelayMs: 0 });
+      for (const each of claims) await holder.tryAcquire(each, TIMEOUT_MS);
       await place.withService({ clock }, async (service, acquired) => {
         const waiting = claims.map(({ key }) => service.acquire(key, { waitMs: 60_000 }));
         if (how === 'released') {
           await pause(1_500);
-          for (const each of claims) await place.release(place.store, each);
+          for (const each of claims) await place.release(holder, each);
         }
         for (const lease of await Promise.all(waiting)) await lease.release();
         expect(Math.max(...acquired.map(({ attempts }) => attempts))).toBeLessThanOrEqual(6);
@@ -68,6 +69,26 @@ describeWithServers(['consul'], 'who waits for a lock in Consul', () => {
       const leases = await Promise.all(waiting);
       expect(await Promise.all(leases.map((lease) => lease.release()))).toEqual(keys.map(() => 'released'));
     });
+  });
+
+  it('starts after the deadline of a holder whose session has ended early, as when its agent leaves', async () => {
+    const [key, ttlMs] = ['ended early', 2_000];
+    const sentAtMs = performance.now();
+    await place.storeAt().tryAcquire({ ...claim, key, ttlMs }, TIMEOUT_MS);
+    for (const { ID } of await place.sessions()) await place.server.send('PUT', `session/destroy/${ID}`);
+    await place.withService({}, async (service) => {
+      const lease = await service.acquire(key, { waitMs: 60_000 });
+      expect(performance.now() - sentAtMs).toBeGreaterThanOrEqual(ttlMs);
+      await lease.release();
+    });
+  });
+
+  it.each([
+    [{}, 90_000, 60_000],
+    [{ lockDelayMs: 0 }, 15_000, 0],
+  ])('with %j and a TTL of %i, is delayed by %i ms', async (options, ttlMs, delayMs) => {
+    await place.storeAt(options).tryAcquire({ ...claim, ttlMs }, TIMEOUT_MS);
+    expect(await place.sessions()).toMatchObject([{ LockDelay: delayMs * 1e6 }]);
   });
 
   it('blocks keys for their lock-delay after their session has ended, but not after a release', async () => {

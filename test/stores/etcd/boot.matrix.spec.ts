@@ -33,6 +33,29 @@ describeWithServers(['etcd'], 'the etcd store at boot', () => {
     });
   });
 
+  it.each([
+    [9, 'etcdserver: rpc not supported for learner'],
+    [2, 'not a primary lessor'],
+  ])('goes on to the next host if a member answers with code %i, "%s"', async (code, message) => {
+    const member = createServer((_, response) =>
+      response.writeHead(400).end(JSON.stringify({ code, message })),
+    );
+    await once(member.listen(0, '127.0.0.1'), 'listening');
+    const server = await startEtcd();
+    const store = etcdStore({
+      hosts: [`http://127.0.0.1:${(member.address() as AddressInfo).port}`, server.url],
+    });
+    ends.push(
+      async () => member.close(),
+      () => server.stop(),
+      () => store.close(),
+    );
+    await store.open?.();
+    expect(await store.tryAcquire({ key: 'k', ownerId: 'a', ttlMs: 60_000 }, 20_000)).toMatchObject({
+      kind: 'granted',
+    });
+  });
+
   it("detects the server's minimum lease, and rejects a shorter TTL", async () => {
     const slow = await startEtcd({ electionMs: 2_000 });
     ends.push(() => slow.stop());

@@ -10,8 +10,6 @@ import {
 } from 'nestjs-distributed-lock';
 import { FencedMongoDatabase, mongodbIdempotencyStore, mongodbStore } from 'nestjs-distributed-lock/mongodb';
 
-import { NEWEST_STRICT } from '../../support/strict.js';
-
 export const LAYERS = ['the driver', 'Mongoose', 'Mongoose with transactionAsyncLocalStorage'] as const;
 export type Layer = (typeof LAYERS)[number];
 export type Bank = Awaited<ReturnType<typeof openBank>>;
@@ -31,10 +29,10 @@ export async function openBank(
   const { database, client, load } = await (layer === 'the driver'
     ? withDriver(url, driverOptions)
     : withMongoose(url, layer !== 'Mongoose'));
+  const store = mongodbStore({ database });
   const locks = new LockService({
-    stores: { default: mongodbStore({ database }) },
+    stores: { default: store },
     defaults: { ttlMs: 120_000, waitMs: 120_000 },
-    strict: NEWEST_STRICT,
     clock,
   });
   const events: LockEvent[] = [];
@@ -42,6 +40,8 @@ export async function openBank(
   const db = new FencedMongoDatabase<ClientSession>({
     database,
     keys: ['account:<id>'],
+    unguardedKeys: ['account:<id>'],
+    ...(url.includes('readPreference=') && { replicaReads: 'allow' }), // each read has the session
     locks,
   });
   const calls = new IdempotencyService({
@@ -58,7 +58,7 @@ export async function openBank(
     void (await (await load(id, session)).add(amount));
   const accounts = accountsOf(client);
   return {
-    ...{ client, locks, calls, db, events, accounts, load, add, transact },
+    ...{ client, store, locks, calls, db, events, accounts, load, add, transact },
     create: async (_id: string) => (await accounts.insertOne({ _id, balance: 0 })).insertedId,
     /** The store forgets the lock, and its owner does not know. */
     expire: (id: string) =>

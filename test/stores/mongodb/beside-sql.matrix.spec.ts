@@ -75,31 +75,37 @@ describeWithServers(
     );
     afterAll(() => Promise.all([set.stop(), postgres.stop()]));
 
-    it('runs on SQL, even under a lock that protects only MongoDB', async () => {
+    it('warns after a step, and runs on SQL even under a lock that protects only MongoDB', async () => {
       const { locks, pay } = await start();
-      const call = pay(({ transaction }) =>
-        locks.withLock('account:1', () => transaction('book', (manager) => manager instanceof EntityManager)),
-      );
-      expect(await call).toBe(true);
+      const warnings = watchWarnings(opened);
+      const call = pay(async ({ step, transaction }) => {
+        await step('charge', {}, () => 'charged', { onUnknown: 'reject' });
+        return locks.withLock('account:1', () =>
+          transaction('book', (manager) => manager instanceof EntityManager),
+        );
+      });
+      expect([await call, warnings()]).toEqual([
+        true,
+        expect.stringContaining('TRANSACTION_DATABASE_AMBIGUOUS'),
+      ]);
     });
 
     it.each([
-      ['locked', 'account:1', undefined, 1],
-      ['unfenced', 'other:1', undefined, 1],
-      ['mongo', 'account:1', 'database', 0],
-      ['sql', 'account:1', 'source', 0],
+      ['locked', 'account:1', undefined, 'TRANSACTION_DATABASE_AMBIGUOUS'],
+      ['unfenced', 'other:1', undefined, 'TRANSACTION_DATABASE_AMBIGUOUS'],
+      ['mongo', 'account:1', 'database', 'booked'],
+      ['sql', 'account:1', 'source', 'booked'],
     ] as const)(
-      'warns once of an ambiguous database, until it is named: %s',
-      async (name, key, named, count) => {
+      'rejects an ambiguous database, until it is named: %s',
+      async (name, key, named, expected) => {
         const app = await start();
-        const warnings = watchWarnings(opened);
         const options = named && { database: app[named] };
-        await app.calls.runOnce(name, {}, ({ transaction }) =>
-          app.locks.withLock(key, async () => {
-            for (const part of ['reserve', 'book']) await transaction(part, () => 1, options);
-          }),
-        );
-        expect(warnings().match(/runs on SQL.*?\{ database \}/g) ?? []).toHaveLength(count);
+        const outcome = await app.calls
+          .runOnce(name, {}, ({ transaction }) =>
+            app.locks.withLock(key, () => transaction('book', () => 'booked', options)),
+          )
+          .catch(({ message }: Error) => message);
+        expect(outcome).toContain(expected);
       },
     );
 
@@ -130,34 +136,35 @@ describeWithServers(
     it.each([
       ['account', true],
       ['ledger', false],
-    ])('warns under a lock of SQL only if it protects MongoDB too: %s', async (name, warns) => {
-      const { calls, locks } = await start();
-      const pool = new Pool({ connectionString: postgres.url });
-      const sql = new FencedDatabase({
-        adapter: pgAdapter(pool),
-        database: pool,
-        keys: [`${name}:<id>`],
-        locks,
-      });
-      opened.atEnd(() => sql.close().then(() => pool.end()));
-      const warnings = watchWarnings(opened);
-      await calls.runOnce(name, {}, ({ transaction }) =>
-        locks.withLock(`${name}:1`, () => transaction('book', () => 1)),
-      );
-      expect(warnings().includes('TRANSACTION_DATABASE_AMBIGUOUS')).toBe(warns);
-    });
+    ])(
+      'rejects a first transaction under a lock of SQL only if it protects MongoDB too: %s',
+      async (name, rejects) => {
+        const { calls, locks } = await start();
+        const pool = new Pool({ connectionString: postgres.url });
+        const sql = new FencedDatabase({
+          adapter: pgAdapter(pool),
+          database: pool,
+          keys: [`${name}:<id>`],
+          unguardedKeys: [`${name}:<id>`],
+          locks,
+        });
+        opened.atEnd(() => sql.close().then(() => pool.end()));
+        const outcome = await calls
+          .runOnce(name, {}, ({ transaction }) =>
+            locks.withLock(`${name}:1`, () => transaction('book', () => 'booked')),
+          )
+          .catch(({ message }: Error) => message);
+        expect(outcome).toContain(rejects ? 'TRANSACTION_DATABASE_AMBIGUOUS' : 'booked');
+      },
+    );
 
     it.each(FAULTS)('finishes a call on SQL while MongoDB %s', async (fault) => {
-      const { faults, pay } = await start();
+      const { faults, pay, source } = await start();
       const book = jest.fn(() => 'booked');
+      const onSql = ({ transaction }: Attempt) => transaction('book', book, { database: source });
       await faults[fault].begin();
-      await expect(pay(({ transaction }) => transaction('book', book).then(crash))).rejects.toMatchObject(
-        CRASHED,
-      );
-      expect([await pay(({ transaction }) => transaction('book', book)), book.mock.calls.length]).toEqual([
-        'booked',
-        1,
-      ]);
+      await expect(pay((attempt) => onSql(attempt).then(crash))).rejects.toMatchObject(CRASHED);
+      expect([await pay(onSql), book.mock.calls.length]).toEqual(['booked', 1]);
     });
 
     it.each(FAULTS)('does not rerun a call that has used MongoDB while it %s', async (fault) => {

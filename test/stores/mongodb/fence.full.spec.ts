@@ -151,7 +151,7 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
       const fees = await newAccount();
       const checkout = (disturb?: () => Promise<unknown>) =>
         bank.transact(id, async (session) => {
-          await idempotency.runOnce(`order:${id}`, {}, () => bank.add(id, 1, session));
+          await idempotency.runOnce(`order:${id}`, { onCrash: 'rerun' }, () => bank.add(id, 1, session));
           await disturb?.();
           await bank.add(fees, 1, session);
         });
@@ -167,7 +167,7 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
       const deposit = (fails: boolean) =>
         bank.transact(id, async (session) => {
           const unsaved = { amount: 0 };
-          await idempotency.runOnce(`deposit:${id}`, {}, () => (unsaved.amount += 5));
+          await idempotency.runOnce(`deposit:${id}`, { onCrash: 'rerun' }, () => (unsaved.amount += 5));
           await bank.add(id, unsaved.amount, session);
           if (fails) throw new Error('no');
         });
@@ -177,17 +177,20 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
       expect(await other.balanceOf(id)).toBe(5);
     });
 
-    it("does not repeat a rolled-back call with onCrash: 'reject'", async () => {
-      const charge = jest.fn(() => 'charged');
-      const call = () =>
-        bank.transact(id, async () => {
-          await idempotency.runOnce(`charge:${id}`, { onCrash: 'reject' }, charge);
-          throw new Error('no');
-        });
-      await expect(call()).rejects.toThrow('no');
-      await expect(call()).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
-      expect(charge).toHaveBeenCalledTimes(1);
-    });
+    it.each([undefined, 'reject'] as const)(
+      'does not repeat a rolled-back call with onCrash: %p',
+      async (onCrash) => {
+        const charge = jest.fn(() => 'charged');
+        const call = () =>
+          bank.transact(id, async () => {
+            await idempotency.runOnce(`charge:${id}`, { onCrash }, charge);
+            throw new Error('no');
+          });
+        await expect(call()).rejects.toThrow('no');
+        await expect(call()).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
+        expect(charge).toHaveBeenCalledTimes(1);
+      },
+    );
 
     it('books all of a generated program or nothing, and all of it at a retry', async () => {
       const writes = fc.array(fc.constantFrom('plain', 'nested', 'parallel', 'idempotent', 'wrapped'), {
@@ -209,7 +212,7 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
               plain: add,
               nested: () => bank.db.transaction(add),
               parallel: () => Promise.all([add(), bank.load(shared, session)]),
-              idempotent: (i: number) => idempotency.runOnce(`write:${id}:${i}`, {}, add),
+              idempotent: (i: number) => idempotency.runOnce(`write:${id}:${i}`, { onCrash: 'rerun' }, add),
               wrapped: () => session.withTransaction(add),
               none: () => Promise.resolve(),
               throw: () => Promise.reject(new Error('declined')),
@@ -288,7 +291,12 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
     const connection = mongoose.createConnection(set.url);
     const locks = opened.service(memoryStore());
     opened.atEnd(() => connection.close());
-    const db = new FencedMongoDatabase({ database: connection, keys: ['account:<id>'], locks });
+    const db = new FencedMongoDatabase({
+      database: connection,
+      keys: ['account:<id>'],
+      unguardedKeys: ['account:<id>'],
+      locks,
+    });
     const account = new (connection.model('Account', new mongoose.Schema({ _id: String, balance: Number })))({
       _id: 'new',
       balance: 1,

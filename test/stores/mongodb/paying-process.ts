@@ -15,7 +15,6 @@ import {
 import { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
 
 import { eventually } from '../../support/eventually.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 
 let client: MongoClient;
 let billing: Billing;
@@ -68,7 +67,7 @@ const commands = {
     const useFactory = (locks: LockService) =>
       new FencedMongoDatabase({ database: client, keys: ['invoice:<id>'], locks });
     @Module({
-      imports: [DistributedLockModule.forRoot({ store: url, namespace: 'bank', strict: NEWEST_STRICT })],
+      imports: [DistributedLockModule.forRoot({ store: url, namespace: 'bank' })],
       providers: [Billing, { provide: FencedMongoDatabase, inject: [LockService], useFactory }],
     })
     class App {}

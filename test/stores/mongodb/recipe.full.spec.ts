@@ -24,7 +24,7 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
       await exportsOf('docs/fencing/mongoose.md');
     expect(configured).toHaveBeenCalledTimes(1);
     class Fees {
-      @Idempotent('fee:<id>', { fingerprint: (id: string) => id })
+      @Idempotent('fee:<id>', { fingerprint: (id: string) => id, onCrash: 'rerun' })
       async charge(id: string, session: ClientSession): Promise<void> {
         await model.updateOne({ _id: id }, { $inc: { balance: -1 } }, { session });
       }
@@ -79,7 +79,7 @@ describeWithServers(['mongodb'], 'the Mongoose recipe', () => {
 });
 
 describe('a unit test of the Mongoose recipe', () => {
-  LockTesting.setup({ strict: '0.8' });
+  LockTesting.setup();
 
   it('needs no server if it replaces Database', async () => {
     process.env['MONGODB_URL'] ??= 'mongodb://unused.invalid/bank'; // AppModule is loaded, and never started

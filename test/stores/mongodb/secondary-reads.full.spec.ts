@@ -1,3 +1,4 @@
+import { MongoClient } from 'mongodb';
 import mongoose, { type ClientSession, type SchemaOptions } from 'mongoose';
 import { memoryStore } from 'nestjs-distributed-lock';
 import { fencedBy, FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
@@ -10,18 +11,18 @@ import {
   startMongoReplicaSet,
 } from '../../support/servers/index.js';
 import { send } from '../../support/servers/mongodb-server.js';
-import { openBank } from './bank.js';
-import { watchWarnings } from './warnings.js';
-
-const CODE = 'MONGODB_READS_SECONDARY';
 
 describeWithServers(['mongodb'], 'a secondary of MongoDB that lags', () => {
   const opened = new Opened();
   let set: MongoReplicaSet;
   let serial = 0;
 
-  /** Makes three deposits that read without the session, and returns the balance. */
-  async function depositThrice(parameters: string, options: object): Promise<unknown> {
+  /** Makes three deposits and returns the balance. They read without the session, unless `replicaReads` is set. */
+  async function depositThrice(
+    parameters: string,
+    options: object,
+    replicaReads?: 'allow',
+  ): Promise<unknown> {
     const odm = new mongoose.Mongoose({ autoCreate: false, autoIndex: false });
     const connection = await odm.createConnection(set.url + parameters).asPromise();
     opened.atEnd(() => connection.close());
@@ -33,13 +34,16 @@ describeWithServers(['mongodb'], 'a secondary of MongoDB that lags', () => {
       database: connection,
       keys: ['account:<id>'],
       locks,
+      replicaReads,
     });
     await db.open();
     for (let i = 0; i < 3; i += 1)
-      await locks.withLock(`account:${id}`, async () => {
-        const account = await accounts.findById(id).orFail();
-        await db.transaction((session) => account.set({ balance: account.balance! + 1 }).save({ session }));
-      });
+      await locks.withLock(`account:${id}`, () =>
+        db.transaction(async (session) => {
+          const account = await accounts.findById(id, null, replicaReads && { session }).orFail();
+          await account.set({ balance: account.balance! + 1 }).save({ session });
+        }),
+      );
     return (await accounts.findById(id).read('primary').orFail()).balance;
   }
 
@@ -68,32 +72,35 @@ describeWithServers(['mongodb'], 'a secondary of MongoDB that lags', () => {
   it.each([
     ['the connection', '&readPreference=secondary', {}, /connection of .*Remove its option readPreference,/],
     ['the schema', '', { read: 'secondary' }, /schema of Account\d+ .*Remove its option read,/],
-    ['the schema, by an alias', '', { read: 's' }, /read preference \\"secondary\\"/],
-    ['the schema, with tags', '', { read: ['secondary', [{}]] }, /read preference \\"secondary\\"/],
-  ])('loses deposits with a warning if %s reads from it', async (_, parameters, options, text) => {
-    const warnings = watchWarnings(opened);
-    expect(await depositThrice(parameters, options)).toBe(1);
-    expect(warnings()).toContain(CODE);
-    expect(warnings()).toMatch(text);
+    ['the schema, by an alias', '', { read: 's' }, /read preference "secondary"/],
+    ['the schema, with tags', '', { read: ['secondary', [{}]] }, /read preference "secondary"/],
+  ])('fails the boot if %s reads from it', async (_, parameters, options, text) => {
+    await expect(depositThrice(parameters, options)).rejects.toThrow(text);
+  });
+
+  it("loses nothing with replicaReads: 'allow', if each read has the session", async () => {
+    expect(await depositThrice('&readPreference=secondary', {}, 'allow')).toBe(3);
   });
 
   it.each([
     ['after the advice', '', {}],
     ['with a connection that prefers the primary', '&readPreference=primaryPreferred', {}],
     ['with a schema that reads from the primary', '', { read: 'primary' }],
-  ])('loses nothing and causes no warning %s', async (_, parameters, options) => {
-    const warnings = watchWarnings(opened);
+  ])('loses nothing %s', async (_, parameters, options) => {
     expect(await depositThrice(parameters, options)).toBe(3);
-    expect(warnings()).not.toContain(CODE);
   });
 
   it.each(['secondaryPreferred', 'nearest'] as const)(
-    'makes the boot warn of a client with %s',
+    'fails the boot and the audit of a client with %s',
     async (mode) => {
-      const warnings = watchWarnings(opened);
-      const bank = await openBank(set.url, 'the driver', undefined, { readPreference: mode });
-      opened.atEnd(() => bank.close());
-      expect(warnings()).toMatch(new RegExp(`FencedMongoDatabase has the read preference ..${mode}`));
+      const database = await new MongoClient(set.url, { readPreference: mode }).connect();
+      opened.atEnd(() => database.close());
+      const locks = opened.service(memoryStore());
+      const text = `FencedMongoDatabase has the read preference "${mode}"`;
+      await expect(
+        new FencedMongoDatabase({ database, keys: ['account:<id>'], locks }).open(),
+      ).rejects.toThrow(text);
+      expect(await locks.fences.setupMistakes()).toEqual([expect.stringContaining(text)]);
     },
   );
 });

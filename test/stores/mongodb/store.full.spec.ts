@@ -27,7 +27,6 @@ import {
   startProxy,
   type TestServer,
 } from '../../support/servers/index.js';
-import { NEWEST_STRICT } from '../../support/strict.js';
 import { watchWarnings } from './warnings.js';
 
 const TIMEOUT_MS = 30_000;
@@ -43,7 +42,7 @@ describeWithServers(['mongodb'], 'a standalone MongoDB', () => {
       store: mongodbStore({ database: client }),
       idempotency: { store: mongodbIdempotencyStore({ database: client }) },
     };
-    const imports = [DistributedLockModule.forRoot({ ...stores, namespace: 'shop', strict: NEWEST_STRICT })];
+    const imports = [DistributedLockModule.forRoot({ ...stores, namespace: 'shop' })];
     const app = await Test.createTestingModule({ imports, providers }).compile();
     await app.init();
     opened.atEnd(() => app.close());

@@ -47,9 +47,9 @@ describeWithServers(['mongodb'], 'a busy key on MongoDB', () => {
     expect(Math.min(...turns)).toBeGreaterThanOrEqual(12);
   });
 
-  it('has one owner beside release 0.8, and each version fences the other out', async () => {
+  it('has one owner beside release 1.7, and each version fences the other out', async () => {
     const bank = await openBank(set.url);
-    const replicas = (['0.8', 'present', 'present'] as const).map(
+    const replicas = (['1.7', 'present', 'present'] as const).map(
       (version) => new Replica<Commands>(version, 'test/compatibility/mongodb-process.ts'),
     );
     opened.atEnd(() => Promise.all([bank.close(), ...replicas.map((one) => one.kill())]));

@@ -58,16 +58,7 @@ describeWithServers(['mongodb'], 'a call inside a transaction of Mongoose', () =
     ['in the async context of a provided connection', nothing, {}],
     ['in the async context of a provided Mongoose', nothing, { client: odm }],
   ])('with the session %s', (_, pass, setup) => {
-    it('reports the lost write of an idempotent call', async () => {
-      const { accounts } = await start({ ...setup, strict: '0.7' });
-      await withConflict((session) => accounts.once(1, pass(session), addOrder));
-      expect([await orders(), warnings()]).toEqual([
-        0,
-        [expect.stringMatching(/of MongoDB .*Move @Idempotent/)],
-      ]);
-    });
-
-    it('rejects an idempotent call under strict 0.8, and only warns of a lock', async () => {
+    it('rejects an idempotent call, and only warns of a lock', async () => {
       const { accounts } = await start(setup);
       await expect(
         withConflict((session) => accounts.once(1, pass(session), addOrder)),
@@ -87,12 +78,9 @@ describeWithServers(['mongodb'], 'a call inside a transaction of Mongoose', () =
     );
     await withConflict(() => idempotency.runOnce('mail:1', { outerTransaction: 'ignore' }, nothing));
     await withConflict(() => locks.withLock('order:1', nothing));
-    const older = await start({ strict: '0.7' });
-    await withConflict(() => older.idempotency.runOnce('order:1', {}, nothing));
     expect(warnings()).toEqual([
-      expect.stringContaining('rejects TRANSACTION_UNTRACKED'),
+      expect.stringMatching(/did not start.*Put runOnce\(\) around/),
       expect.stringContaining('Put withLock() around'),
-      expect.stringContaining('Put runOnce() around'),
     ]);
   });
 
@@ -133,7 +121,12 @@ describeWithServers(['mongodb'], 'a call inside a transaction of Mongoose', () =
 
   it('accepts the session of a fenced transaction', async () => {
     const { accounts, locks } = await start();
-    const db = new FencedMongoDatabase({ database: connection, keys: ['shop:<id>'], locks });
+    const db = new FencedMongoDatabase({
+      database: connection,
+      keys: ['shop:<id>'],
+      unguardedKeys: ['shop:<id>'],
+      locks,
+    });
     cleanups.push(() => db.close());
     const work = jest.fn();
     await locks.withLock('shop:1', () =>
@@ -142,18 +135,18 @@ describeWithServers(['mongodb'], 'a call inside a transaction of Mongoose', () =
     expect([work.mock.calls.length, warnings()]).toEqual([1, []]);
   });
 
-  describe.each(TOLERANT)('under %s', (_, setup) => {
+  describe.each(TOLERANT)('with %s', (_, setup) => {
     it('runs a lock whose document the write conflict protects', async () => {
       const { accounts } = await start(setup);
       await eightTimes(() => connection.transaction(() => accounts.locked(null, addOrder)));
-      expect([await orders(), warnings().length]).toEqual([8, setup.strict ? 1 : 0]);
+      expect([await orders(), warnings()]).toEqual([8, []]);
     });
 
     it('sends a mail once, although the transaction runs twice', async () => {
       const { accounts } = await start(setup);
       const send = jest.fn();
       await withConflict(() => accounts.once(1, null, send));
-      expect([send.mock.calls.length, warnings().length]).toEqual([1, setup.strict ? 1 : 0]);
+      expect([send.mock.calls.length, warnings()]).toEqual([1, []]);
     });
   });
 });

@@ -104,7 +104,11 @@ describeWithServers(['redis'], 'the journal on a cluster, while its slot migrate
   });
 
   it('lets payments go on, and gives a new key after a decline', async () => {
-    const store = redisIdempotencyStore({ cluster: redis.addresses, keyPrefix: '{shop}:' });
+    const store = redisIdempotencyStore({
+      cluster: redis.addresses,
+      keyPrefix: '{shop}:',
+      requirePersistence: false,
+    });
     const calls = new IdempotencyService({ store, namespace: 'shop' });
     const keys: string[] = [];
     const charge = (card: string, key: string) => {

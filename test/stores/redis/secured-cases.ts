@@ -1,5 +1,6 @@
 import { inspect } from 'node:util';
 
+import { Logger } from '@nestjs/common';
 import { IdempotencyService } from 'nestjs-distributed-lock';
 import { redisIdempotencyStore, redisStore } from 'nestjs-distributed-lock/redis';
 
@@ -40,12 +41,13 @@ export function describeSecured(kind: 'redis' | 'valkey') {
     });
 
     it('runs locks, semaphores and idempotent calls without a denied command', async () => {
+      await admin(`ACL SETUSER app ${documentedPermissions('redis-scan')}`);
       await expectLocksToWork(store());
       const { app, locks } = await boot(store());
       await locks.withLock('pool', { permits: 2 }, (lease) => lease.extend(30_000));
       await locks.list();
       await app.get(IdempotencyService).runOnce('payment:1', {}, () => 'first');
-      const other = await boot({ url: '' }, { idempotency: { store: store() } });
+      const other = await boot('memory:', { idempotency: { store: store() } });
       expect(await other.app.get(IdempotencyService).runOnce('payment:1', {}, () => 'second')).toBe('first');
       const denied = ((await admin('ACL LOG')) as string[][]).map(
         (entry) => entry[entry.indexOf('object') + 1],
@@ -162,13 +164,11 @@ export function describeSecured(kind: 'redis' | 'valkey') {
 
     it("boots for a user who is limited to the application's own keys", async () => {
       await admin('ACL SETUSER app resetkeys ~billing:fence ~billing:{invoice:*');
-      const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
+      const warn = jest.spyOn(Logger.prototype, 'warn').mockImplementation();
       await expectLocksToWork(store());
-      expect(warn).toHaveBeenCalledWith(
-        expect.stringMatching(/^Idempotent calls will fail.*billing:idempotency:/),
-        expect.objectContaining({ type: 'Warning' }),
+      expect(warningsIn(warn, 'RECORDS_NOT_WRITABLE')).toContainEqual(
+        expect.stringMatching(/Idempotent calls will fail.*billing:idempotency:/),
       );
-      expect(warningsIn(warn, 'RECORDS_NOT_WRITABLE')).not.toEqual([]);
       warn.mockRestore();
     });
 

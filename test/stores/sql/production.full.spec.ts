@@ -33,7 +33,6 @@ import {
   type SecuredSql,
 } from '../../support/servers/secured-sql.js';
 import { databaseAt } from '../../support/store-places.js';
-import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 
 const entities = [Invoice, InvoiceLine, Label];
 const ENCODED_PASSWORD = encodeURIComponent(SQL_PASSWORD);
@@ -286,12 +285,26 @@ for (const kind of ['postgres', 'mariadb', 'mysql'] as const)
       expect(await boot(sql.bareUrl)).toBe('booted');
     });
 
-    it('honours TLS in the URL of a DataSource, and warns that TypeORM does not', async () => {
-      const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
-      const store = typeormStore({ dataSource: databaseAt(url) });
-      cleanups.push(() => store.close());
+    it('rejects a DataSource that would ignore the TLS of its URL, and encrypts after the fix', async () => {
+      const replication = { master: { url: sql.bareUrl }, slaves: [{ url }] };
+      for (const dataSource of [databaseAt(url), new DataSource({ type: 'mysql', replication })])
+        expect(() => typeormStore({ dataSource })).toThrow('new DataSource({ ...connectionOptions(url)');
+
+      const dataSource = await new DataSource({ ...connectionOptions(url) }).initialize();
+      const store = typeormStore({ dataSource });
+      cleanups.push(
+        () => dataSource.destroy(),
+        () => store.close(),
+      );
       await store.open?.();
-      expect(warn).toHaveBeenCalledTimes(1);
-      expect(warningsIn(warn, 'MYSQL_TLS_IGNORED')).toHaveLength(1);
+      expect(await dataSource.query("SHOW SESSION STATUS LIKE 'Ssl_version'")).toMatchObject([
+        { Value: expect.stringContaining('TLS') },
+      ]);
+    });
+
+    it('accepts a DataSource whose URL only prefers TLS', async () => {
+      const store = typeormStore({ dataSource: databaseAt(`${sql.bareUrl}?ssl-mode=PREFERRED`) });
+      cleanups.push(() => store.close());
+      await expect(store.open?.()).resolves.toBeUndefined();
     });
   });

@@ -2,6 +2,7 @@ import { setTimeout as pause } from 'node:timers/promises';
 
 import type { LockService, LockStore } from 'nestjs-distributed-lock';
 import type { LockClaim } from 'nestjs-distributed-lock/store';
+import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { zookeeperStore, type ZooKeeperStoreOptions } from 'nestjs-distributed-lock/zookeeper';
 
 import { eventually } from '../../support/eventually.js';
@@ -56,6 +57,16 @@ describeWithServers(['zookeeper'], 'the ZooKeeper store on its server', () => {
       expect(attempts.at(-1)).toBeLessThanOrEqual(6);
     },
   );
+
+  it('counts an extended lease by its first TTL, to which a restart would return', async () => {
+    const clock = new ManualClock();
+    const lease = await serviceAt({}, clock).service.acquire('extended', { ttlMs: LONG_MS / 2 });
+    await lease.extend(LONG_MS);
+    expect(lease.remainingMs).toBeLessThanOrEqual(LONG_MS / 2);
+    await lease.extend(LONG_MS / 4);
+    expect(lease.remainingMs).toBeLessThanOrEqual(LONG_MS / 4);
+    await lease.release();
+  });
 
   it('opens although the session that finds the shortest timeout expires before it is closed', async () => {
     /** A connect request has the session timeout after its length, protocol version and last zxid. */

@@ -1,5 +1,7 @@
 import { once } from 'node:events';
+import { appendFileSync } from 'node:fs';
 import { connect } from 'node:net';
+import { join } from 'node:path';
 import { startServer, type TestServer } from './private-server.js';
 
 export type RedisServer = TestServer;
@@ -7,6 +9,8 @@ export type RedisServer = TestServer;
 interface RedisServerOptions {
   /** Writes every command to a file before it responds, so that data survives `kill()`. Default: memory only. */
   readonly appendOnly?: boolean;
+  /** Reads its persistence from a file that starts empty, so that `CONFIG REWRITE` outlives a restart. */
+  readonly hasConfigFile?: boolean;
   /** More of its settings, as on its command line. */
   readonly settings?: readonly string[];
 }
@@ -24,12 +28,16 @@ export function startRedis(options: RedisServerOptions = {}): Promise<RedisServe
 function redisArguments(
   folder: string,
   port: number,
-  { appendOnly = false, settings = [] }: RedisServerOptions,
+  { appendOnly = false, hasConfigFile = false, settings = [] }: RedisServerOptions,
 ): string[] {
   // Without fsync the write still reaches the operating system before the response: it outlives SIGKILL.
   const persistence = appendOnly ? ['--appendonly', 'yes', '--appendfsync', 'no'] : ['--appendonly', 'no'];
   const address = ['--bind', '127.0.0.1', '--port', String(port)];
-  return [...address, '--dir', folder, '--daemonize', 'no', '--save', '', ...persistence, ...settings];
+  const common = [...address, '--dir', folder, '--daemonize', 'no', '--save', ''];
+  if (!hasConfigFile) return [...common, ...persistence, ...settings];
+  const file = join(folder, 'redis.conf');
+  appendFileSync(file, '');
+  return [file, ...common, ...settings];
 }
 
 /** Rejects unless whoever listens there responds as Redis does. */

@@ -19,7 +19,7 @@ export class NightlyReport {
   ) {}
 
   @Cron(envText('REPORT_CRON') ?? CronExpression.EVERY_DAY_AT_MIDNIGHT)
-  @Locked('nightly report', { catchUpMs: 6 * 3_600_000 })
+  @Locked('nightly report', { catchUpMs: 6 * 3_600_000, onCrash: 'rerun' }) // a repeat overwrites the same row
   async write(night: Date): Promise<void> {
     const cents = (await this.accounts.find()).reduce((sum, account) => sum + account.cents, 0);
     await this.reports.save({ night: night.toISOString(), cents, writtenBy: this.locks.name });

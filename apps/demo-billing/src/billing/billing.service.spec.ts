@@ -50,6 +50,26 @@ describe('BillingService', () => {
       expect(billing.mailer.send).not.toHaveBeenCalled();
     });
 
+    it.each(['ch_1', { id: 'ch_1' }, null])(
+      "books nothing for an operator's result %j, and then the corrected one",
+      async (wrong) => {
+        const calls = billing.app.get(IdempotencyService);
+        billing.gateway.charge.mockRejectedValueOnce(new GatewayUnreachableError());
+        await expect(settle()).rejects.toMatchObject({ code: 'IDEMPOTENCY_UNFINISHED' });
+        await calls.resolveStep('payout:42', 'charge', { completed: wrong });
+        expect(await LockTesting.recover()).toMatchObject([
+          { step: 'charge', lastError: expect.stringContaining('{"chargeId":') },
+        ]);
+        expect(await billing.invoice()).toMatchObject({ status: 'CHARGING' });
+        expect(billing.mailer.send).not.toHaveBeenCalled();
+
+        await calls.resolveStep('payout:42', 'charge', { completed: { chargeId: 'ch_1' } });
+        expect(await LockTesting.recover()).toEqual([]);
+        expect(await billing.invoice()).toMatchObject({ status: 'SETTLED', chargeId: 'ch_1' });
+        expect(sentKeys()).toHaveLength(1);
+      },
+    );
+
     it('returns the stored receipt to a retry', async () => {
       const receipt = await settle();
       await expect(settle()).resolves.toEqual(receipt);

@@ -50,7 +50,7 @@ export class BillingService {
     if (!input) return receiptFor(await this.invoices.findOneByOrFail({ id }));
 
     const fencingToken = this.lock.token; // each attempt has a higher one, so it is no part of the step's input
-    const { chargeId } = await attempt
+    const charge = await attempt
       .step(
         'charge',
         input,
@@ -65,6 +65,7 @@ export class BillingService {
         });
         throw error;
       });
+    const chargeId = chargeIdOf(charge);
     const receipt = await attempt.transaction('book', async (manager) => {
       const settled = { status: 'SETTLED', settledAt: new Date().toISOString(), chargeId } as const;
       // The database rejects this update if the lock has a newer owner.
@@ -77,4 +78,11 @@ export class BillingService {
     });
     return receipt;
   }
+}
+
+/** An operator may have entered the result. If this throws, nothing is booked, and the operator can correct it. */
+function chargeIdOf(charge: ChargeResult): string | null {
+  const { chargeId } = Object(charge) as { readonly chargeId?: unknown };
+  if (chargeId === null || (typeof chargeId === 'string' && chargeId !== '')) return chargeId;
+  throw new TypeError('The result of the step "charge" must look like {"chargeId":"ch_1"}. Enter it again.');
 }

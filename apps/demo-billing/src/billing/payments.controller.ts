@@ -40,9 +40,10 @@ export class PaymentsController {
    * invoice, so a second key for the same invoice causes no second charge.
    *
    * With `onlyDelegates`, a client that finds the invoice busy is told that nothing has started.
+   * With `onCrash: 'rerun'`, the retry of a crashed request reaches `settle()`, whose steps make a repeat safe.
    */
   @Post(':id/pay')
-  @Idempotent({ caller, onlyDelegates: true })
+  @Idempotent({ caller, onlyDelegates: true, onCrash: 'rerun' })
   @ApiOperation({ summary: 'Pay an invoice' })
   @ApiInvoiceId()
   @ApiBody({ type: NewPaymentDto, required: false })
@@ -63,7 +64,7 @@ export class PaymentsController {
 
   /** An invoice may have many refunds, so the client's key tells them apart. */
   @Post(':id/refunds')
-  @Idempotent({ caller, onlyDelegates: true })
+  @Idempotent({ caller, onlyDelegates: true, onCrash: 'rerun' })
   @ApiOperation({ summary: 'Refund a part of a paid invoice' })
   @ApiInvoiceId()
   @ApiCreatedResponse({ type: RefundDto, description: 'The money is back on the card.' })

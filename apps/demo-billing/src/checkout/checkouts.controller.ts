@@ -1,9 +1,14 @@
 // Checkouts over HTTP: the tenant's routes, the page to which the customer returns, and the provider's webhook.
+import type { ServerResponse } from 'node:http';
+
 import {
+  type ArgumentsHost,
   Body,
+  Catch,
   ConflictException,
   Controller,
   Delete,
+  type ExceptionFilter,
   Get,
   Header,
   HttpCode,
@@ -11,6 +16,7 @@ import {
   Param,
   Post,
   Redirect,
+  UseFilters,
   UseGuards,
 } from '@nestjs/common';
 import {
@@ -32,7 +38,7 @@ import {
 } from '../http/pending-payment-api.js';
 import type { Checkout } from './checkout.entity.js';
 import { Checkouts } from './checkouts.js';
-import { isInReview, resultPage } from './result-page.js';
+import { isInReview, NOT_FOUND_PAGE, resultPage } from './result-page.js';
 
 @Controller('invoices/:id/checkouts')
 @UseGuards(InvoiceOwnerGuard)
@@ -67,6 +73,18 @@ export class CheckoutsController {
   }
 }
 
+/** A customer gets a page, and not JSON. */
+@Catch(NotFoundException)
+class UnknownCheckoutFilter implements ExceptionFilter {
+  catch(_: NotFoundException, host: ArgumentsHost): void {
+    host
+      .switchToHttp()
+      .getResponse<ServerResponse>()
+      .writeHead(404, { 'Content-Type': 'text/html; charset=utf-8' })
+      .end(NOT_FOUND_PAGE);
+  }
+}
+
 /**
  * These routes need no login. That is safe because a checkout's id cannot be guessed, and because a payment's result is
  * taken only from the provider, never from the request.
@@ -77,6 +95,7 @@ export class CheckoutResultsController {
   constructor(private readonly checkouts: Checkouts) {}
 
   @Get('checkouts/:id')
+  @UseFilters(UnknownCheckoutFilter)
   @Header('Content-Type', 'text/html; charset=utf-8')
   async returned(@Param('id') id: string): Promise<string> {
     const row = await this.#current(id);
@@ -88,6 +107,7 @@ export class CheckoutResultsController {
    * starts only one new checkout.
    */
   @Post('checkouts/:id/retry')
+  @UseFilters(UnknownCheckoutFilter)
   @Redirect('', 303)
   async retry(@Param('id') id: string): Promise<{ url: string }> {
     let row = await this.#current(id);

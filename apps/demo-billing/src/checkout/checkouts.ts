@@ -86,8 +86,11 @@ export class Checkouts extends PaymentFlow<Checkout> {
     });
   }
 
-  protected find({ id }: Checkout): Promise<ProviderReport | null> {
-    return this.provider.find(id);
+  protected async find({ id, status, providerId, detail }: Checkout): Promise<ProviderReport | null> {
+    const report = await this.provider.find(id);
+    if (report || status !== 'PENDING' || !providerId || !detail) return report;
+    const isLost = await this.provider.isOfEndedSandbox(detail);
+    return isLost ? { status: 'FAILED', providerId, detail: 'The mock provider was restarted' } : null;
   }
 
   protected override abort({ id }: Checkout): Promise<void> {

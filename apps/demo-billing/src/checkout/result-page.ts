@@ -17,6 +17,12 @@ const NOT_DUE: Partial<Record<InvoiceStatus, string>> = {
   CHARGING: 'A saved card is being charged for the invoice.',
 };
 
+export const NOT_FOUND_PAGE = htmlPage(
+  'There is no such checkout',
+  'Check the link.',
+  link('/', 'Back to billing'),
+);
+
 export function resultPage(checkout: Checkout, invoiceStatus: InvoiceStatus): string {
   const { id, subjectId, status, detail } = checkout;
   const path = `/checkouts/${id}`;

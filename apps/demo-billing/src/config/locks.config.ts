@@ -5,27 +5,22 @@ import { typeormIdempotencyStore, typeormStore } from 'nestjs-distributed-lock/t
 import { DataSource } from 'typeorm';
 
 import { sqliteConnection, sqliteFileOf } from '../database/connection.js';
-import { allowVolatileRecords } from '../legacy/volatile-records.js';
 import { appConfig } from './app.config.js';
 import { databaseUrl } from './database.config.js';
 import { envInteger, envText } from './environment.js';
 
 export const locksConfig = registerAs('locks', (): DistributedLockOptions => {
   const inDatabase = storesIn(databaseUrl());
-  const records = envText('RECORD_STORE');
   return {
-    strict: '1.7',
     store: envText('LOCK_STORE') ?? inDatabase.locks,
     idempotency: {
-      store: records ?? inDatabase.records,
+      store: envText('RECORD_STORE') ?? inDatabase.records,
       defaults: { leaseMs: envInteger('RECORD_LEASE_MS', 30_000) },
     },
     defaults: { ttlMs: envInteger('LOCK_TTL_MS', 15_000), waitMs: envInteger('LOCK_WAIT_MS', 10_000) },
     namespace: envText('LOCK_NAMESPACE') ?? 'billing', // give each environment its own
-    finishOnShutdown: true,
     shutdownGraceMs: envInteger('SHUTDOWN_GRACE_MS', 10_000), // twice the wait for the gateway
     campaign: appConfig().runJobs,
-    ...allowVolatileRecords(records), // a new application omits this
   };
 });
 

@@ -44,8 +44,19 @@ export class ProviderClient implements OnApplicationShutdown {
     if (found) await jsonOf(await this.#request(`/payments/${found.providerId}/expire`, {}));
   }
 
+  /** True if this checkout page was that of a mock that has ended with its process. Nobody can pay there any more. */
+  async isOfEndedSandbox(pageUrl: string): Promise<boolean> {
+    if (this.config.gatewayUrl !== undefined || new URL(pageUrl).hostname !== '127.0.0.1') return false;
+    return fetch(pageUrl, { signal: AbortSignal.timeout(this.config.gatewayTimeoutMs) }).then(
+      async (response) => (await response.text(), response.status === 404),
+      ({ cause }: { cause?: { code?: string } }) => cause?.code === 'ECONNREFUSED',
+    );
+  }
+
   async onApplicationShutdown(): Promise<void> {
-    await (await this.#sandbox)?.close();
+    const sandbox = this.#sandbox;
+    this.#sandbox = undefined;
+    await (await sandbox)?.close();
   }
 
   get #ownUrl(): string {

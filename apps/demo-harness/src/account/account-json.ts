@@ -3,7 +3,7 @@ import { sumOf } from './bank.js';
 
 /**
  * The account for programs: one line. Money is text in whole minor units, since JSON's numbers are floats.
- * Programs read these fields, so none is ever renamed or removed.
+ * Programs read these fields, so only a major release may rename or remove one.
  */
 export function accountJson(account: Account): string {
   const {
@@ -26,7 +26,6 @@ export function accountJson(account: Account): string {
     doubleCharges,
     totalsMinor: Object.fromEntries([...account.totalsMinor].map(([code, minor]) => [code, String(minor)])),
     staleWritesRejected: staleWritesRejected(account),
-    staleWritesRefused: staleWritesRejected(account), // its name until 0.3
     rejectedByDatabase: account.rejections.databaseGuard,
     duplicatesPrevented,
     ...repetitions,

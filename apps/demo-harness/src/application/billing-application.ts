@@ -66,7 +66,6 @@ function lockSettings(
   onEvent: IdempotencyListener | undefined,
 ): DistributedLockOptions {
   return {
-    strict: '1.7',
     store: () => lockStore(storage.locks),
     defaults: { ttlMs: leaseMs, waitMs },
     idempotency: {

@@ -217,9 +217,7 @@ describe('the invoice file', () => {
   const german = SEMICOLONS + ROW;
   it.each([
     ['semicolons', german],
-    ['tabs in UTF-16', Buffer.from(`\uFEFF${german.replaceAll(';', '\t')}`, 'utf16le')],
-    ['UTF-16, big-endian and unmarked', Buffer.from(german, 'utf16le').swap16()],
-    ['Windows-1252', Buffer.from(german.replace('Š', '\x8a').replace('€', '\x80'), 'latin1')],
+    ['tabs and a byte order mark', `\uFEFF${german.replaceAll(';', '\t')}`],
     ['titles and empty rows', `sep=;\nOpen "invoices;;;;;\nCurrency;EUR\n\n${german};;;;;\n  \n`],
     ['a repeated header', german + SEMICOLONS],
     [
@@ -447,7 +445,10 @@ describe('the invoice file', () => {
     ['behind a quoted line end', `${HEADER}A-1,t,"c\r\né",x,EUR,2025-01-01\n`, 'file:3:4: amount "x" is not'],
     ['a zero byte', `${HEADER}A-1,t\0,c,1,EUR,2025-01-01\n`, 'file:2:5: tenant contains a zero byte'],
     ['in a CRLF file', `${HEADER}${GOOD}`.replaceAll('\n', '\r\n') + 'A-2,t\r\n', 'file:3:6: 2 columns'],
-    ['two encodings', Buffer.from(`${HEADER}A-\xff1,\xc3\xa9\n`, 'latin1'), 'file:2:3: the file mixes UTF-8'],
+    ['two encodings', Buffer.from(`${HEADER}A-\xff1,\xc3\xa9\n`, 'latin1'), 'save it as UTF-8'],
+    ['Windows-1252', Buffer.from(`${HEADER}A-1,t,c,1 \x80,EUR,2025-01-01\n`, 'latin1'), 'save it as UTF-8'],
+    ['UTF-16', Buffer.from(`\uFEFF${HEADER}${GOOD}`, 'utf16le'), 'save it as UTF-8'],
+    ['UTF-16, big-endian and unmarked', Buffer.from(HEADER + GOOD, 'utf16le').swap16(), 'save it as UTF-8'],
     ['a workbook', 'PK\x03\x04', 'file:1:1: this is a workbook'],
   ])('rejects %s with file, line and column', (_, content, message) => {
     expect(errorFor(content)).toContain(message);

@@ -36,7 +36,7 @@ interface ReadOptions extends FileConventions {
  */
 export function readInvoiceFile(file: string, options: ReadOptions = {}): InvoiceLine[] {
   const { text, problem } = decodeText(readBytes(file));
-  if (problem) throw inputError(file, text, problem.offset, problem.message);
+  if (problem) throw inputError(file, text, 0, problem);
   try {
     return parseInvoices(text, options);
   } catch (error) {

@@ -6,7 +6,7 @@ describe('the times of a run', () => {
     ['redis', 20, { leaseMs: 1_200, lapsedAfterMs: 1_200 }, 3_600],
     ['etcd', 2_000, { leaseMs: 2_000, lapsedAfterMs: 3_500 }, 5_900],
     ['zookeeper', 4_000, { leaseMs: 4_000, lapsedAfterMs: 6_000 }, 8_400],
-    ['consul', 10_000, { leaseMs: 10_000, lapsedAfterMs: 20_000 }, 22_400],
+    ['consul', 10_000, { leaseMs: 10_000, lapsedAfterMs: 30_000 }, 32_400],
   ] as const)('follow from the shortest lease of %s, which is %d ms', (kind, shortestMs, lease, pauseMs) => {
     const times = leaseTimes(kind, 1_200, shortestMs);
     expect(times).toMatchObject(lease);

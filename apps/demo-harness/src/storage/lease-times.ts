@@ -20,7 +20,7 @@ const LATE_MS: Readonly<Record<LockSettings['kind'], (leaseMs: number) => number
   redlock: () => 0,
   mongodb: () => 0,
   etcd: () => 1_500, // counts in whole seconds, and looks every half a second
-  consul: (leaseMs) => leaseMs, // keeps sessions for twice their ttl
+  consul: (leaseMs) => 2 * leaseMs, // keeps sessions for twice their ttl, and then delays the lock by one more
   zookeeper: (leaseMs) => leaseMs / 2, // looks once a tick, which is half of the shortest lease
 };
 

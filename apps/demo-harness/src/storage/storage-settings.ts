@@ -1,6 +1,6 @@
 import { join } from 'node:path';
 
-import type { RedisPlace } from 'nestjs-distributed-lock';
+import type { StoreAddress } from 'nestjs-distributed-lock';
 
 import type { StoreChoice } from '../command-line/demo-options.js';
 
@@ -12,6 +12,8 @@ export interface ServerDatabase {
 }
 
 export type DatabaseSettings = { readonly kind: 'sqlite'; readonly file: string } | ServerDatabase;
+
+type RedisPlace = Extract<StoreAddress, { kind: 'redis' }>['place'];
 
 /** Of records, and of locks. */
 export type StoreSettings = DatabaseSettings | { readonly kind: 'redis'; readonly place: RedisPlace };

@@ -1,4 +1,4 @@
-export { parseStoreAddress, STORE_ADDRESSES, type RedisPlace, type StoreAddress } from './store-address.js';
+export { parseStoreAddress, STORE_ADDRESSES, type StoreAddress } from './store-address.js';
 export type { Login as StoreLogin } from './server-list.js';
 export {
   type ConnectionTerms,

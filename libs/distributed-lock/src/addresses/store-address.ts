@@ -49,7 +49,7 @@ export type StoreAddress =
     };
 
 /** A single Redis server, a master monitored by Sentinel, or a cluster. */
-export type RedisPlace =
+type RedisPlace =
   | { readonly url: string }
   | { readonly sentinels: readonly ServerAddress[]; readonly name: string; readonly access: RedisAccess }
   | { readonly cluster: readonly ServerAddress[]; readonly access: RedisAccess };

@@ -16,7 +16,7 @@ export interface StoresAt {
    * checks.
    */
   readonly inspect?: (terms: InspectionTerms) => Promise<readonly ServerReport[]>;
-  /** @internal For a SQL database: reports the missing tables and privileges of `records`. */
+  /** @internal Reports the missing tables and privileges of `records`, or the unsafe settings of their Redis. */
   readonly inspectRecords?: () => Promise<TableReport>;
   /** For a database: rejects the previous holder's writes after `forceRelease()`. */
   readonly fence?: () => OwnFence;
@@ -76,6 +76,12 @@ export interface StoreUrlOptions {
    * run twice. By default such a server fails the boot: give it `maxmemory-policy noeviction`.
    */
   readonly allowEviction?: boolean;
+  /**
+   * Redis: `false` accepts that the server forgets finished calls in a restart or a failover. Default true: the boot fails if the
+   * server has the records of steps. Outside development, it also fails if the server has `appendonly no`, and has other
+   * records or the ticks of a job with `catchUpMs`. `allowEviction` skips only the latter check.
+   */
+  readonly requirePersistence?: boolean;
   /**
    * Redis: how many replicas of the Redis server must acknowledge each acquisition and renewal.
    *

@@ -38,6 +38,9 @@ export interface CliArgs {
   readonly noEffect?: boolean;
   readonly refused?: boolean;
   readonly confirm?: boolean;
+  /** For the commands of ticks: the compiled root module, and a tick's planned time. */
+  readonly app?: string;
+  readonly at?: string;
   readonly minReplicas: number;
   /** For `doctor`: how many replicas of the application run at most, and the pool sizes of each. */
   readonly replicas?: number;
@@ -75,6 +78,8 @@ const OPTIONS = {
   'no-effect': { type: 'boolean' },
   refused: { type: 'boolean' },
   confirm: { type: 'boolean' },
+  app: text,
+  at: text,
   'min-replicas': text,
   replicas: text,
   'pool-size': text,
@@ -84,6 +89,7 @@ const OPTIONS = {
   key: text,
   columns: { type: 'string', multiple: true },
   inserts: { type: 'boolean' },
+  'no-inserts': { type: 'boolean' },
   observe: { type: 'boolean' },
   down: { type: 'boolean' },
   json: { type: 'boolean' },
@@ -131,6 +137,8 @@ export function parseCliArgs(argv: readonly string[]): CliArgs {
     noEffect: values['no-effect'],
     refused: values.refused,
     confirm: values.confirm,
+    app: values.app,
+    at: values.at ?? / planned for (\S+Z)/.exec(key ?? '')?.[1],
     keyPrefix: values['key-prefix'],
     tokenOffset: wholeNumber('token-offset', values['token-offset']),
     token: wholeNumber('token', values.token),
@@ -163,10 +171,15 @@ function parseOptions(argv: readonly string[]) {
 }
 
 function triggerOf(command: string, values: ReturnType<typeof parseOptions>['values']): CliArgs['trigger'] {
-  const { trigger: table, key, inserts, observe } = values;
+  const { trigger: table, key, observe } = values;
+  if (values.inserts && values['no-inserts'])
+    throw new UsageError('Write --inserts or --no-inserts, not both.');
+  const inserts = values['no-inserts'] ? false : values.inserts;
   const columns = values.columns?.flatMap((list) => list.split(',')).map((name) => name.trim());
   if (command === 'schema' && table !== undefined) return { table, key, columns, inserts, observe };
-  const stray = ['trigger', 'key', 'columns', 'inserts', 'observe'].find((name) => name in values);
+  const stray = ['trigger', 'key', 'columns', 'inserts', 'no-inserts', 'observe'].find(
+    (name) => name in values,
+  );
   if (stray && !values.help)
     throw new UsageError(`--${stray} applies only to: schema DIALECT --trigger TABLE. See --help.`);
   return undefined;

@@ -11,6 +11,7 @@ import {
   Locked,
   type LockAudit,
 } from '../nest/index.js';
+import { memoryIdempotencyStore, memoryStore } from '../stores/memory/index.js';
 import { reportOn, rootModuleIn } from './audit.js';
 
 const keep = async (row: unknown): Promise<unknown> => row;
@@ -96,7 +97,8 @@ const invoices: Fence = {
   guards: ({ key }) => (key.startsWith('invoice:') ? ['Invoice'] : []),
 };
 
-const locking = () => DistributedLockModule.forRoot({ store: 'memory:' });
+const locking = () =>
+  DistributedLockModule.forRoot({ store: memoryStore, idempotency: { store: memoryIdempotencyStore } });
 const fencing = {
   provide: 'fence',
   inject: [LockService],
@@ -131,7 +133,7 @@ describe('the audit of an application', () => {
     const warnings = text.split('\n').filter((line) => line.startsWith('- '));
     expect(warnings.sort()).toEqual([
       expect.stringMatching(/^- Careless\.payOne: all calls wait .*'invoices:<id>'/),
-      expect.stringMatching(/^- Careless\.save: it writes.*@FencedBy\('order:<id>'\)/),
+      expect.stringMatching(/^- Careless\.save: it writes.*@FencedBy\('order:<column>'\)/),
       expect.stringMatching(/^- Careless\.send: it calls fetch.*AbortSignal\.timeout/),
       expect.stringMatching(/^- Orders\.pay: .*@Idempotent\(\)/),
     ]);

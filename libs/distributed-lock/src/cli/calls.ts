@@ -26,7 +26,7 @@ import { describePlace, locationFlags, table } from './output.js';
 export const callCommands: Readonly<Record<string, Command>> = {
   calls: (args, store) => withRecords(args, store, (idempotency) => list(args, idempotency)),
   ls: listLocksAndMentionCalls,
-  show: showLockAndCall,
+  show: showAndMentionTicks,
   'resolve-step': (args, store) => change(args, store, stepAction(args)),
   recover: (args, store) => change(args, store, 'recover'),
   resolve: (args, store) => change(args, store, 'resolve'),
@@ -59,16 +59,20 @@ async function list(args: CliArgs, idempotency: IdempotencyService): Promise<Com
     return { text: [...text, describePlace(args, 'calls'), others].join('\n'), data, isFine: true };
   }
   const needsIds = calls.some((call) => !isFoundByKey(call));
-  const rows = calls.map(({ id, key, method, status, unfinished }) => [
-    unfinished ? describeDuration(unfinished.ageMs) : '-',
-    readableKey(key) || '-',
-    method,
-    unfinished?.step ?? '-',
-    status,
-    ...(needsIds ? [id] : []),
-    shortened(unfinished?.lastError ?? '-'),
-  ]);
-  const head = ['AGE', 'KEY', 'METHOD', 'STEP', 'STATE', ...(needsIds ? ['ID'] : []), 'LAST ERROR'];
+  const columns: Readonly<Record<string, (call: CallView) => string | null | undefined>> = {
+    AGE: ({ ageMs }) => describeDuration(ageMs),
+    KEY: ({ key }) => readableKey(key),
+    ...(calls.some(({ requestKey }) => requestKey) && { "REQUEST'S KEY": ({ requestKey }) => requestKey }),
+    ...(calls.some(({ caller }) => caller) && { CALLER: ({ caller }) => caller }),
+    ...(calls.some(({ tenant }) => tenant) && { TENANT: ({ tenant }) => tenant }),
+    METHOD: ({ method }) => method,
+    STEP: ({ unfinished }) => unfinished?.step,
+    STATE: ({ status }) => status,
+    ...(needsIds && { ID: ({ id }) => id }),
+    'LAST ERROR': ({ unfinished }) => shortened(unfinished?.lastError ?? ''),
+  };
+  const head = Object.keys(columns);
+  const rows = calls.map((call) => Object.values(columns).map((textOf) => textOf(call) || '-'));
   const show = shellCommand('show', needsIds ? 'ID' : 'KEY', locationFlags(args));
   const text = [
     table([head, ...rows]),
@@ -76,6 +80,7 @@ async function list(args: CliArgs, idempotency: IdempotencyService): Promise<Com
     `More about one of them, and how to settle it: ${show}`,
     ...nextPage,
   ];
+  if (calls.some(({ key, record }) => key === '' && record)) text.push(UNNAMED_HINT);
   if (calls.some(({ key }) => key === '')) text.push(ENCRYPTION_HINT);
   return { text: text.join('\n'), data, isFine: true };
 }
@@ -98,16 +103,20 @@ async function scan(args: CliArgs, { inspector }: IdempotencyService): Promise<C
     table([['UNKNOWN', 'METHOD'], ...methods.map(({ method, count }) => [String(count), method])]),
     '',
     table([
-      ['ID', 'METHOD', 'STATE'],
-      ...calls.slice(0, PAGE_SIZE).map(({ id, method, status }) => [id, method, status]),
+      ['ID', 'KEY', 'METHOD', 'STATE'],
+      ...calls
+        .slice(0, PAGE_SIZE)
+        .map(({ id, key, method, status }) => [id, readableKey(key) || '-', method, status]),
     ]),
     ...(calls.length > PAGE_SIZE ? [`--json lists the other ${calls.length - PAGE_SIZE}.`] : []),
     '',
-    `A record has only a digest of its key. Try the keys that you suspect, or an id: ${shellCommand('show', 'KEY', locationFlags(args))}`,
+    `More about one of them: ${shellCommand('show', 'ID', locationFlags(args))}`,
   ];
   return { text: text.join('\n'), data, isFine: true };
 }
 
+const UNNAMED_HINT =
+  'With encryption, or on 1.7, a crashed call has no key until it is retried. To check a key that you suspect, pass it to show.';
 const ENCRYPTION_HINT =
   'To read encrypted calls, add --encryption FILE: a compiled module that exports your encryption.';
 
@@ -118,21 +127,18 @@ const ENCRYPTION_HINT =
 async function describeNone({ store }: IdempotencyService): Promise<string[]> {
   try {
     if (store.kind !== 'sqlite') await store.journal?.open();
-    return [
-      'No call with steps is unfinished.',
-      'One that has just crashed is listed when its lease has expired.',
-    ];
+    return ['No call is unfinished.', 'One that has just crashed is listed when its lease has expired.'];
   } catch (error) {
     if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
     return [
-      'No call can be listed. That is right for an application without steps.',
+      'No call has stopped, and none with steps can be listed. That is right for an application without steps.',
       (error as Error).message,
     ];
   }
 }
 
-function isFoundByKey({ key, operation, caller, unfinished }: CallView): boolean {
-  return key !== '' && [operation, caller, unfinished?.tenant].every((part) => part === undefined);
+function isFoundByKey({ key, operation, caller, tenant }: CallView): boolean {
+  return key !== '' && [operation, caller, tenant].every((part) => part === undefined);
 }
 
 function shortened(text: string): string {
@@ -143,13 +149,22 @@ async function listLocksAndMentionCalls(args: CliArgs, store: OpenStore): Promis
   const locks = await commands.ls(args, store);
   if (args.json || !hasRecords(args, store)) return locks;
   // The locks are listed even if the records cannot be read.
-  const page = await withRecords(args, store, ({ inspector }) => inspector.page('', 10)).catch(
-    () => undefined,
-  );
+  const page = await withRecords(args, store, ({ calls }) => calls.page('', 10)).catch(() => undefined);
   if (!page?.calls.length) return locks;
   return {
     ...locks,
     text: `${locks.text}\n\nSome calls are unfinished: ${shellCommand('calls', undefined, locationFlags(args))}`,
+  };
+}
+
+/** A pasted log line with a planned time is about a tick, whose state only the application can read. */
+async function showAndMentionTicks(args: CliArgs, store: OpenStore): Promise<CommandResult> {
+  const shown = await showLockAndCall(args, store);
+  if (args.at === undefined) return shown;
+  const ticks = shellCommand('ticks', undefined, { app: args.app ?? 'dist/app.module.js' });
+  return {
+    ...shown,
+    text: `${shown.text}\n\nThis is a tick of a scheduled job. To see and settle it: ${ticks}`,
   };
 }
 

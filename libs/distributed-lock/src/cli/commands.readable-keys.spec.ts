@@ -47,7 +47,7 @@ describe('unencoded ids on the command line', () => {
   });
 
   it('distinguishes two keys that print the same by their tokens', async () => {
-    const literal = await holder.acquire('invoice:a/b');
+    const literal = await holder.acquire({ key: 'invoice:a/b', template: 'invoice:…' }); // takes no second key
     const rendered = await holder.acquire(lockKey('invoice:<id>')({ id: 'a/b' }));
     expect((await run('show', 'invoice:a/b')).text).toContain('invoice:a%2Fb');
     await run('release', 'invoice:a/b', '--token', `${rendered.token}`, '--reason', 'stuck');

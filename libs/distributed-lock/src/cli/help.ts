@@ -25,6 +25,8 @@ const FLAG_TEXTS: Readonly<Record<Exclude<FlagName, 'help'>, readonly [value: st
   refused: ['', 'The provider has refused the step'],
   'no-effect': ['', 'The step may be sent again'],
   confirm: ['', 'Make a change that was questioned'],
+  app: ['FILE', 'The compiled root module: dist/app.module.js'],
+  at: ['TIME', "The tick's planned time, unless JOB is its log line"],
   scan: ['', 'calls: list unknown outcomes without steps'],
   after: ['CURSOR', 'calls: the next page'],
   'min-replicas': ['N', "doctor: the store's minReplicas"],
@@ -36,6 +38,7 @@ const FLAG_TEXTS: Readonly<Record<Exclude<FlagName, 'help'>, readonly [value: st
   key: ['TEMPLATE', "--trigger: a row's lock, with column names: 'account:<id>'"],
   columns: ['A,B', '--trigger: check only the updates that change these, or the key'],
   inserts: ['', '--trigger: check inserts too'],
+  'no-inserts': ['', '--trigger: let inserts into a child table pass'],
   observe: ['', "--trigger: only warn, in PostgreSQL's log"],
   down: ['', 'schema: drop the tables, or only the trigger'],
   json: ['', 'Print JSON'],
@@ -56,6 +59,9 @@ export const HELP = `Who holds a lock, and how to free it. Which calls are unfin
   npx nestjs-distributed-lock recover KEY --revision R --reason TEXT
   npx nestjs-distributed-lock resolve KEY --result JSON --revision R --reason TEXT
   npx nestjs-distributed-lock forget KEY --revision R --reason TEXT
+  npx nestjs-distributed-lock ticks --app FILE  the failed, missed and interrupted ticks
+  npx nestjs-distributed-lock repeat JOB --at TIME --app FILE --reason TEXT
+  npx nestjs-distributed-lock mark-handled JOB --at TIME --app FILE --reason TEXT
   npx nestjs-distributed-lock pause JOB --reason TEXT
   npx nestjs-distributed-lock resume JOB
   npx nestjs-distributed-lock doctor          what makes locks unsafe on this server

@@ -1,4 +1,4 @@
-// The commands `pause` and `resume`. Running a job needs the application's code, so there is no command for that.
+// The commands `pause` and `resume`. They need only the store. ticks.ts has those that need the application's code.
 
 import { JobPauses, KnownJobs, type KnownJob } from '../core/index.js';
 import { UsageError, type CliArgs } from './args.js';
@@ -28,7 +28,7 @@ async function pause(args: CliArgs, store: OpenStore): Promise<CommandResult> {
     if (await pausesOf(job, args, store).pause(name, reason)) isNew = true;
   const text =
     `"${name}" ${isNew ? 'is' : 'was already'} paused. A run that has started goes on.\n` +
-    'Replicas before 0.10 ignore the pause, and it ends if the store loses its data.';
+    'The pause ends if the store loses its data.';
   return { text, data: { name, paused: true }, isFine: true };
 }
 

@@ -43,7 +43,7 @@ export async function withRecords<T>(
   }
 }
 
-/** Undefined unless `--idempotency-store` names a SQL database other than that of the locks. */
+/** Undefined unless `--idempotency-store` names a SQL database or a Redis other than that of the locks. */
 export async function inspectRecordStore(args: CliArgs): Promise<TableReport | undefined> {
   const { store, idempotencyStore, idempotencyKeyPrefix: keyPrefix } = args;
   if (idempotencyStore === undefined || idempotencyStore === store) return undefined;

@@ -49,6 +49,7 @@ export async function openStore(args: CliArgs): Promise<OpenStore> {
   const locks = new LockService({
     stores: { [address]: at.locks },
     namespace,
+    defaults: { outageWaitMs: 0 }, // an operator wants the error at once
     flags: { [address]: locationFlags(args) },
     ...(tenant !== undefined && { tenant: () => tenant }),
   });

@@ -1,6 +1,6 @@
 // Dispatches a CLI command, and turns its result or error into output and an exit code. `main.ts` calls it.
 
-import { isError, printable, hasCode, isLockError, rootCauseMessage } from '../core/index.js';
+import { isError, printable, hasCode, isLockError, isUnrepeatable, rootCauseMessage } from '../core/index.js';
 import { parseCliArgs, UsageError, type CliArgs } from './args.js';
 import { audit } from './audit.js';
 import { callCommands } from './calls.js';
@@ -9,6 +9,7 @@ import { HELP } from './help.js';
 import { jobCommands } from './jobs.js';
 import { openStore } from './open-store.js';
 import { schemaSql } from './schema.js';
+import { TICK_COMMANDS, tickCommand } from './ticks.js';
 
 /** 0: success. 1: a problem was found, nothing was released or changed, or the store did not respond. 2: usage error. */
 export type ExitCode = 0 | 1 | 2;
@@ -32,6 +33,8 @@ async function dispatch(argv: readonly string[], terminal: Terminal): Promise<Ex
   const args = parseCliArgs(argv);
   if (args.command === 'audit' && !args.help) return print(await audit(args), args, terminal);
   if (args.command === 'schema' && !args.help) return print(schemaSql(args), args, terminal);
+  if (TICK_COMMANDS.includes(args.command) && !args.help)
+    return print(await tickCommand(args), args, terminal);
   const command = callCommands[args.command] ?? jobCommands[args.command] ?? commands[args.command];
   if (args.help || !command) {
     terminal.stdout.write(`${HELP}\n`);
@@ -59,5 +62,5 @@ function printError(error: unknown, json: boolean, { stdout, stderr }: Terminal)
   else stderr.write(`${whole.replace(/[^\n]+/g, printable)}\n`);
   const isUsageError =
     error instanceof UsageError || hasCode(error, 'LOCK_CONFIG_INVALID', 'LOCK_KEY_INVALID');
-  return isUsageError ? 2 : 1;
+  return isUsageError && !isUnrepeatable(error) ? 2 : 1;
 }

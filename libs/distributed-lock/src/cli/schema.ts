@@ -1,5 +1,6 @@
 // The `schema` command, which prints the DDL of the library's tables, or of a write trigger. `run()` calls it.
 
+import { parseKeyTemplate } from '../core/index.js';
 import type { Dialect } from '../sql/index.js';
 import { installWriteTriggerSql, removeWriteTriggerSql } from '../sql/write-trigger/index.js';
 import { createLockTablesSql, dropLockTablesSql } from '../stores/sql/setup/index.js';
@@ -28,6 +29,11 @@ export function schemaSql({ key = '', schema, down, trigger }: CliArgs): Command
     // Without a key, the trigger would reject every transaction of FencedDatabase.
     if (!down && !options.key)
       throw new UsageError("Name the lock of a row, with column names: --key 'account:<id>'.");
+    if (!down && options.inserts === undefined && namesOtherColumn(options.key))
+      throw new UsageError(
+        'This may be a child table, such as a ledger, where an insert that forgets tx stays after a rollback. Write --inserts ' +
+          'or --no-inserts. With the first, each insert needs the lock of its row.',
+      );
     const sqlOf = down ? removeWriteTriggerSql : installWriteTriggerSql;
     const statements = sqlOf(dialect, schema ? `${schema}.${table}` : table, options);
     return { text: triggerScript(dialect, statements), data: statements, isFine: true };
@@ -39,6 +45,10 @@ export function schemaSql({ key = '', schema, down, trigger }: CliArgs): Command
     data: statements,
     isFine: true,
   };
+}
+
+function namesOtherColumn(key = ''): boolean {
+  return parseKeyTemplate(key).placeholders.some(({ source }) => source !== 'id');
 }
 
 function unindented(sql: string): string {

@@ -1,6 +1,5 @@
 // Reads the idempotent calls that need an operator's attention, for each snapshot of `LockFeed`. These are the oldest
-// unfinished calls, and the calls for which a replica has reported an unknown outcome or failed retries. It does not
-// query the store while the application uses no steps and no replica has reported such a call.
+// unfinished calls, and the calls for which a replica has reported an unknown outcome or failed retries.
 
 import { recordNamed, type Clock, type RecentActivity, type ReportedRecord } from '../core/index.js';
 import type { IdempotencyService, CallView } from '../idempotency/index.js';
@@ -16,7 +15,7 @@ export interface CallsSnapshot {
    */
   readonly count: number;
   /**
-   * Other calls that need attention and have no unfinished steps: either their outcome is unknown, or they are still
+   * Other calls that need attention and have no unfinished steps: either their retries are rejected, or they are still
    * running and a retry of them has failed.
    */
   readonly reported: readonly CallView[];
@@ -66,7 +65,7 @@ export class CallWatch {
     this.#mayProbe = true;
   }
 
-  /** The idempotency key of a record, if a replica has reported it. The stored record has only a digest of the key. */
+  /** The idempotency key of a record, if a replica has reported it. A done record, or one with `encryption`, has only its digest. */
   keyOf(id: string): string | undefined {
     return this.#suspects.get(id)?.key;
   }
@@ -78,13 +77,11 @@ export class CallWatch {
       this.#mayProbe = false;
       await inspector.lookForSteps();
     }
-    const { calls, next } = inspector.hasSteps
-      ? await inspector.page('', CALLS_PER_PAGE)
-      : { calls: [], next: '' };
+    const { calls, next } = await inspector.page('', CALLS_PER_PAGE, true);
     const others = [...this.#suspects.values()].filter(({ id }) => !calls.some((call) => call.id === id));
     const [count, ...checked] = await Promise.all([
       next ? inspector.overdue().then((overdue) => overdue.count) : 0,
-      ...others.map((one) => this.#check(one)),
+      ...others.map((one) => this.#check(one, next !== '')),
     ]);
     return {
       unfinished: calls.map((call) => this.withRetries(call)),
@@ -124,17 +121,17 @@ export class CallWatch {
     this.#suspects = suspects;
   }
 
-  async #check(suspect: Suspect): Promise<CallView | null> {
+  /** @param isPaged true if the list has further pages, which count the stopped calls already */
+  async #check(suspect: Suspect, isPaged: boolean): Promise<CallView | null> {
     const { inspector } = this.idempotency;
     const nowMs = this.clock.monotonicMs();
     if (nowMs - (suspect.clearedAtMs ?? -Infinity) < RECHECK_MS) return null;
     const call = await (inspector.hasSteps ? inspector.show(suspect) : inspector.showRecord(suspect));
     const state = call?.record?.state;
-    // A `lapsed` record normally means that its call crashed. If it has no counted attempt, the call only timed out on
-    // a busy lock. That needs no operator, because the client's retry will run the call.
-    const hadBusyLock = state === 'lapsed' && call?.record?.attempt === 0 && !suspect.hasUnknownOutcome;
-    const isCleared = !call?.record || state === 'done' || state === 'absent' || hadBusyLock;
-    suspect.clearedAtMs = isCleared ? nowMs : undefined;
-    return isCleared || (state === 'running' && suspect.failedRetries === 0) ? null : this.withRetries(call);
+    // The retry of a crashed call runs it again, unless it has stopped. So a route whose payment is booked is no alarm.
+    const isStopped = call?.record && call.status === 'needs an operator';
+    suspect.clearedAtMs = isStopped || state === 'running' ? undefined : nowMs;
+    const needsLook = state === 'running' ? suspect.failedRetries > 0 : isStopped && !isPaged;
+    return call && needsLook ? this.withRetries(call) : null;
   }
 }

@@ -27,6 +27,8 @@ export interface Snapshot extends ClusterSnapshot {
   readonly calls?: CallsSnapshot | undefined;
   /** Absent until the scheduled jobs have been read. `isOutdated` is true if the latest read has failed. */
   readonly jobs?: { readonly list: readonly JobOverview[]; readonly isOutdated: boolean } | undefined;
+  /** How often {@link LockFeed.refresh} had been called before the oldest of its data was read. */
+  readonly refreshes?: number;
 }
 
 const POLL_INTERVAL_MS = 1_000;
@@ -51,6 +53,9 @@ export class LockFeed {
   #jobs: Snapshot['jobs'];
   /** When the jobs are to be read again. Infinity during a read. */
   #jobsDueAtMs = 0;
+  #refreshes = 0;
+  /** The value of {@link #refreshes} when the reading of {@link #jobs} began. */
+  #refreshesOfJobs = 0;
   readonly #warned = new WarnOnce();
 
   /**
@@ -64,7 +69,9 @@ export class LockFeed {
   }).pipe(
     exhaustMap(async () => {
       void this.#readJobs();
-      return { ...(await this.#withCalls(await this.#read())), jobs: this.#jobs };
+      const refreshes = this.#refreshes;
+      const snapshot = await this.#withCalls(await this.#read());
+      return { ...snapshot, jobs: this.#jobs, refreshes: Math.min(refreshes, this.#refreshesOfJobs) };
     }),
     takeUntil(this.#closed),
     share({
@@ -89,6 +96,13 @@ export class LockFeed {
     return service && (this.#calls ??= new CallWatch(service, this.locks.clock));
   }
 
+  /** Reads the jobs again without their pause, and returns the number by which a snapshot shows that it is newer. */
+  refresh(): number {
+    this.#refreshes += 1;
+    void this.#readJobs();
+    return this.#refreshes;
+  }
+
   /** Ends the stream of snapshots for all subscribers. */
   close(): void {
     this.#closed.next();
@@ -100,10 +114,13 @@ export class LockFeed {
    */
   async #readJobs(): Promise<void> {
     const { clock } = this.locks;
-    if (clock.monotonicMs() < this.#jobsDueAtMs) return;
+    const refreshes = this.#refreshes;
+    const isDue = clock.monotonicMs() >= this.#jobsDueAtMs || refreshes > this.#refreshesOfJobs;
+    if (!isDue || this.#jobsDueAtMs === Infinity) return;
     this.#jobsDueAtMs = Infinity;
     const list = await this.scheduledJobs.overview().catch(() => undefined);
     this.#jobs = { list: list ?? this.#jobs?.list ?? [], isOutdated: !list };
+    this.#refreshesOfJobs = refreshes;
     this.#jobsDueAtMs = clock.monotonicMs() + JOBS_INTERVAL_MS;
   }
 

@@ -82,10 +82,10 @@ export class DashboardRoutes {
     send(response, 'text/css', pageAssets.css);
   }
 
-  /** Streams the dashboard's data for the requested search and filters, as one server-sent event per second. */
+  /** Streams the dashboard's data for the requested search and filters, as one server-sent event per second. The browser sets `changed` after an action, which another replica may have served. */
   @Get('live')
   live(@Query() given: Readonly<Record<string, unknown>>, @Res() response: HttpResponse): void {
-    const query = readQuery(given);
+    const query = { ...readQuery(given), refreshes: given['changed'] ? this.feed.refresh() : 0 };
     response.hijack?.();
     const stream = response.raw ?? (response as unknown as ServerResponse);
     stream.writeHead(200, {
@@ -152,7 +152,7 @@ export class DashboardRoutes {
     await this.#respondOnCalls(response, async (inspector) => {
       const { calls, next } = find
         ? { calls: await inspector.search(find, CALLS_PER_PAGE), next: '' }
-        : await inspector.page(textOf(given['after']) ?? '', CALLS_PER_PAGE);
+        : await inspector.page(textOf(given['after']) ?? '', CALLS_PER_PAGE, true);
       return { calls: calls.map((call) => this.feed.calls?.withRetries(call)), next };
     });
   }
@@ -280,6 +280,7 @@ export class DashboardRoutes {
       flags: locks.inspector.flagsOf(options.store),
       mayRelease: options.allowRelease,
       mayControlJobs: options.allowJobControl,
+      hasTenants: locks.hasTenants,
       store: locks.kindOf(options.store),
       nameOf: ({ qualifiedKey }: Pick<HeldLock, 'qualifiedKey'>) => qualifiedKey.slice(prefix.length),
       guardsOf: (lock) => (lock.permits === undefined ? locks.fences.guardedBy(lock) : []),

@@ -167,7 +167,7 @@ describe('runOnce', () => {
         code: 'IDEMPOTENCY_IN_PROGRESS',
         waitedMs: 300,
         message: expect.stringContaining(
-          'If the method has called itself, give the inner call a key of its own.',
+          'The method has called itself, so give the inner call a key of its own.',
         ),
       });
       return 'done';
@@ -209,7 +209,7 @@ describe('runOnce', () => {
     expect(() => bench({ defaults })).toThrow(message);
   });
 
-  it.each<[object, RegExp]>([...WRONG_DEFAULTS, [{ onCrash: 'retry' }, /onCrash is retry/]])(
+  it.each<[object, RegExp]>([...WRONG_DEFAULTS, [{ onCrash: 'retry' }, /onCrash/]])(
     'rejects %j by name, before anything runs',
     async (options, message) => {
       const { calls, events } = bench();
@@ -315,9 +315,11 @@ describe('a body that fails', () => {
   });
 });
 
+const RERUN = { defaults: { onCrash: 'rerun' } } as const;
+
 describe('after a crash', () => {
   it('the next caller waits for the lease, takes over with a higher fence, and runs the body again', async () => {
-    const test = bench();
+    const test = bench(RERUN);
     const { clock, calls, events } = test;
     await crashed(test);
     clock.block(-1); // not over yet
@@ -388,7 +390,7 @@ describe('after a crash', () => {
   });
 
   it('whoever takes over and does not get to the body leaves it to the next to find out what happened', async () => {
-    const test = bench();
+    const test = bench(RERUN);
     await crashed(test);
     const busy = new LockTimeoutError('busy', { retryAfterMs: 1 });
     const rejected = (): Promise<string> => Promise.reject(busy);
@@ -400,7 +402,7 @@ describe('after a crash', () => {
   });
 
   it('whoever takes over and fails leaves it to the next to find out what happened, however often that is', async () => {
-    const test = bench();
+    const test = bench(RERUN);
     await crashed(test);
     const away = new Error('the provider is away');
     for (let tries = 0; tries < 10; tries += 1)
@@ -409,7 +411,7 @@ describe('after a crash', () => {
   });
 
   it('a call that crashes every time is given up after maxAttempts', async () => {
-    const test = bench();
+    const test = bench(RERUN);
     for (let attempt = 1; attempt <= 5; attempt += 1) await crashed(test);
     let runs = 0;
     const next = await outcomeOf(test.calls.runOnce('k', {}, () => ++runs));
@@ -485,7 +487,7 @@ describe('the lease of a record', () => {
   });
 
   it('once taken over, belongs to the successor: the stale first caller gets the result of the second', async () => {
-    const { clock, calls, other } = bench();
+    const { clock, calls, other } = bench(RERUN);
     const [begun, finish] = [gate(), gate<string>()];
     const first = calls.runOnce('k', {}, () => (begun.open(), finish.passed));
     await begun.passed;
@@ -497,7 +499,7 @@ describe('the lease of a record', () => {
   });
 
   it('once taken over before the body began, keeps it from beginning', async () => {
-    const { clock, calls, other } = bench();
+    const { clock, calls, other } = bench(RERUN);
     const [waits, turn] = [gate(), gate()];
     const around = (body: () => Promise<string>): Promise<string> => (waits.open(), turn.passed.then(body));
     const work = jest.fn(() => 'first');
@@ -511,7 +513,7 @@ describe('the lease of a record', () => {
   });
 
   it('once taken over by one that still runs, the stale first caller learns that its outcome is unknown, with its value', async () => {
-    const { clock, calls, other } = bench();
+    const { clock, calls, other } = bench(RERUN);
     const [begun, finish, hold] = [gate(), gate<string>(), gate<string>()];
     const first = outcomeOf(calls.runOnce('k', {}, () => (begun.open(), finish.passed)));
     await begun.passed;
@@ -530,7 +532,7 @@ describe('the lease of a record', () => {
   });
 
   it('once taken over, does not let a late failure free the record of the successor', async () => {
-    const { clock, calls, other } = bench();
+    const { clock, calls, other } = bench(RERUN);
     const [begun, fail, hold] = [gate(), gate(), gate<string>()];
     const boom = new Error('boom');
     const first = outcomeOf(

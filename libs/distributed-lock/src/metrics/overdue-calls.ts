@@ -5,7 +5,7 @@ import type { IdempotencyService } from '../idempotency/index.js';
 import { gaugeReader } from './gauge-reader.js';
 import type { LockState } from './signal-shape.js';
 
-/** An application without steps sends one command, at the first collection. */
+/** An application without steps reads the journal only at the first collection. */
 export function overdueCallsOf(
   { inspector, storeKind: store }: IdempotencyService,
   locks: LockService,
@@ -13,6 +13,6 @@ export function overdueCallsOf(
   let probe: Promise<void> | undefined;
   return gaugeReader('overdue calls', locks, async () => {
     await (probe ??= inspector.lookForSteps());
-    return inspector.hasSteps ? [{ store, ...(await inspector.overdue()) }] : [];
+    return [{ store, ...(await inspector.overdue()) }];
   });
 }

@@ -23,7 +23,7 @@ type EventsByType = { readonly [T in ApplicationEvent['type']]: Extract<Applicat
  */
 export interface LockState extends LockOverview {
   readonly roles: readonly LeaderStatus[];
-  /** Reads the overdue calls from the idempotency store. Empty if the application has no steps. */
+  /** Reads the overdue calls from the idempotency store. Empty if the application has no such store. */
   readonly overdueCalls: () => Promise<readonly (OverdueCalls & { readonly store: string })[]>;
   /** Reads the scheduled jobs and their recent ticks from the lock store. */
   readonly jobs: () => Promise<readonly LocalJobStatus[]>;

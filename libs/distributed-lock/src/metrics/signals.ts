@@ -394,8 +394,8 @@ export const SIGNALS: readonly Signal[] = [
     kind: 'gauge',
     labels: ['store'],
     help:
-      'Calls with steps that have been unfinished for longer than idempotency.defaults.leaseMs, 30 seconds by ' +
-      'default. To list them, run "npx nestjs-distributed-lock calls". Each replica reports the number for the whole ' +
+      'Crashed calls that wait for an operator, and calls with steps that have been unfinished for longer than ' +
+      'idempotency.defaults.leaseMs, 30 seconds by default. To list them, run "npx nestjs-distributed-lock calls". Each replica reports the number for the whole ' +
       'application, so aggregate with max.',
     joined: 'max',
     now: async ({ overdueCalls }) =>

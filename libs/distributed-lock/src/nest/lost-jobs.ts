@@ -22,7 +22,7 @@ export function reportIfLost(job: FailedJob | undefined, failure: unknown): void
 function adviceOn(error: LockError): string {
   const retry = 'If such jobs are safe to repeat, give them attempts and a backoff, and retry this one.';
   if (hasCode(error, 'LOCK_TIMEOUT'))
-    return `Set the lock's waitMs above ttlMs plus its slowest holder. ${retry}`;
+    return `If its holder does not hang, set the lock's waitMs above ttlMs plus its slowest holder. ${retry}`;
   if (hasCode(error, 'IDEMPOTENCY_IN_PROGRESS'))
     return `Set the idempotent call's waitMs above leaseMs plus its slowest run. ${retry}`;
   if (hasCode(error, 'STORE_UNAVAILABLE', 'SHUTTING_DOWN', 'LEASE_LOST', 'LEASE_UNCERTAIN', 'FENCED_OUT'))

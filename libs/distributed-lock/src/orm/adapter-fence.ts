@@ -6,38 +6,52 @@ import {
   isLive,
   receivedTokens,
   type KeyTemplate,
-  Lease,
+  type Lease,
   type LockService,
-  labelledKey,
   matchKey,
+  mistakeText,
+  raise,
+  raiseOnce,
+  rejectMistakes,
+  unavailableDatabase,
   type TransactionTracker,
 } from '../core/index.js';
 import {
   DatabaseFence,
   FENCE_TABLE,
+  FENCED_TRANSACTIONS,
   fenceTableSql,
+  OldReadCheck,
   type PoolLoad,
   type ProtectedData,
   StaleSessions,
 } from '../sql/fence/index.js';
-import { isBehindPooler, requireUsableTable, type SqlDatabase, type SqlSession } from '../sql/index.js';
+import {
+  isBehindPooler,
+  OwnConnections,
+  requireClosedTables,
+  requireUsableTable,
+  type SqlDatabase,
+  type SqlSession,
+} from '../sql/index.js';
 import { keyDigests } from '../sql/write-trigger/index.js';
-import { type PinOwner, SessionWatch, staleWriteEvent, TenantKeys } from '../transaction/index.js';
+import { type PinOwner, SessionWatch, TenantKeys } from '../transaction/index.js';
 import type { Nesting } from './nesting.js';
 import type { Owners } from './owners.js';
 import { PoolMeter } from './pool-meter.js';
+import { inspectTriggers } from './required-triggers.js';
 import { identify, type TableIdentity } from './same-database.js';
 import type { PinExpression } from './session-protocols.js';
 
 export const BOOT_STEP_MS = 15_000;
 const CREATOR = '`npx nestjs-distributed-lock schema` prints the SQL';
-/** A `FencedDatabase` has no entities, so events and the dashboard show this text in place of an entity name. */
-const NAME = 'fenced transactions';
 
 interface AdapterFenceOptions {
   readonly database: SqlDatabase;
   readonly locks: LockService;
   readonly templates: readonly KeyTemplate[];
+  /** Those that need a write trigger. */
+  readonly guardedTemplates: readonly KeyTemplate[];
   readonly tenant: string | undefined;
   readonly idleLimitMs: number | false | undefined;
   readonly poolSize: number | undefined;
@@ -52,6 +66,7 @@ export class AdapterFence extends DatabaseFence {
   readonly poolMeter: PoolMeter;
   readonly tracker: TransactionTracker;
   readonly #tenantKeys: TenantKeys;
+  readonly #oldReads: OldReadCheck;
   readonly #limits: { behindPooler: boolean };
 
   constructor(private readonly options: AdapterFenceOptions) {
@@ -59,7 +74,7 @@ export class AdapterFence extends DatabaseFence {
     const limits = { behindPooler: false, limitMs: idleLimitMs };
     const staleSessions = new StaleSessions(database, limits, locks.events);
     const tenantKeys = new TenantKeys(locks, tenant);
-    const entities = templates.map((template) => ({ name: NAME, template }));
+    const entities = templates.map((template) => ({ name: FENCED_TRANSACTIONS, template }));
     const poolMeter = new PoolMeter();
     const poolLoad = (): PoolLoad | undefined => poolMeter.load;
     super({ ...options, poolLoad, entities, tenantKeys, staleSessions, creator: CREATOR, onAcquire: true });
@@ -74,6 +89,7 @@ export class AdapterFence extends DatabaseFence {
       resumeRules: nesting,
     };
     this.#tenantKeys = tenantKeys;
+    this.#oldReads = new OldReadCheck(database, 'GLOBAL', { isTenant: tenant !== undefined });
     this.#limits = limits;
   }
 
@@ -119,16 +135,54 @@ export class AdapterFence extends DatabaseFence {
       creator: CREATOR,
     } as const;
     await requireUsableTable(database, table, (timeoutMs) =>
-      own.run(timeoutMs, (session) => this.rows.read(session, '')).then(() => null),
+      own
+        .run(timeoutMs, (session) =>
+          this.rows.read(session, '').then(() => requireClosedTables(session, database)),
+        )
+        .then(() => null),
     );
     return own.run(BOOT_STEP_MS, async (session) => {
       if (database.dialect === 'postgres') {
         const [row] = (await session.query('SELECT pg_backend_pid() AS pid')) as { pid: number }[];
         this.#limits.behindPooler = isBehindPooler(session.connection, row?.pid);
       }
-      await this.warnOfOldReads({ session, scope: 'GLOBAL' });
+      await this.#oldReads.run(session);
       return identify(session, database, FENCE_TABLE);
     });
+  }
+
+  /** @throws {LockConfigInvalidError} a key has never had a write trigger */
+  async requireTriggers(): Promise<void> {
+    const { guardedTemplates, tenant } = this.options;
+    if (guardedTemplates.length === 0) return;
+    const checking = this.own.run(BOOT_STEP_MS, async (session) => {
+      const { mistakes, warnings, remember } = await inspectTriggers(
+        this.database,
+        session,
+        guardedTemplates,
+      );
+      await remember();
+      return { mistakes, warnings };
+    });
+    const { mistakes, warnings } = await checking.catch((error: unknown) => {
+      throw unavailableDatabase('The database of FencedDatabase', error) ?? error;
+    });
+    rejectMistakes(mistakes);
+    for (const warning of warnings) (tenant === undefined ? raise : raiseOnce)(warning);
+  }
+
+  async setupMistakes(): Promise<readonly string[]> {
+    const { guardedTemplates } = this.options;
+    if (guardedTemplates.length === 0) return [];
+    // `audit` may never close this fence, so its own pool stays closed.
+    const own = new OwnConnections(this.database, 1);
+    return own
+      .run(BOOT_STEP_MS, (session) => inspectTriggers(this.database, session, guardedTemplates))
+      .then(
+        ({ mistakes }) => mistakes.map(mistakeText),
+        () => [],
+      )
+      .finally(() => own.close());
   }
 
   /**
@@ -145,7 +199,7 @@ export class AdapterFence extends DatabaseFence {
     const rejection = await this.tryPin(session, owner);
     if (!rejection) return 'pinned';
     if (!isNeeded()) return 'superseded';
-    await this.#emitStale(owner);
+    await this.reportRejected(owner);
     throw rejection;
   }
 
@@ -164,21 +218,12 @@ export class AdapterFence extends DatabaseFence {
     return digests;
   }
 
-  async #emitStale(owner: PinOwner): Promise<void> {
-    const { key, token, ownerId = null, store = 'none' } = owner;
-    const lease = owner instanceof Lease ? owner : undefined;
-    const newest = await this.newestOwner(owner.qualifiedKey).catch(() => null);
-    const template = lease?.template ?? this.#templateOf(key)?.text ?? labelledKey(key).template;
-    const write = { key, template, store, token, ownerId, entity: NAME, heldMs: lease?.heldMs ?? null };
-    this.options.locks.events.emit(staleWriteEvent('stale-write-refused', write, newest));
-  }
-
   protected verify(): Promise<void> {
     return this.options.verify();
   }
 
   protected reportStale(_data: ProtectedData, token: PinOwner): Promise<void> {
-    return this.#emitStale(token);
+    return this.reportRejected(token);
   }
 
   #templateOf(key: string): KeyTemplate | undefined {

@@ -10,14 +10,16 @@ import {
   type StoresAt,
   type StoresAtOptions,
   type StoreUrlOptions,
+  type TableReport,
   withoutPassword,
 } from '../addresses/index.js';
-import { LockConfigInvalidError } from '../core/index.js';
+import { hasCode, LockConfigInvalidError } from '../core/index.js';
 
 const SUPPORTED_BY: Readonly<Record<Exclude<keyof StoreUrlOptions, 'tls'>, readonly StoreAddress['kind'][]>> =
   {
     keyPrefix: ['redis', 'redlock', 'etcd', 'consul'],
     allowEviction: ['redis', 'redlock'],
+    requirePersistence: ['redis'],
     minReplicas: ['redis'],
     tokenOffset: ['etcd', 'zookeeper', 'consul'],
     poolSize: ['postgres', 'mysql', 'sqlite'],
@@ -54,7 +56,7 @@ function requireSupported({ kind }: StoreAddress, options: StoreUrlOptions): voi
 }
 
 async function createStores(target: StoreAddress, options: StoresAtOptions): Promise<StoresAt> {
-  const { keyPrefix, allowEviction, minReplicas, tokenOffset } = options;
+  const { keyPrefix, allowEviction, requirePersistence, minReplicas, tokenOffset } = options;
   const tls = mergeTls('tls' in target && target.tls, options.tls);
   switch (target.kind) {
     case 'memory': {
@@ -64,8 +66,14 @@ async function createStores(target: StoreAddress, options: StoresAtOptions): Pro
     case 'redis': {
       const { inspectRedis, redisStore } = await import('../stores/redis/index.js');
       const server = { ...target.place, tls, allowEviction };
-      const locks = redisStore({ ...server, keyPrefix, minReplicas });
-      return { locks, records: recordsOf(locks), inspect: (terms) => inspectRedis(server, terms) };
+      const locks = redisStore({ ...server, keyPrefix, requirePersistence, minReplicas });
+      const records = recordsOf(locks);
+      return {
+        locks,
+        records,
+        inspect: (terms) => inspectRedis(server, terms),
+        inspectRecords: records && (() => inspectRedisRecords(records())),
+      };
     }
     case 'redlock': {
       const { inspectRedis, redlockStore } = await import('../stores/redis/index.js');
@@ -114,5 +122,22 @@ async function createStores(target: StoreAddress, options: StoresAtOptions): Pro
       await loadDriver(target.kind);
       return storesInDatabase(target, options);
     }
+  }
+}
+
+type RedisRecords = ReturnType<NonNullable<StoresAt['records']>> & {
+  readonly persistence?: { readonly findings: readonly string[] };
+};
+
+/** What the boot would reject in a Redis that stores the records, but not the locks. */
+async function inspectRedisRecords(store: RedisRecords): Promise<TableReport> {
+  try {
+    await store.open?.();
+    return { findings: store.persistence?.findings ?? [], notes: [] };
+  } catch (error) {
+    if (!hasCode(error, 'LOCK_CONFIG_INVALID')) throw error;
+    return { findings: [(error as Error).message], notes: [] };
+  } finally {
+    await store.close();
   }
 }

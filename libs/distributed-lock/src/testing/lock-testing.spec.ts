@@ -119,7 +119,7 @@ describe('LockTesting before it is installed', () => {
   it('says what to call', async () => {
     await jest.isolateModulesAsync(async () => {
       const fresh = await import('./lock-testing.js');
-      expect(() => fresh.LockTesting.expectIdle()).toThrow(/Call LockTesting\.install\(\)/);
+      expect(() => fresh.LockTesting.expectIdle()).toThrow(/Call LockTesting\.setup\(\)/);
       await fresh.LockTesting.reset();
     });
   });

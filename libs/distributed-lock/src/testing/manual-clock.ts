@@ -1,6 +1,6 @@
 // A fake `Clock`, which tests advance explicitly. The entry point `/testing` exports it.
 
-import { nextTurn, type Clock, type Timer } from '../core/index.js';
+import { nextTurn, type Clock } from '../core/index.js';
 
 interface Scheduled {
   readonly atMs: number;
@@ -38,7 +38,7 @@ export class ManualClock implements Clock {
     return this.#wallMs;
   }
 
-  schedule(delayMs: number, run: () => void): Timer {
+  schedule(delayMs: number, run: () => void): ReturnType<Clock['schedule']> {
     const atMs = this.#monotonicMs + delayMs;
     const scheduled = { atMs: Number.isNaN(atMs) ? Infinity : atMs, run }; // NaN would break the order
     this.#scheduled.splice(this.#countDue(scheduled.atMs), 0, scheduled);

@@ -19,7 +19,7 @@ describe.each(['first', 'inside'] as const)(
     afterEach(() => LockTesting.uninstall());
 
     it('gets the mock, runs again after an error, and is then replayed', async () => {
-      LockTesting.install({ strict: '1.0' });
+      LockTesting.install();
       const decrement = jest.fn().mockRejectedValueOnce(new Error('deadlock')).mockResolvedValue(95);
       LockTesting.mockTransactions({ decrement });
       await expect(new Fees().book(1)).rejects.toThrow('deadlock');
@@ -28,7 +28,7 @@ describe.each(['first', 'inside'] as const)(
     });
 
     it('boots with module(), and names mockTransactions() until that is called', async () => {
-      const imports = [LockTesting.module({ strict: '1.0' })];
+      const imports = [LockTesting.module()];
       const app = await (await Test.createTestingModule({ imports, providers: [Fees] }).compile()).init();
       await expect(app.get(Fees).book(1)).rejects.toThrow('LockTesting.mockTransactions(manager)');
       LockTesting.mockTransactions({ decrement: async () => 95 });

@@ -10,22 +10,17 @@ function without<Store extends object>(store: Store, member: string): () => Prom
 }
 
 describe('a conformance case whose feature the store lacks', () => {
-  afterEach(() => jest.restoreAllMocks());
-
   it.each([
     ['look', 'reports the holder of a key'],
     ['offersPermits', 'lets in as many owners'],
     ['tokenOrder', 'orders the tokens of different keys'],
-  ] as const)('passes in silence only if the harness lists %s', async (feature, title) => {
-    const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
+  ] as const)('passes only if the harness lists %s', async (feature, title) => {
     const found = lockStoreConformance.find(({ name }) => name.startsWith(title))!;
     const run = (lacks?: LockStoreHarness['lacks']) =>
       found.run({ connect: without(memoryStore(), feature), lacks } as LockStoreHarness);
     await run([feature]);
     await expect(run([])).rejects.toThrow(`The store has no ${feature}`);
-    expect(warn).not.toHaveBeenCalled();
-    await run();
-    expect(String(warn.mock.calls[0]?.[0])).toContain(`lacks: ['${feature}']`);
+    await expect(run()).rejects.toThrow(`lacks: ['${feature}']`);
   });
 
   it('fails without a journal, unless the harness lists it', async () => {

@@ -159,12 +159,16 @@ export class TestRecordStore implements IdempotencyStore {
     return this.#available.resolve(id, result, keepMs, timeoutMs);
   }
 
-  async forget(id: string, timeoutMs: number): Promise<'forgotten' | 'running' | 'absent'> {
-    return this.#available.forget(id, timeoutMs);
+  async forget(id: string, timeoutMs: number, fence?: number): Promise<'forgotten' | 'running' | 'absent'> {
+    return this.#available.forget(id, timeoutMs, fence);
   }
 
   async read(id: string, timeoutMs: number): Promise<StoredRecord | null> {
     return this.#available.read(id, timeoutMs);
+  }
+
+  async *scan(timeoutMs: number): AsyncIterable<readonly string[]> {
+    yield* this.#available.scan?.(timeoutMs) ?? [];
   }
 
   async purge(limit: number, timeoutMs: number): Promise<number> {

@@ -31,4 +31,4 @@ export { IdempotentCall, tieRecords } from './idempotent-call.js';
 export { SessionWatch, type WatchedConnection } from './session-watch.js';
 export { type SnapshotProbe, Transaction } from './transaction.js';
 export { heldHere, isUnfenced, requireReason, unfenced } from './unfenced.js';
-export { closeCursorsWithSession } from './pg-cursors.js';
+export { isPgPool, tolerateEndedSessions } from './pg-pools.js';

@@ -237,8 +237,8 @@ export class Transaction {
   }
 
   /**
-   * True if this transaction began before the lock was acquired or resumed. Unless the transaction retains such a lock,
-   * the lock is released before COMMIT.
+   * @internal True if this transaction began before the lock was acquired or resumed. Unless the transaction retains
+   * such a lock, the lock is released before COMMIT.
    */
   isOuterOf({ hold, over }: Lease): boolean {
     return (
@@ -269,7 +269,7 @@ export class Transaction {
     return this.hasOneSnapshot(probe);
   }
 
-  /** True if the transaction's first read came before this retained lock. */
+  /** @internal True if the transaction's first read came before this retained lock. */
   hasReadBefore({ hold }: Lease): boolean {
     return (this.snapshotAt ?? Infinity) <= (this.freshSince.get(hold) ?? 0);
   }

@@ -5,7 +5,6 @@ import { LockService } from 'nestjs-distributed-lock';
 import { guardDataSource, unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { elsewhere, type Owners } from '../../../support/owners.js';
-import { NEWEST_STRICT } from '../../../support/strict.js';
 import type { Call } from '../calls.js';
 import { describeStep, type Step } from '../programs.js';
 import { runProgram } from '../run-program.js';
@@ -66,7 +65,7 @@ export class RunningApplication {
         if (moment === now) WRAPPERS[name](patches, place);
     };
     const outerTransaction = mode === 'unguarded' ? 'ignore' : undefined;
-    const locks = new LockService({ stores: { default: store }, strict: NEWEST_STRICT, outerTransaction });
+    const locks = new LockService({ stores: { default: store }, outerTransaction });
     extend('before the guard');
     if (mode === 'unguarded') skipTokenReload(dataSource);
     else guardDataSource(dataSource, locks, { mode });

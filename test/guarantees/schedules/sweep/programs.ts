@@ -12,7 +12,6 @@ import {
 import { redisStore } from 'nestjs-distributed-lock/redis';
 
 import { eventually, until } from '../../../support/eventually.js';
-import { NEWEST_STRICT } from '../../../support/strict.js';
 import { type Fault, SweepNetwork } from './network.js';
 
 export const CLIENTS = ['a URL', 'an own client'] as const;
@@ -97,7 +96,7 @@ class Scene {
     const app = await Test.createTestingModule({
       imports: [
         ScheduleModule.forRoot(),
-        DistributedLockModule.forRoot({ store, namespace: this.#namespace, strict: NEWEST_STRICT }),
+        DistributedLockModule.forRoot({ store, namespace: this.#namespace }),
       ],
       providers: [Reports],
     }).compile();

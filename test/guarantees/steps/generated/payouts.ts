@@ -35,7 +35,6 @@ function generateProgram(dice: Dice) {
      * replaced by another.
      */
     change: dice.pick(['nothing', 'nothing', 'nothing', 'name', 'seller'] as const),
-    strict: dice.pick(['0.5', '0.6', '0.6'] as const),
   };
 }
 
@@ -62,7 +61,6 @@ export class PayoutScenario {
     const locks = LockTesting.install({
       clock: world.clock,
       namespace: 'shop',
-      strict: program.strict,
       idempotency: { store: world.store(), defaults: { leaseMs: LEASE_MS, maxAttempts: 100 } },
     });
     markerDatabasesOf(locks.fences).add(world.database());
@@ -71,8 +69,8 @@ export class PayoutScenario {
     world.faultRate = this.#dice.pick([0.02, 0.05, 0.1]);
     await world.drive('pay out', payouts.run('1'));
     // Simulate the renamed step or replaced seller only if a seller has been paid, because the change targets the first
-    // paid seller. It also needs `strict: '0.6'`, which stops a rerun whose steps have changed.
-    const isChanged = program.change !== 'nothing' && program.strict === '0.6' && world.payees.length > 0;
+    // paid seller.
+    const isChanged = program.change !== 'nothing' && world.payees.length > 0;
     this.#hasChanged = isChanged;
     const recover = async (rounds: number) => {
       let listed = await calls.unfinished();

@@ -35,7 +35,6 @@ export function generateProgram(dice: Dice) {
     mails: dice.pick(['none', 'one', 'two in parallel'] as const),
     keyPerTry: dice.chance(0.5),
     recover: dice.chance(0.8),
-    strict: dice.pick(['0.5', '0.6'] as const),
     /**
      * Whether a second transaction books a seat in parallel with the booking. The seat is sold out whenever the item
      * is.

@@ -52,7 +52,6 @@ export class Scenario {
     const locks = LockTesting.install({
       clock: world.clock,
       namespace: 'shop',
-      strict: this.program.strict,
       idempotency: { store: world.store(), defaults: { leaseMs: LEASE_MS, retentionMs: RETENTION_MS } },
     });
     markerDatabasesOf(locks.fences).add(world.database());
@@ -123,11 +122,10 @@ export class Scenario {
 
   /**
    * Interferes with the payment, either by a deploy that renames a step or transaction, or by a second method that
-   * voids or pays the invoice. Renaming is safe only under `strict`, and a second payment only with a reservation, so
-   * other programs do not get those.
+   * voids or pays the invoice. A second payment is safe only with a reservation, so other programs do not get one.
    */
   async #interfere(): Promise<void> {
-    if (this.program.strict === '0.6' && this.#dice.chance(0.5)) {
+    if (this.#dice.chance(0.5)) {
       this.#stage.renamed = this.#dice.pick([undefined, 'reserve', 'charge', 'release', 'book']);
       this.#wasDeployed = true;
       this.world.trace.push(`deploy, with ${this.#stage.renamed} renamed`);

@@ -126,6 +126,7 @@ export class World {
           const member: unknown = Reflect.get(target, name);
           if (name === 'journal') return connect(member as object);
           if (typeof member !== 'function') return member;
+          if (name === 'scan') return member.bind(target);
           return (...args: unknown[]) => send(String(name), args, async () => member.apply(target, args));
         },
       });

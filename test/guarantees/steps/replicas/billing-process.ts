@@ -158,18 +158,19 @@ const WRONG_OPTIONS: Record<string, Partial<StepOptions<string>>> = {
   'never-asks': { onUnknown: 'reject' },
 };
 
+const records = places.records ?? places.store;
+
 @Module({
   imports: [
     TypeOrmModule.forRoot({ type: 'postgres', url: places.database, entities: [Invoice] }),
     DistributedLockModule.forRoot({
       store: places.store,
       namespace: 'shop',
-      strict: (places.records ?? places.store).startsWith('redis') ? '0.5' : '0.6',
       shutdownGraceMs: 500,
       defaults: { ttlMs: LEASE_MS, waitMs: LEASE_MS },
       // A slow machine loses many leases. The limit is for calls that kill their process.
       idempotency: {
-        store: places.records,
+        store: records.startsWith('redis') ? { url: records, requirePersistence: false } : places.records,
         defaults: { leaseMs: LEASE_MS, waitMs: LEASE_MS, maxAttempts: 1_000 },
       },
     }),

@@ -18,11 +18,10 @@ export const REJECTION = { code: 'LOCK_INSIDE_TRANSACTION', outcome: 'not-starte
 export const eightTimes = (call: (index: number) => Promise<unknown>) =>
   Promise.all(Array.from({ length: 8 }, (_, index) => call(index)));
 
-/** The settings under which a correct program must run. */
+/** The settings under which a correct program runs. */
 export const TOLERANT: readonly (readonly [string, Setup])[] = [
-  ['strict 0.7', { strict: '0.7' }],
-  ["strict 0.8 with the module's option", { outerTransaction: 'ignore' }],
-  ["strict 0.8 with the method's option", { ofMethods: { outerTransaction: 'ignore' } }],
+  ["the module's option", { outerTransaction: 'ignore' }],
+  ["the method's option", { ofMethods: { outerTransaction: 'ignore' } }],
 ];
 
 export interface Setup extends DistributedLockOptions {
@@ -69,7 +68,6 @@ export async function startApplication({
     { module: ClientModule, providers: [{ provide: token, useFactory: () => client }], exports: [token] },
     DistributedLockModule.forRoot({
       store: 'memory:',
-      strict: '0.8',
       defaults: { waitMs: 60_000, ttlMs: 120_000 },
       ...options,
     }),

@@ -8,7 +8,6 @@ import { READ, type Row, typed, writeSql } from './table.js';
 export const LIBRARIES: Record<string, Row> = {
   TypeORM: {
     library: 'TypeORM',
-    isProven: true,
     tracker: 'DistributedLockTypeOrmModule',
     async connect(database) {
       const root = await database.connect();
@@ -24,7 +23,7 @@ export const LIBRARIES: Record<string, Row> = {
   },
   pg: {
     library: 'pg',
-    isProven: false,
+    needsArgument: true,
     tracker: 'pgAdapter',
     async connect({ place }) {
       const root = new pg.Pool({ connectionString: place });

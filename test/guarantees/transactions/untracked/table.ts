@@ -36,11 +36,11 @@ export interface Client<Tx = unknown> {
 
 export interface Row {
   readonly library: string;
-  /** Whether strict 0.8 rejects the call. */
-  readonly isProven: boolean;
+  /** Whether only a transaction that is itself an argument rejects the call. In an object, it causes a warning. */
+  readonly needsArgument?: boolean;
   /** Whether the transaction is also found in the async context. */
   readonly isAmbient?: boolean;
-  /** Whether a finished transaction looks like an open one, and so causes a warning. */
+  /** Whether a finished transaction looks like an open one. */
   readonly hidesEnd?: boolean;
   /** What the warning must name, so that the transaction can stay outside. */
   readonly tracker?: string;
@@ -93,9 +93,11 @@ function testLibrary(row: Row, bank: ReturnType<typeof useAccount>): void {
   ];
   if (row.isAmbient) ways.push(['in the async context', nothing]);
 
-  describe.each(ways)('%s', (_, pass) => {
-    it('reports a lost update once', async () => {
-      const { accounts } = await start({ strict: '0.7' });
+  describe.each(ways)('%s', (way, pass) => {
+    const isRejected = way === 'as an argument' || !row.needsArgument;
+
+    it('loses an update with the option that ignores it', async () => {
+      const { accounts } = await start({ outerTransaction: 'ignore' });
       const [released, hasRead] = [deferred(), deferred()];
       const first = client.begin(async (tx) => {
         await accounts.locked(pass(tx), () => add(tx));
@@ -112,35 +114,39 @@ function testLibrary(row: Row, bank: ReturnType<typeof useAccount>): void {
         }),
       );
       expect(await bank.balance()).toBe(1);
-      expect(warnings()).toEqual([report('@Locked on Accounts.locked')]);
+      expect(warnings()).toEqual([]);
     });
 
-    it('reports the replay of a rolled-back write once', async () => {
-      const { accounts } = await start({ strict: '0.7' });
+    it('replays a rolled-back write with the option that ignores it', async () => {
+      const { accounts } = await start({ outerTransaction: 'ignore' });
       await rollBackAndRetry((end) =>
         client.begin((tx) => accounts.once(1, pass(tx), () => add(tx)).then(end)),
       );
       expect(await bank.balance()).toBe(0);
-      expect(warnings()).toEqual([report('@Idempotent on Accounts.once')]);
+      expect(warnings()).toEqual([]);
     });
 
-    it(`${row.isProven ? 'is rejected' : 'only warns'} under strict 0.8`, async () => {
+    it(isRejected ? 'is rejected' : 'only warns', async () => {
       const { accounts } = await start();
       const outcomes: unknown[] = [];
       await client.begin(async (tx) => {
         outcomes.push(await accounts.locked(pass(tx), () => add(tx)).catch((error: unknown) => error));
         outcomes.push(await accounts.once(1, pass(tx), () => add(tx)).catch((error: unknown) => error));
       });
-      expect(outcomes).toMatchObject(row.isProven ? [REJECTION, REJECTION] : [undefined, undefined]);
-      expect([await bank.balance(), warnings().length]).toEqual(row.isProven ? [0, 2] : [2, 2]);
+      expect(outcomes).toMatchObject(isRejected ? [REJECTION, REJECTION] : [undefined, undefined]);
+      expect(await bank.balance()).toBe(isRejected ? 0 : 2);
+      expect(warnings()).toEqual([
+        report('@Locked on Accounts.locked'),
+        report('@Idempotent on Accounts.once'),
+      ]);
     });
   });
 
   it('is found outside its async context, also through a repository in an object', async () => {
-    const { accounts } = await start({ strict: '0.7' });
+    const { accounts } = await start();
     await client.begin(
       AsyncResource.bind((tx: unknown) =>
-        accounts.locked({ rows: client.repositoryOf?.(tx) ?? tx }, nothing),
+        accounts.locked({ rows: client.repositoryOf?.(tx) ?? tx }, nothing).catch(nothing),
       ),
     );
     expect(warnings()).toEqual([report('@Locked on Accounts.locked')]);
@@ -160,14 +166,14 @@ function testLibrary(row: Row, bank: ReturnType<typeof useAccount>): void {
     expect([work.mock.calls.length, warnings()]).toEqual([1, []]);
   });
 
-  it('accepts a transaction after its rollback or COMMIT', async () => {
+  it('accepts an event that carries a transaction after its rollback or COMMIT', async () => {
     const { accounts } = await start();
     const work = jest.fn();
     const later: (() => Promise<void>)[] = [];
     await rollBackAndRetry((end) =>
       client.begin((tx) => {
         later.push(
-          AsyncResource.bind(() => accounts.once(randomUUID(), tx, () => accounts.locked(tx, work))),
+          AsyncResource.bind(() => accounts.once(randomUUID(), { tx }, () => accounts.locked({ tx }, work))),
         );
         return end();
       }),
@@ -204,11 +210,15 @@ function testLibrary(row: Row, bank: ReturnType<typeof useAccount>): void {
         begin: (work) => guarded.begin(work),
       };
     }
-    const app = await start(setup);
+    // With MikroORM, a rollback of the caller's transaction counts as a crash of the call.
+    const idempotency =
+      row.library === 'MikroORM' ? ({ defaults: { onCrash: 'rerun' } } as const) : undefined;
+    const app = await start({ ...setup, ...(idempotency && { idempotency }) });
     const db = new FencedDatabase({
       adapter: client.adapter(),
       database: bank.database.place,
       keys: ['account:<id>'],
+      unguardedKeys: ['account:<id>'],
       locks: app.locks,
     });
     cleanups.push(() => db.close());

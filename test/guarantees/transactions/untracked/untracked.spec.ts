@@ -1,4 +1,4 @@
-/* A locked or idempotent call inside a transaction that no fence tracks is reported. test/orm has the other ORMs. */
+/* A locked or idempotent call inside a transaction that no fence tracks is rejected or reported. test/orm has the other ORMs. */
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import {
@@ -62,29 +62,28 @@ describeOnDatabases(['postgres'], 'an unguarded TypeORM transaction', (start) =>
       }),
   } satisfies Record<string, (app: Application) => Promise<unknown>>;
 
-  describe.each(TOLERANT)('under %s', (_, setup) => {
-    it.each(Object.entries(correct))('runs if %s', async (name, program) => {
+  describe.each(TOLERANT)('with %s', (_, setup) => {
+    it.each(Object.entries(correct))('runs if %s', async (_name, program) => {
       await program(await startApplication(setup));
       expect(await bank.balance()).toBe(8);
-      expect(warnings()).toHaveLength(setup.strict && name !== 'the method commits' ? 1 : 0);
+      expect(warnings()).toEqual([]);
     });
   });
 
-  it.each([false, '0.5', '0.6', '0.7'] as const)(
-    'is reported once per template of withLock(), with strict: %s',
-    async (strict) => {
-      const { locks } = await startApplication({ strict });
-      for (const key of ['account:1', 'account:2', ['seat:1', 'seat:2']])
-        await inTransaction((transaction) => locks.withLock(key, { transaction }, nothing));
-      expect(warnings()).toEqual([
-        expect.stringContaining('withLock() for "account'),
-        expect.stringContaining('withLock() for "seat'),
-      ]);
-    },
-  );
+  it('logs its rejection once per template of withLock()', async () => {
+    const { locks } = await startApplication();
+    for (const key of ['account:1', 'account:2', ['seat:1', 'seat:2']])
+      await expect(
+        inTransaction((transaction) => locks.withLock(key, { transaction }, nothing)),
+      ).rejects.toMatchObject(REJECTION);
+    expect(warnings()).toEqual([
+      expect.stringContaining('withLock() for "account'),
+      expect.stringContaining('withLock() for "seat'),
+    ]);
+  });
 
   it('is rejected without Nest, as a manager, a runner or a repository', async () => {
-    const locks = new LockService({ stores: { default: memoryStore() }, strict: '0.8' });
+    const locks = new LockService({ stores: { default: memoryStore() } });
     cleanups.push(() => locks.close());
     await inTransaction(async (manager) => {
       for (const transaction of [manager, manager.queryRunner, new Repository('account', manager)])
@@ -145,10 +144,12 @@ describeOnDatabases(['postgres'], 'an unguarded TypeORM transaction', (start) =>
       @Idempotent('order:<0>')
       async place(_id: number, _manager: unknown) {}
     }
-    const { module } = await startApplication({ strict: '0.7', providers: [Orders] });
-    const error = await inTransaction((manager) => module.get(Orders).place(1, manager)).catch(
-      (thrown) => thrown,
-    );
+    const client = await bank.database.connect();
+    const { module } = await startApplication({ client, guard: {}, providers: [Orders] });
+    // Inside a tracked transaction, the untracked one is not rejected by itself.
+    const error = await client
+      .transaction(() => inTransaction((manager) => module.get(Orders).place(1, manager)))
+      .catch((thrown) => thrown);
     expect(error).toMatchObject({
       code: 'IDEMPOTENCY_KEY_INVALID',
       message: expect.stringContaining('Move @Idempotent'),
@@ -169,7 +170,7 @@ describeOnDatabases(['postgres'], 'an unguarded TypeORM transaction', (start) =>
         return inTransaction((manager) => method.call(this, id, manager));
       };
     };
-    async function startWith(order: string, strict: '0.7' | '0.8') {
+    async function startWith(order: string) {
       const decorators = {
         transactional,
         dropping,
@@ -188,7 +189,7 @@ describeOnDatabases(['postgres'], 'an unguarded TypeORM transaction', (start) =>
         'add',
         Reflect.decorate(chosen, prototype, 'add', Object.getOwnPropertyDescriptor(prototype, 'add')),
       );
-      const { module } = await startApplication({ strict, providers: [Deposits] });
+      const { module } = await startApplication({ providers: [Deposits] });
       return (id: number) => module.get(Deposits).add(id, null);
     }
 
@@ -196,18 +197,14 @@ describeOnDatabases(['postgres'], 'an unguarded TypeORM transaction', (start) =>
       ['transactional locked idempotent', '@Idempotent on'],
       ['transactional idempotent locked', '@Idempotent on'],
       ['idempotent transactional locked', '@Locked on'],
-    ])('gives one warning, or a rejection that leaves the record free: %s', async (order, subject) => {
-      const rejecting = await startWith(order, '0.8');
+    ])('is rejected, and leaves the record free: %s', async (order, subject) => {
+      const rejecting = await startWith(order);
       for (const id of [1, 1]) await expect(rejecting(id)).rejects.toMatchObject(REJECTION);
-      await eightTimes(await startWith(order, '0.7'));
-      expect(warnings()).toEqual([
-        expect.stringContaining('the work did not start'),
-        expect.stringContaining(subject),
-      ]);
+      expect(warnings()).toEqual([expect.stringMatching(`The work did not start.*${subject}`)]);
     });
 
     it('gets the advice to put that decorator below ours, if it drops arguments', async () => {
-      const call = await startWith('idempotent dropping locked', '0.8');
+      const call = await startWith('idempotent dropping locked');
       await expect(call(1)).rejects.toThrow('If it begins a transaction, put it below both');
     });
 
@@ -217,7 +214,7 @@ describeOnDatabases(['postgres'], 'an unguarded TypeORM transaction', (start) =>
       'idempotent locked transactional',
       'locked transactional idempotent',
     ])('adds up: %s', async (order) => {
-      await eightTimes(await startWith(order, '0.8'));
+      await eightTimes(await startWith(order));
       expect([await bank.balance(), warnings()]).toEqual([8, []]);
     });
   });

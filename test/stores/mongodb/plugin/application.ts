@@ -11,8 +11,6 @@ import {
 } from 'nestjs-distributed-lock';
 import { fencedBy, FencedMongoDatabase, type FencedSchemaOptions } from 'nestjs-distributed-lock/mongodb';
 
-import { NEWEST_STRICT } from '../../../support/strict.js';
-
 // The programs must compile with each version of Mongoose, and use the methods of its plugins.
 // eslint-disable-next-line @typescript-eslint/no-explicit-any
 export type Untyped = any;
@@ -39,7 +37,6 @@ export async function openApplication(
   const root = DistributedLockModule.forRoot({
     store: url,
     namespace: 'bank',
-    strict: NEWEST_STRICT,
     tenant: () => tenant.getStore() ?? 'main',
     defaults: { ttlMs: 120_000 },
   });

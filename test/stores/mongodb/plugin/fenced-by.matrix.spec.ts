@@ -1,6 +1,7 @@
 import { AsyncResource } from 'node:async_hooks';
 import { isDeepStrictEqual } from 'node:util';
 
+import { Logger } from '@nestjs/common';
 import mongoose from 'mongoose';
 import { lockKey } from 'nestjs-distributed-lock';
 import { fencedBy, unfenced } from 'nestjs-distributed-lock/mongodb';
@@ -289,10 +290,10 @@ describeWithServers(['mongodb'], 'the Mongoose plugin', () => {
 
     function watchReports(): string[] {
       const reports: string[] = [];
-      const emit = jest.spyOn(process, 'emitWarning').mockImplementation((text, options: Untyped) => {
-        if (options.detail?.includes('WRITE_WITHOUT_LOCK')) reports.push(String(text));
+      const warn = jest.spyOn(Logger.prototype, 'warn').mockImplementation((text) => {
+        if (String(text).startsWith('[WRITE_WITHOUT_LOCK]')) reports.push(String(text));
       });
-      opened.atEnd(async () => emit.mockRestore());
+      opened.atEnd(async () => warn.mockRestore());
       return reports;
     }
 

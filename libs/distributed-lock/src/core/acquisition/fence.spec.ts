@@ -4,7 +4,7 @@ import { warningsIn } from '../../../test/spied-warnings.js';
 import { type Lease } from '../leases/lease.js';
 import { FencedOutError } from '../errors/errors.js';
 import { type Fence } from './fence.js';
-import type { CommitHook, TransactionOutcome } from './transaction-tracker.js';
+import type { CommitHook, TransactionOutcome, TransactionTracker } from './transaction-tracker.js';
 
 const KEY = 'invoice:1';
 const TTL = { ttlMs: 3_000 };
@@ -318,8 +318,13 @@ describe('an idempotent call', () => {
   ])('that has written in two transactions, which end as %s and %s, is %s', async (first, last, expected) => {
     const { locks } = lockBench();
     const hooks: CommitHook[] = [];
-    const outerTransactions = () => [{ defer: (hook: CommitHook) => void hooks.push(hook) }];
-    for (const members of [{ outerTransactions }, {}, { outerTransactions }])
+    const tracker = (): TransactionTracker => ({
+      calls: {
+        runIdempotent: (_key, work) => work(),
+        outerTransactions: () => [{ defer: (hook) => void hooks.push(hook) }],
+      },
+    });
+    for (const members of [{ tracker: tracker() }, {}, { tracker: tracker() }])
       locks.fences.add({ raise: settled, ...members });
     const outcomes: TransactionOutcome[] = [];
     locks.fences.outerTransaction()?.defer({

@@ -46,6 +46,8 @@ export class LocalKey implements LocalTurn {
   /** The number of calls that wait for the key in this process. `awaitedSinceMs` is when it last rose from 0. */
   waiters = 0;
   awaitedSinceMs = 0;
+  /** When this process last got the key. */
+  grantedAtMs = -Infinity;
   lastAttempts: LastAttempts | undefined = undefined;
   /** Set from the first command for this key that got no response, until the next response. */
   outage: { readonly sinceMs: number; failure: FailedAttempt; end?: AbortController } | undefined = undefined;

@@ -135,14 +135,14 @@ describe.each(OUTAGES)('while the store %s', (_, trouble) => {
 });
 
 describe('outageWaitMs', () => {
-  it.each([undefined, '0.8'] as const)('is 0 with strict: %j', async (strict) => {
-    const bench = lockBench({ strict });
+  it('can be turned off', async () => {
+    const bench = lockBench({ defaults: { outageWaitMs: 0 } });
     outage(bench, 1_000, connectionRefused);
     expect(await outcomeOf(bench.locks.tryAcquire(KEY))).toMatchObject({ code: 'STORE_UNAVAILABLE' });
   });
 
-  it('can be set in the defaults, without strict', async () => {
-    const bench = lockBench({ strict: undefined, defaults: { outageWaitMs: 3_000 } });
+  it('can be set in the defaults', async () => {
+    const bench = lockBench({ defaults: { outageWaitMs: 3_000 } });
     outage(bench, 2_000, connectionRefused);
     const call = bench.locks.withLock(KEY, SKIP, () => 'ran');
     await bench.clock.advance(3_000);

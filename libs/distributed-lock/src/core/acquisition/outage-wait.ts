@@ -1,6 +1,7 @@
 // Bounds what the option `outageWaitMs` costs: the number of calls that wait for an unavailable store, and their retries
 // in flight. Lock calls (acquire-policy.ts) and idempotent calls use it.
 
+import { currentRequest } from '../context/request-scope.js';
 import type { Clock } from '../runtime/clock.js';
 import { TurnQueue } from '../runtime/concurrency-limit.js';
 import type { WaitLimit } from '../runtime/wait.js';
@@ -43,7 +44,10 @@ export class OutageWait {
   requestAdmission(): void {
     if (this.#state !== 'new') return;
     this.#state = this.waiters.count < MAX_WAITERS ? 'admitted' : 'rejected';
-    if (this.isAdmitted) this.waiters.count += 1;
+    if (!this.isAdmitted) return;
+    this.waiters.count += 1;
+    const request = currentRequest();
+    if (request) request.hasWaitedOutOutage = true;
   }
 
   /**

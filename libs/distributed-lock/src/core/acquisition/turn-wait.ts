@@ -64,7 +64,7 @@ export class TurnWait {
 
   /** @param response ends the wait if it aborts first */
   async #takeTurn(timeoutMs: number, response: AbortSignal | undefined): Promise<boolean> {
-    const { signals } = this.policy.limit;
+    const { signals } = this.policy.pauseLimit;
     const limit = { timeoutMs, signals: response ? [...signals, response] : signals };
     const end = await this.#ticket.wait(this.shared.clock, limit);
     // Thousands of waits may end at once, so resume them in batches that do not block the event loop.

@@ -2,6 +2,7 @@
 // for the dashboard. Other versions read the reports, so their field names must not change.
 
 import type { Clock } from '../runtime/clock.js';
+import type { LossReason } from '../errors/errors.js';
 import type { LockEvent } from '../events/events.js';
 import { isTick } from '../keys/tick-keys.js';
 import { recordName, type ReportedRecord, type SettledCall, type UnknownOutcome } from './call-activity.js';
@@ -20,6 +21,8 @@ export interface StaleWrite {
   readonly successor: { readonly name: string; readonly token: number } | null;
   /** `old-read`: the writer still had its lock, but had read an old version of the row. */
   readonly reason?: 'old-read' | undefined;
+  /** Why the writer had lost its lock. Absent if it had not noticed that, and in the reports of 1.7. */
+  readonly loss?: LossReason | undefined;
   readonly agoMs: number;
 }
 
@@ -119,6 +122,8 @@ export class ActivityLog {
   readonly #takeovers: Tally;
   #unknownOutcomes: Timed<UnknownOutcome>[] = [];
   readonly #settled: Timed<SettledCall>[] = [];
+  /** The latest lost locks, by {@link grantName}. */
+  readonly #losses = new Map<string, LossReason>();
   readonly #holds = new Map<string, number[]>();
   #recordsLostAtMs = -Infinity;
   /** True if activity has been recorded since this process last published its report to the store. */
@@ -153,8 +158,12 @@ export class ActivityLog {
       case 'stale-write-refused': {
         const { key, entity, token, late, heldMs, successor, reason } = event;
         this.#rejectedWrites.add(entity, 1);
-        return this.#add(this.#staleWrites, { key, entity, token, late, heldMs, successor, reason });
+        const loss = this.#losses.get(grantName(event));
+        return this.#add(this.#staleWrites, { key, entity, token, late, heldMs, successor, reason, loss });
       }
+      case 'lease-lost':
+        if (this.#losses.size === MAX_NAMES) this.#losses.delete(this.#losses.keys().next().value as string);
+        return void this.#losses.set(grantName(event), event.reason);
       case 'released-by-hand': {
         const { key, token, holder, reason } = event;
         return this.#add(this.#forcedReleases, {

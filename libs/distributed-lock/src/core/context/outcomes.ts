@@ -17,7 +17,16 @@ export function errorOfStartedWork(error: unknown): unknown {
     message: message.trimStart(),
     ...(!isLockError(error) && { retryAfterMs: null }),
   };
-  return Object.assign(Object.isFrozen(error) ? { ...(error as object) } : (error as object), correction);
+  const corrected = Object.isFrozen(error) ? { ...(error as object) } : (error as object);
+  ofUnstartedCalls.add(corrected);
+  return Object.assign(corrected, correction);
+}
+
+const ofUnstartedCalls = new WeakSet<object>();
+
+/** True if `error` comes from a nested call that did not start, although its outcome has become `unknown` since. */
+export function isOfUnstartedCall(error: unknown): boolean {
+  return ofUnstartedCalls.has(error as object);
 }
 
 /**

@@ -35,6 +35,10 @@ export interface DrainPolicy {
   noteCall(): void;
   /** During a drain, returns what the current call of new work must wait for, if anything. `signals` end that wait. */
   holdBack(period: Period, signals: readonly AbortSignal[]): Promise<unknown> | undefined;
+  /** Call it when the work of a call begins. The returned function notes how long that took, if a shutdown has begun by then. */
+  timeWork(kindOf: () => string): () => void;
+  /** True if the last work of this kind took longer than the time that the shutdown has left. */
+  isTooSlow(kindOf: () => string): boolean;
   /** Waits up to `graceMs` for the work of `period`, and aborts its `halfOver` halfway. */
   waitForWork(period: Period, graceMs: number): Promise<void>;
 }

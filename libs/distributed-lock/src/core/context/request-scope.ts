@@ -14,6 +14,10 @@ export interface RequestScope {
   readonly isFetched?: boolean;
   /** True if no sender waits for the result, so that nobody would retry after a rejection. */
   readonly isEvent?: boolean;
+  /** @internal True for an event that its transport does not deliver again if the handler fails. */
+  readonly isLastDelivery?: boolean;
+  /** @internal True once a call has waited for an unavailable store for longer than its `waitMs`. */
+  hasWaitedOutOutage?: boolean;
   /** @internal True once the handler has requested a lock or made an idempotent call, even one that has not started. */
   hasCalls?: boolean;
   /** Set once the handler has run a locked or idempotent body. `idempotent`: a retry would repeat none of them. */

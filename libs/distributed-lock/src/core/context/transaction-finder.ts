@@ -4,7 +4,7 @@
 /** A transaction that no fence is known to track. It is open, or may be. */
 export interface FoundTransaction {
   readonly library: string;
-  /** Whether public members of the library prove that the caller's transaction is open. */
+  /** Whether the caller's transaction is open: its library shows that, or the caller passes it for use. */
   readonly isProven: boolean;
   /** The object that all views and savepoints of this transaction share, as far as they show one. */
   readonly root: object;

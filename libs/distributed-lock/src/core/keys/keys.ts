@@ -58,12 +58,7 @@ export function lockKey<Text extends string>(text: Text): LockKey<Text> {
   return Object.assign(render, { template });
 }
 
-/**
- * True for a template that {@link lockKey} has returned.
- *
- * @example
- * isLockKey(lockKey('invoice:<id>')); // true
- */
+/** True for a template that {@link lockKey} has returned. */
 export function isLockKey(key: unknown): key is LockKey {
   return typeof key === 'function' && 'template' in key;
 }

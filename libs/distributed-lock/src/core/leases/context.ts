@@ -85,6 +85,11 @@ export function requireLease(key?: string): Lease {
   );
 }
 
+/** As {@link requireLease}, but it leaves the check of the lease to a database fence, which also counts a rejection. */
+export function requireLeaseForFence(): Lease {
+  return innermost(undefined) ?? requireLease();
+}
+
 /**
  * Without a key, this returns the innermost lease or none. If that one was released, the enclosing lease may belong to
  * another caller.
@@ -262,7 +267,7 @@ export class ChainWarnings {
       if (held.qualifiedKey === request.qualifiedKey) {
         if (held.hold.lockStore === store && !held.over)
           return this.#ownChain(request, held.hold.mode.isExclusive ? SAME_LOCK : SECOND_PERMIT);
-      } else if (held.qualifiedKey > request.qualifiedKey) {
+      } else if (held.qualifiedKey > request.qualifiedKey && !held.hold.secondTo && !request.secondTo) {
         this.#once(request, `${held.template}\n${request.template}`, {
           type: 'order-inversion',
           heldTemplate: held.template,

@@ -32,11 +32,15 @@ import type {
 /** What {@link Lease.release} found. `already-gone`: the lease had ended before, which is no error. */
 export type ReleaseResult = 'released' | 'already-gone';
 
-/** The members of `Lease` that {@link BaseHold} uses. */
+/** The members of `Lease` that {@link BaseHold} uses. The published types lack them, here as in `Lease`. */
 export interface HoldLease {
+  /** @internal */
   readonly inUse: boolean;
+  /** @internal */
   readonly hold: { readonly execution: Execution };
+  /** @internal */
   userEnded(): void;
+  /** @internal */
   runInContext<T>(work: () => Promise<T> | T): Promise<T>;
 }
 
@@ -62,6 +66,8 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
    */
   readonly token: number;
   readonly mode: LockMode;
+  /** See {@link HoldOptions.secondTo}. A call that resumes the lock sets it anew. */
+  secondTo: string | undefined;
   /**
    * Orders this acquisition among other events in the process, to tell whether a transaction began before the lock was
    * acquired. It is not a time: see {@link nextSequenceNumber}.
@@ -70,7 +76,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   /** The lease of the call that acquired the lock. */
   readonly lease: L;
   /** All locks of a call with several keys. Undefined if the call has only this key. */
-  together: { readonly leases: readonly L[] } | undefined = undefined;
+  together: { readonly leases: readonly L[]; readonly isOneKey: boolean } | undefined = undefined;
   /** The open transactions that keep this lock held until they end. */
   retainedBy: Set<Retainer<this>> | undefined = undefined;
   /**
@@ -115,7 +121,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
   #turn: LocalTurn | undefined;
 
   constructor(
-    { key, template, store, qualifiedKey, tenant, releasedBy, mode, timing }: HoldOptions,
+    { key, template, store, qualifiedKey, tenant, releasedBy, mode, timing, secondTo }: HoldOptions,
     { claim, token, sentAt }: HoldGrant,
     private readonly dependencies: HoldDependencies,
     turn: LocalTurn,
@@ -130,6 +136,7 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     this.#claimedPermits = claim.permits;
     this.token = token;
     this.mode = mode;
+    this.secondTo = secondTo;
     this.#releasedBy = releasedBy;
     this.#minHoldMs = timing.minHoldMs;
     this.#longHoldMs = timing.ttlMs * LONG_HOLD_TTLS;
@@ -138,7 +145,12 @@ export abstract class BaseHold<L extends HoldLease> implements LockSubject, Leas
     const { ttlMs, maxHoldMs } = timing;
     this.#graceOver = dependencies.lifecycle.graceOver;
     if (currentExecution()) this.#execution = this.#newExecution(ttlMs);
-    this.#monitor = new LeaseMonitor(dependencies.renewals, { sentAt, ttlMs, maxHoldMs }, this);
+    const { forgetsExtensions } = dependencies.store;
+    this.#monitor = new LeaseMonitor(
+      dependencies.renewals,
+      { sentAt, ttlMs, maxHoldMs, forgetsExtensions },
+      this,
+    );
   }
 
   protected abstract createLease(): L;

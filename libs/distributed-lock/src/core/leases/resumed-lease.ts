@@ -26,6 +26,10 @@ class ResumedLease extends Lease {
     if (!isLive(state)) queueMicrotask(() => void this.release());
   });
 
+  override get isOfSecondKey(): boolean {
+    return this.hold.secondTo !== undefined;
+  }
+
   override release(): Promise<ReleaseResult> {
     return (this.#released ??= this.#release());
   }

@@ -58,6 +58,7 @@ export async function acquireAll<Request extends HoldOptions>(
         batchesInto(holds),
       );
       for (const hold of holds) hold.assertHeld();
+      holds.forEach((hold, i) => (hold.secondTo = requests[i]?.secondTo));
       bindTogether(holds);
       return holds;
     } catch (error) {
@@ -159,16 +160,38 @@ function deferred<T>(): { readonly promise: Promise<T>; readonly resolve: (value
 /** Links the holds of one call, so that each write under them requires all of the locks. */
 function bindTogether(holds: readonly Hold[]): void {
   if (holds.length < 2) return;
-  const together = { leases: holds.map(({ lease }) => lease) };
+  const leases = holds.map(({ lease }) => lease);
+  const together = { leases, isOneKey: leases.filter(isGiven).length <= 1 };
   for (const hold of holds) hold.together = together;
+  if (together.isOneKey) for (const hold of holds) hold.onStateChange((state) => endWith(state, hold, holds));
+}
+
+/** An operator or a test takes away one key, and expects the next owner to start. */
+function endWith(state: LeaseState, lost: Hold, holds: readonly Hold[]): void {
+  if (state.kind !== 'lease-lost') return;
+  for (const hold of holds.filter((one) => one !== lost && isLive(one.state))) {
+    hold.lose(state.reason);
+    void hold.release();
+  }
+}
+
+function isGiven({ isOfSecondKey }: Lease): boolean {
+  return !isOfSecondKey;
 }
 
 class LeaseOfSeveral extends Lease {
   #aborter: AbortController | undefined;
 
-  constructor(private readonly leases: readonly Lease[]) {
-    const [first] = leases as readonly [Lease];
+  /** The leases of the given keys, followed by those of their second keys. */
+  private readonly leases: readonly Lease[];
+  readonly #given: readonly Lease[];
+
+  constructor(leases: readonly Lease[]) {
+    const given = leases.filter(isGiven);
+    const [first] = given as [Lease];
     super(first.hold, first);
+    this.#given = given;
+    this.leases = [...given, ...leases.filter((lease) => !isGiven(lease))];
   }
 
   override get each(): readonly Lease[] {
@@ -189,7 +212,9 @@ class LeaseOfSeveral extends Lease {
 
   /** @throws {LockConfigInvalidError} each key has a token of its own */
   override get token(): number {
-    const [{ key }] = this.leases as readonly [Lease];
+    const [first] = this.#given as readonly [Lease];
+    if (this.#given.length === 1) return first.token;
+    const { key } = first;
     throw new LockConfigInvalidError(
       `This work holds several locks (${this.key}), and each has a token of its own. Select one: ` +
         `lease.tokenOf('${key}'), or fencingHeaders('${key}').`,
@@ -248,7 +273,7 @@ class LeaseOfSeveral extends Lease {
   }
 
   override async run<T>(work: () => Promise<T> | T): Promise<T> {
-    requireKeyCount(this.leases.length);
+    requireKeyCount(this.#given.length);
     return runUnderAll(
       this.leases,
       (lease, inner) => lease.run(() => inner(lease)),
@@ -277,6 +302,6 @@ class LeaseOfSeveral extends Lease {
   }
 
   #commaSeparated(textOf: (lease: Lease) => string): string {
-    return this.leases.map(textOf).join(', ');
+    return this.#given.map(textOf).join(', ');
   }
 }

@@ -1,4 +1,4 @@
-// Orders the keys of a call that has several. `LockService` calls it.
+// Orders the keys of a call that has several, and the calls of one key. `LockService` calls it.
 
 import type { LockRequest } from '../acquisition/acquire-policy.js';
 import { LockKeyInvalidError } from '../errors/errors.js';
@@ -27,4 +27,12 @@ export function inLockOrder(
     if (isLimited) requireKeyCount(byKey.size);
   }
   return [...byKey.keys()].sort().map((key) => byKey.get(key) as LockRequest);
+}
+
+/**
+ * The name of the `EventLoopPacer` queue for a lock key. When many calls arrive at once, the pacer spreads them over
+ * event-loop iterations, and calls for the same key wait in the same queue.
+ */
+export function queueKeyOf(key: KeyInput): unknown {
+  return typeof key === 'object' && key !== null ? key.key : key;
 }

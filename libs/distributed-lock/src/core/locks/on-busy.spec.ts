@@ -76,19 +76,19 @@ describe('withLock() with onBusy', () => {
     await expect(call()).rejects.toMatchObject({ code: 'STORE_UNAVAILABLE' });
   });
 
-  it('drops no work for a misspelt value, and names the fix for acquire()', async () => {
-    const warnings = jest.spyOn(process, 'emitWarning').mockImplementation();
-    const { locks, store } = lockBench();
-    await store.giveToAnother('report');
+  it('rejects a misspelt value, and names the fix for acquire()', async () => {
+    const { locks } = lockBench();
     const options = { waitMs: 0, onBusy: 'skipp' };
-
-    expect(await outcomeOf(locks.withLock('report', options, () => 'ran'))).toMatchObject({
-      code: 'LOCK_TIMEOUT',
+    const rejection = (advice: string) => ({
+      code: 'LOCK_CONFIG_INVALID',
+      message: expect.stringContaining(advice),
     });
-    expect(await outcomeOf(locks.acquire('report', options))).toMatchObject({ code: 'LOCK_TIMEOUT' });
-    expect(warnings.mock.calls.map(([text]) => text)).toEqual([
-      expect.stringContaining("Write 'throw', 'skip' or a function"),
-      expect.stringContaining('tryAcquire() returns null'),
-    ]);
+
+    expect(await outcomeOf(locks.withLock('report', options, () => 'ran'))).toMatchObject(
+      rejection("Write 'throw', 'skip' or a function"),
+    );
+    expect(await outcomeOf(locks.acquire('report', options))).toMatchObject(
+      rejection('tryAcquire() returns null'),
+    );
   });
 });

@@ -1,10 +1,9 @@
 // The option `onBusy`: what a call returns if its lock stays busy. `withLock()` and `@Locked` both use it.
 
-import { hasCode, type LockTimeoutError } from '../errors/errors.js';
+import { LockConfigInvalidError, hasCode, type LockTimeoutError } from '../errors/errors.js';
 import type { LockEventHub } from '../events/events.js';
 import { labelledKey, type KeysInput } from '../keys/keys.js';
 import { copyOf } from '../validation/read-options.js';
-import { warnOnce } from '../warnings/index.js';
 import {
   WITH_LOCK_RULES,
   type AnyWithLockOptions,
@@ -38,7 +37,7 @@ export async function withLockOrElse(
   work: LockedWork<unknown>,
 ): Promise<unknown> {
   const onBusy = readOnBusy(given.onBusy);
-  const options = { ...copyOf(given, WITH_LOCK_RULES), onBusy: undefined };
+  const options = { ...copyOf(given, WITH_LOCK_RULES), onBusy: undefined, hasFallback: onBusy !== 'throw' };
   if (onBusy === 'skip') options.waitMs ??= 0;
   let hasLock = false;
   try {
@@ -52,16 +51,11 @@ export async function withLockOrElse(
   }
 }
 
-/** An unknown value counts as `'throw'`, so that a typo drops no work. */
 function readOnBusy(given: unknown): BusyHandling {
   if (given === 'throw' || given === 'skip' || typeof given === 'function') return given as BusyHandling;
-  warnOnce('OPTION_VALUE_INVALID', {
-    owner: 'withLock()',
-    option: 'onBusy',
-    problem: 'has an unknown value, so the call waits for a busy lock',
-    advice: "Write 'throw', 'skip' or a function.",
-  });
-  return 'throw';
+  throw new LockConfigInvalidError(
+    `withLock(): "onBusy" has an unknown value. Write 'throw', 'skip' or a function.`,
+  );
 }
 
 /**

@@ -61,6 +61,8 @@ export interface LeaseTerms {
   readonly ttlMs: number;
   /** The lease is lost after this time, even if every renewal succeeds. `Infinity` has no limit. */
   readonly maxHoldMs: number;
+  /** True if the store may return to `ttlMs` after a longer TTL was confirmed. */
+  readonly forgetsExtensions?: boolean | undefined;
 }
 
 /** The owner of a lease: a `Hold`, or the record of an idempotent call. */
@@ -84,18 +86,21 @@ export class LeaseMonitor implements Renewable {
   #ttlMs: number;
   /** The TTL that the store last confirmed. */
   #confirmedTtlMs: number;
+  /** No renewal counts for more than this. */
+  readonly #assuredTtlMs: number;
   #timer: Timer | undefined;
   /** Created on first use, because few leases have listeners. */
   #listeners: Set<(state: LeaseState) => void> | undefined;
 
   constructor(
     private readonly renewals: Renewals,
-    { sentAt, ttlMs, maxHoldMs }: LeaseTerms,
+    { sentAt, ttlMs, maxHoldMs, forgetsExtensions }: LeaseTerms,
     private readonly owner: LeaseOwner,
   ) {
     this.#state = { kind: 'acquired', deadline: deadlineOf(sentAt, ttlMs) };
     this.#ttlMs = ttlMs;
     this.#confirmedTtlMs = ttlMs;
+    this.#assuredTtlMs = forgetsExtensions ? ttlMs : Infinity;
     this.renewalDueAtMs = sentAt.monotonicMs + ttlMs / 3;
     this.maxHoldMs = maxHoldMs;
     this.#heldSinceMs = renewals.clock.monotonicMs();
@@ -201,8 +206,9 @@ export class LeaseMonitor implements Renewable {
     if (response === 'lost') return this.lose('taken-over');
     const lateMs = Math.max(0, sentAt.monotonicMs - this.renewalDueAtMs);
     this.#confirmedTtlMs = ttlMs;
-    this.renewalDueAtMs = sentAt.monotonicMs + ttlMs / 3;
-    this.#apply({ type: 'renewed', deadline: deadlineOf(sentAt, ttlMs) });
+    const countedMs = Math.min(ttlMs, this.#assuredTtlMs);
+    this.renewalDueAtMs = sentAt.monotonicMs + countedMs / 3;
+    this.#apply({ type: 'renewed', deadline: deadlineOf(sentAt, countedMs) });
     this.owner.renewed?.(lateMs);
   }
 
@@ -220,7 +226,7 @@ export class LeaseMonitor implements Renewable {
    * it.
    */
   get #reliableTtlMs(): number {
-    return Math.min(this.#ttlMs, this.#confirmedTtlMs);
+    return Math.min(this.#ttlMs, this.#confirmedTtlMs, this.#assuredTtlMs);
   }
 
   /** Changes the state first, and then notifies the owner and the listeners. */

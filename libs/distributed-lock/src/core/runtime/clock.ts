@@ -13,7 +13,7 @@ export interface Clock {
   monotonicMs(): number;
   /** Milliseconds since 1970. It may jump either way, so it can make us trust a lease for a shorter time, never for a longer one. */
   wallMs(): number;
-  /** Runs `run` once, after at least `delayMs`. Until then the timer keeps the process alive, unless {@link Timer.unref} is called. */
+  /** Runs `run` once, after at least `delayMs`. Until then the timer keeps the process alive, unless its `unref()` is called. */
   schedule(delayMs: number, run: () => void): Timer;
 }
 

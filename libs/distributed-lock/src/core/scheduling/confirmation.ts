@@ -16,6 +16,13 @@ export function isConfirmable(error: unknown): error is Error {
   return confirmable.has(error as object);
 }
 
+const unrepeatable = new WeakSet<object>();
+
+/** True if the request was valid, but the state of its tick forbids it. */
+export function isUnrepeatable(error: unknown): error is Error {
+  return unrepeatable.has(error as object);
+}
+
 const DESCRIPTIONS = {
   running: 'is still running, or waiting to run',
   done: 'has succeeded',
@@ -41,9 +48,11 @@ export function requireRepeatable(
   const fact = `The tick of "${name}" planned for ${plannedAt.toISOString()} ${DESCRIPTIONS[state]}.`;
   if (!isRunNow) {
     if (state === 'unknown' && isConfirmed) return;
-    throw new LockConfigInvalidError(
+    const error = new LockConfigInvalidError(
       `${fact} Only a failed or missed tick can be repeated or marked as handled, so nothing ran.`,
     );
+    unrepeatable.add(error);
+    throw error;
   }
   if (state === 'running') throw new LockConfigInvalidError(`${fact} No second run was started.`);
   if (isConfirmed) return;

@@ -6,7 +6,7 @@
 /**
  * - `running`: it runs, or waits for its turn.
  * - `done`: it has succeeded, or an operator has marked it as handled.
- * - `failed`: it has thrown, reached `maxHoldMs`, or was force-released.
+ * - `failed`: it has thrown, was interrupted, reached `maxHoldMs`, or was force-released.
  * - `missed`: no replica has completed it, and none is running it. It may have run in part.
  * - `ended`: it is over, and no result is recorded, as after `onBusy: 'skip'` or in a pause.
  * - `unknown`: the store has no record of it, or no longer.
@@ -141,6 +141,12 @@ export const GLANCE: DecisionTable<Glance> = {
     [{ done: true, ended: true }, 'over'],
   ],
   otherwise: 'unclear',
+};
+
+/** For a tick that is `done`. */
+export const LACKS_RESULT: DecisionTable<boolean> = {
+  rules: [[{ succeeded: false, failing: true, failed: false, 'failed kept': false, ended: false }, true]],
+  otherwise: false,
 };
 
 /** Whether any replica has started or skipped the tick. */

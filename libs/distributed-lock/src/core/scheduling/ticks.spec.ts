@@ -27,6 +27,36 @@ function missedOn(locks: LockService): string[] {
   return reasons;
 }
 
+describe('the search for unfinished ticks', () => {
+  it.each([
+    ['passes any number of ticks for which no replica was up', false, [40, 39]],
+    ['ends after ten ticks that are done', true, []],
+  ])('%s', async (_, haveRun, found) => {
+    const { clock, here, there } = twoProcesses();
+    const before = (seconds: number): Tick => ({
+      ...tickAt(clock.wallMs() / 1_000 - seconds),
+      origin: 'timer',
+    });
+    const past = Array.from({ length: 40 }, (_, i) => before(i + 1));
+    for (const tick of past.slice(-2)) await new TickMarkers(here, tick).markDue();
+    for (const tick of haveRun ? past.slice(0, 10) : [])
+      await runOncePerTick(here, tick, async () => undefined);
+
+    expect(await findUnfinishedTicks(there, past)).toEqual(found.map(before));
+  });
+
+  it("ends although a test's clock is years behind the schedule", async () => {
+    const { clock, here } = twoProcesses();
+    const past = Array.from({ length: 40 }, (_, i) => tickAt(clock.wallMs() / 1_000 + 1e8 - i));
+    const isDue = jest.spyOn(TickMarkers.prototype, 'isDue');
+
+    await findUnfinishedTicks(here, past);
+
+    expect(isDue).toHaveBeenCalledTimes(10);
+    isDue.mockRestore();
+  });
+});
+
 describe('one run of a schedule', () => {
   it('is done by one process, while the other stands by', async () => {
     const { clock, here, there } = twoProcesses({ maxHoldMs: 60_000 });

@@ -26,8 +26,8 @@ export const MAX_PASSED = 10;
 /**
  * Runs `work` once for the tick, across all replicas. Resolves when the tick is done, missed, or left to other replicas.
  *
- * A run that fails counts as done. A run that could not start is retried. A run that a shutdown interrupted is not
- * done.
+ * A run that fails counts as done. A run that could not start is retried. An interrupted run has failed,
+ * unless its job has `onCrash: 'rerun'`.
  *
  * @param turn the run starts only after this has resolved
  * @throws the error of a run that started
@@ -92,7 +92,12 @@ export async function findUnfinishedTicks<T extends Tick>(
     const markers = new TickMarkers(locks, tick);
     if (!markers.areRetained || passed >= MAX_PASSED || unfinished.length >= MAX_QUEUED) break;
     const completion = (await markers.isDue()) && (await markers.completion());
-    if (completion !== 'open' && completion !== 'succeeded-without-done') passed += 1;
+    const isOver = completion !== 'open' && completion !== 'succeeded-without-done';
+    // The run of an interrupted tick only marks it as failed.
+    if (isOver && completion && (await markers.lacksResult())) unfinished.unshift(tick);
+    // A tick for which no replica was up says nothing about the ticks that were waiting before it. It counts only
+    // if a test's clock is behind the schedule, because its age would then never end the search.
+    else if (isOver) passed += completion || markers.ageMs < 0 ? 1 : 0;
     else if (markers.mayStartLate) unfinished.unshift(tick);
     else if (!(await markers.isLocked()) && !(await markers.hasSucceeded()))
       reportMissed(locks, tick, 'expired');

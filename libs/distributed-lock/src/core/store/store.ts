@@ -69,6 +69,8 @@ export interface LockStore {
   readonly triesAtOnce?: number;
   /** @internal True if concurrent calls of `tryAcquire` share round trips. A call with many keys then sends several at once. */
   readonly batchesAcquires?: boolean;
+  /** @internal True if a restart of the server can give a lock the TTL again with which it was acquired. */
+  readonly forgetsExtensions?: boolean;
   /** An optional server check at boot. Its error explains what to change. */
   open?(): Promise<void>;
   /** Makes one attempt to acquire the key for `claim.ttlMs`. Rejects if the result is unknown. */

@@ -53,8 +53,19 @@ describe('readSettings()', () => {
   });
 
   it('does not replace false, 0 or null', () => {
-    expect(read({ isOn: 'off', waitMs: '0s' })).toMatchObject({ isOn: false, waitMs: 0 });
+    expect(read({ isOn: 'false', waitMs: '0s' })).toMatchObject({ isOn: false, waitMs: 0 });
     expect(read({ isOn: null })).toMatchObject({ isOn: null });
+  });
+
+  it.each([
+    ['true', true],
+    ['1', true],
+    ['FALSE', false],
+    ['0', false],
+  ])('reads the flag %p', (isOn, expected) => expect(read({ isOn })).toMatchObject({ isOn: expected }));
+
+  it.each(['off', 'yes', ''])('rejects the flag %p', (isOn) => {
+    expect(() => read({ isOn })).toThrow('"isOn" is neither true nor false');
   });
 
   it.each([

@@ -28,26 +28,10 @@ export const SCHEDULING_WARNINGS = {
       'Annotate the parameter with ": Date". If your compiler emits no decorator metadata, as tsx and esbuild do not, add ' +
       "@Reflect.metadata('design:paramtypes', [Date]) to the method.",
   },
-  JOB_IDEMPOTENT_NOT_LOCKED: {
-    message: ({ method }: Values<'method'>) =>
-      `${method} is scheduled, and its @Idempotent key is the same in every run. So it does nothing until its record has expired.`,
-    fix: 'To run it once per tick, replace @Idempotent with @Locked.',
-  },
   JOB_INTERVAL_LONG: {
     message: ({ name }: Values<'name'>) =>
       `"${name}" has an interval of an hour or more. Each boot restarts its timer, so it never runs if you deploy more often, and no alert fires.`,
     fix: "Use a cron expression, such as @Cron('0 */6 * * *'), with catchUpMs.",
-  },
-  JOB_NAME_SHARED: {
-    message: ({ name }: Values<'name'>) =>
-      `Several jobs of this process are named "${name}". They share their ticks, so only one of them runs each time.`,
-    fix: 'Give each its own name in oncePerTick(), such as `report:${shop.id}`. Stop a job before you replace it.',
-    level: 'error',
-  },
-  JOB_NOT_ARMED: {
-    message: ({ method, reason }: Values<'method' | 'reason'>) =>
-      `${method} is scheduled, but will not run once per tick. ${reason}`,
-    fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   JOB_NOT_LOCKED: {
     message: ({ method, callee }: Values<'method' | 'callee'>) =>
@@ -114,7 +98,7 @@ export const SCHEDULING_WARNINGS = {
   RUN_INTERRUPTED: {
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
       `The run of "${job}" planned for ${plannedAt} was interrupted.${reason}`,
-    fix: 'If the tick stays unresolved, repeat it.',
+    fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
   RUN_MISSED: {
     message: ({ job, plannedAt, reason }: Values<'job' | 'plannedAt' | 'reason'>) =>
@@ -154,12 +138,6 @@ export const SCHEDULING_WARNINGS = {
     message:
       'This version of @nestjs/schedule is not known, so each process runs all @Cron() methods, one after the other.',
     fix: 'Use version 3 to 12.',
-    level: 'error',
-  },
-  SCHEDULE_UNREADABLE: {
-    message: ({ method }: Values<'method'>) =>
-      `This version of @nestjs/schedule stores the schedule of ${method} in an unknown way. So each process runs it on each tick.`,
-    fix: 'Install version 3 to 12.',
     level: 'error',
   },
 } satisfies WarningEntries;

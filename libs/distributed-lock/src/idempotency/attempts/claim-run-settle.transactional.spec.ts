@@ -144,7 +144,8 @@ describe("a call in its caller's transaction", () => {
     calls.subscribe(({ type }) => void events.push(type));
     await calls.runOnce('k', {}, () => 'first');
     clock.block(pauseMs);
-    await outcomeOf(new IdempotencyService({ store, clock }).runOnce('k', { waitMs: 0 }, () => 'second'));
+    const retry = { waitMs: 0, onCrash: 'rerun' } as const;
+    await outcomeOf(new IdempotencyService({ store, clock }).runOnce('k', retry, () => 'second'));
     await clock.advance(0);
     await hooks[0]!.settle('committed');
     await settled();

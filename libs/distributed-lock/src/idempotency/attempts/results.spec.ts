@@ -86,7 +86,8 @@ describe('the response that replaces a result', () => {
       ...bench,
       forward,
       settle: jest.spyOn(store, 'settle'),
-      put: (keepsTrying = false) => responses.put(owner, 'value', 'response', undefined, keepsTrying),
+      put: (keepsTrying = false) =>
+        responses.put(owner, undefined, 'value', 'response', undefined, keepsTrying),
       replay: () => calls.runOnce('k', {}, () => 'again'),
     };
   }

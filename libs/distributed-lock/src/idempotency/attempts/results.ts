@@ -3,6 +3,8 @@
 
 import type { RunOnceCall } from '../claims/owned-record.js';
 import { resultOmitted } from '../outcomes/idempotency-errors.js';
+import { foreignResult } from '../outcomes/foreign-results.js';
+import { splitOrigin, type CallOrigin } from '../records/call-origin.js';
 import { resolveDefaults, type Attempt, type IdempotencyDefaults } from '../options/idempotency-options.js';
 import type { ResultEncryption } from '../serialization/encryption.js';
 import type { FinalAnswer, RecordOwner, StoredResult } from '../store/idempotency-store.js';
@@ -19,6 +21,7 @@ interface ResultRules {
   readonly options: { readonly classes?: ResultClasses | undefined; readonly maxResultBytes: number };
   readonly encryption?: ResultEncryption | undefined;
   readonly emit?: RunOnceCall['emit'];
+  readonly origin?: CallOrigin | undefined;
   /**
    * `lifecycle` and `fences` are the keys under which the application's entity classes are looked up. If they are
    * missing, only instances of the classes in `options.classes` can be stored.
@@ -39,7 +42,7 @@ export async function encodeResult(
   recordId: string,
   outcome: 'value' | 'error',
   value: unknown,
-  { options: { classes = {}, maxResultBytes }, encryption, emit, lifecycle, fences }: ResultRules,
+  { options: { classes = {}, maxResultBytes }, encryption, emit, lifecycle, fences, origin }: ResultRules,
 ): Promise<{ readonly result: StoredResult; readonly omittedBecause?: unknown }> {
   try {
     if (value instanceof UnstoredResult) throw new TypeError(value.why);
@@ -55,11 +58,16 @@ export async function encodeResult(
       maxLength,
       limitedBy: 'maxResultBytes',
     });
-    const body = encryption ? await encryption.encrypt(text, recordId) : text;
-    requireStorable(body, maxResultBytes);
+    const whole = origin?.around(text) ?? text;
+    const body = encryption ? await encryption.encrypt(whole, recordId) : whole;
+    // The origin does not count. Encryption may write each of its bytes as two characters.
+    requireStorable(body, maxResultBytes, (whole.length - text.length) * (encryption ? 2 : 1));
     return { result: { outcome, codec: encryption ? ENCRYPTED : PLAIN, body } };
   } catch (cause) {
-    return { result: { outcome: 'omitted', codec: PLAIN, body: '' }, omittedBecause: cause };
+    return {
+      result: { outcome: 'omitted', codec: PLAIN, body: origin?.around('') ?? '' },
+      omittedBecause: cause,
+    };
   }
 }
 
@@ -74,8 +82,8 @@ export function maxTextLength(maxResultBytes: number, isEncrypted: boolean): num
   return isEncrypted ? Math.max(MIN_PLAINTEXT_LIMIT, maxResultBytes * MAX_COMPRESSION_RATIO) : maxResultBytes;
 }
 
-function requireStorable(body: string, maxBytes: number): void {
-  const bytes = Buffer.byteLength(body);
+function requireStorable(body: string, maxBytes: number, uncounted: number): void {
+  const bytes = Buffer.byteLength(body) - uncounted;
   if (bytes > maxBytes) throw new RangeError(`It has ${bytes} bytes, and maxResultBytes is ${maxBytes}.`);
   if (body.includes('\0'))
     throw new TypeError('encrypt() returned text with a NUL character. Return base64.');
@@ -86,46 +94,57 @@ function requireStorable(body: string, maxBytes: number): void {
  *
  * It returns a promise only if the result is encrypted. A replay is so short that each promise is a measurable cost.
  *
+ * @param onReplay called once the result has proved to belong to this call
  * @throws {IdempotencyResultOmittedError} the result was not stored, or cannot be read here: another version, another
  * encryption key, an unknown class
+ * @throws {IdempotencyKeyReusedError | LockConfigInvalidError} the result has another origin than this call
  */
-export function replay<T>(call: RunOnceCall<T>, stored: StoredResult): T | Promise<T> {
-  const omit = (cause: unknown): never => {
+export function replay<T>(call: RunOnceCall<T>, stored: StoredResult, onReplay?: () => void): T | Promise<T> {
+  const unreadable = (cause: unknown): never => {
+    onReplay?.();
     throw resultOmitted(call, cause);
   };
-  const deliver = (value: unknown): T => {
-    if (stored.outcome !== 'error') return value as T;
-    const error = call.options.finalErrors?.revive(value);
-    if (error !== undefined) throw error as Error;
-    return omit(new TypeError('it is a failure, and finalErrors does not say what to throw'));
+  const deliver = (whole: string): T => {
+    const [origin, text] = splitOrigin(whole);
+    const part = origin && call.origin?.differenceTo(origin);
+    if (part) throw foreignResult(call, part);
+    onReplay?.();
+    return valueOf(call, stored.outcome, text);
   };
-  let value: unknown;
-  try {
-    value = read(call, stored);
-  } catch (cause) {
-    return omit(cause);
-  }
-  return value instanceof Promise ? value.then(deliver, omit) : deliver(value);
+  const { codec, body } = stored;
+  if (codec === PLAIN || stored.outcome === 'omitted') return deliver(body);
+  if (codec !== ENCRYPTED)
+    return unreadable(new TypeError(`it was written as "${codec}", which this version cannot read`));
+  if (!call.encryption)
+    return unreadable(new TypeError('it is encrypted, and no encryption is configured here'));
+  return decrypted(call.encryption, body, call.identity.id).then(deliver, unreadable);
 }
 
-function read(
-  { identity, options: { classes }, encryption, lifecycle, fences }: RunOnceCall,
-  { outcome, codec, body }: StoredResult,
-): unknown {
-  if (identity.shared?.withholdsResult) throw new TypeError('it was stored without its user');
-  if (outcome === 'omitted') throw new TypeError('the result was not stored');
-  const parse = (text: string): unknown =>
-    fromTypedJson(text, classes, knownClassesOf({ lifecycle, fences }).forTenant(identity.tenant));
-  if (codec === PLAIN) return parse(body);
-  if (codec !== ENCRYPTED)
-    throw new TypeError(`it was written as "${codec}", which this version cannot read`);
-  if (!encryption) throw new TypeError('it is encrypted, and no encryption is configured here');
-  return decrypted(encryption, body, identity.id).then(parse);
+function valueOf<T>(call: RunOnceCall<T>, outcome: StoredResult['outcome'], text: string): T {
+  const { identity, options, lifecycle, fences } = call;
+  let value: unknown;
+  try {
+    if (identity.shared?.withholdsResult) throw new TypeError('it was stored without its user');
+    if (outcome === 'omitted') throw new TypeError('the result was not stored');
+    value = fromTypedJson(
+      text,
+      options.classes,
+      knownClassesOf({ lifecycle, fences }).forTenant(identity.tenant),
+    );
+  } catch (cause) {
+    throw resultOmitted(call, cause);
+  }
+  if (outcome === 'value') return value as T;
+  const error = options.finalErrors?.revive(value);
+  if (error !== undefined) throw error as Error;
+  throw resultOmitted(call, new TypeError('it is a failure, and finalErrors does not say what to throw'));
 }
 
 /** Declared async so that it always returns a promise: the user's `decrypt()` may return or throw synchronously. */
 async function decrypted(encryption: ResultEncryption, body: string, recordId: string): Promise<string> {
-  return encryption.decrypt(body, recordId);
+  const text: unknown = await encryption.decrypt(body, recordId);
+  if (typeof text !== 'string') throw new TypeError('decrypt() returned no text');
+  return text;
 }
 
 /**
@@ -169,7 +188,9 @@ export class SentResponseStore {
   }
 
   /** The option `maxResultBytes`, or its default. */
-  maxBytes({ maxResultBytes = this.#defaults.maxResultBytes }: IdempotencyDefaults): number {
+  maxBytes({
+    maxResultBytes = this.#defaults.maxResultBytes,
+  }: Pick<IdempotencyDefaults, 'maxResultBytes'>): number {
     return maxResultBytes;
   }
 
@@ -183,6 +204,7 @@ export class SentResponseStore {
    */
   async put(
     attempt: Attempt | Pick<RecordOwner, 'id' | 'ownerId'>,
+    origin: CallOrigin | undefined,
     outcome: 'value' | 'error',
     value: unknown,
     classes?: ResultClasses,
@@ -191,7 +213,7 @@ export class SentResponseStore {
     const { encryption } = this.options;
     // At runtime every attempt has `id` and `ownerId`, although the public `Attempt` type omits them.
     const { id, ownerId } = attempt as RecordOwner;
-    const rules = { options: { classes, maxResultBytes: Infinity }, encryption };
+    const rules = { options: { classes, maxResultBytes: Infinity }, encryption, origin };
     const { result } = await encodeResult(id, outcome, value, rules);
     const ending = { kind: 'answered', result } as const;
     try {

@@ -13,16 +13,16 @@ function setUp() {
   return { clock, store, calls: new IdempotencyService({ store, clock }) };
 }
 
-/** As an older copy of this package runs a tick: it tells its calls nothing about their records. */
-function inTick<T>(run: ScheduledRun, work: () => T): T {
+/** Runs `work` as the scheduler does. Nothing is known of earlier runs of the tick. */
+function inTick<T>(run: Omit<ScheduledRun, 'records'>, work: () => T): T {
   const execution = new Execution(new AbortController().signal);
-  execution.scheduledRun = run;
+  execution.scheduledRun = { ...run, records: { historyMs: 0, areKept: false, isConfirmed: false } };
   return execution.enter(work);
 }
 
 afterEach(() => jest.restoreAllMocks());
 
-describe('a perTick call in a tick of an older copy of this package', () => {
+describe('a perTick call', () => {
   it('is replayed in a repeat, and rejected once its record may have expired', async () => {
     const { clock, calls } = setUp();
     const plannedAt = new Date(clock.wallMs());

@@ -4,7 +4,7 @@ import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
 
 async function setUp() {
-  const { clock, locks, store } = lockBench({ strict: false });
+  const { clock, locks, store } = lockBench();
   const calls = new IdempotencyService({ store: memoryIdempotencyStore({ clock }), clock, locks });
   const warnings = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
   await store.tryAcquire({ key: 'busy', ownerId: 'another replica', ttlMs: 60_000 }, 1_000);
@@ -22,7 +22,8 @@ describe('work that only delegates', () => {
       code: 'LOCK_TIMEOUT',
       outcome: 'unknown',
     });
-    expect(await calls.inspect('k')).toMatchObject({ state: 'lapsed' });
+    // No attempt has crashed, so the retry may run.
+    expect(await calls.inspect('k')).toBeNull();
   });
 
   it('has not started if its first call has an invalid key, also after a read', async () => {
@@ -36,14 +37,17 @@ describe('work that only delegates', () => {
   });
 });
 
-describe('a warning', () => {
-  it('says once that an outcome was guessed from the source code', async () => {
-    const { calls, warnings, lock } = await setUp();
-    const pay = () => outcomeOf(calls.runOnce('guessed', {}, () => lock('busy')));
-    expect([await pay(), await pay()]).toMatchObject(Array(2).fill({ outcome: 'not-started' }));
-    expect(warningsIn(warnings, 'OUTCOME_FROM_SOURCE')).toHaveLength(1);
+describe('work that does not declare onlyDelegates', () => {
+  it('has an unknown outcome, even if its only call did not start', async () => {
+    const { calls, lock } = await setUp();
+    await expect(calls.runOnce('k', {}, () => lock('busy'))).rejects.toMatchObject({
+      code: 'LOCK_TIMEOUT',
+      outcome: 'unknown',
+    });
   });
+});
 
+describe('a warning', () => {
   it.each([
     ['busy', 1],
     ['free', 0],

@@ -22,10 +22,10 @@
 // - Otherwise the record stays `running` until its lease expires, at most `leaseMs` later. The retry waits as in step 3.
 //   A request with a client's key, such as `Idempotency-Key`, waits only if its `@Idempotent` sets `waitMs`.
 // - After that the record is `lapsed`, and the option `onCrash` decides:
-//   - `'rerun'` (default): the retry takes the record over and runs the work again, with the same `idempotencyKey`, a
-//     higher `fence`, and `takenOver: true`.
-//   - `'reject'`: the record becomes `abandoned`. Every retry gets `IDEMPOTENCY_OUTCOME_UNKNOWN`, until an operator
-//     calls `resolve()` or `forget()`, or the record expires.
+//   - `'stop'` (default) and `'reject'`: the record becomes `abandoned`. Every retry gets `IDEMPOTENCY_OUTCOME_UNKNOWN`,
+//     until an operator calls `resolve()` or `forget()`, the late owner settles it (late-owner.ts), or it expires.
+//   - `'rerun'`: the retry takes the record over and runs the work again, with the same `idempotencyKey`, a higher
+//     `fence`, and `takenOver: true`.
 //   - A function: the retry takes the record over and calls it. It returns `'rerun'`, `'reject'`, or `{ completed: result }`
 //     with the result of the crashed attempt, which is then stored and returned.
 // - A lapsed record that has had `maxAttempts` attempts becomes `abandoned`, whatever `onCrash` is.

@@ -91,15 +91,8 @@ describe('the error of a call that has waited for the store in vain', () => {
 
 describe('the outageWaitMs of an idempotent call', () => {
   it.each<[string, Partial<LockServiceOptions>, IdempotencyDefaults, RunOnceOptions<unknown>, number]>([
-    ['is 20 000 with the newest strict set', {}, {}, {}, 20_000],
-    ["is 0 with strict: '0.8', so that waitMs decides", { strict: '0.8' }, {}, {}, 10_000],
-    [
-      'comes from the defaults of the locks',
-      { strict: '0.8', defaults: { outageWaitMs: 12_000 } },
-      {},
-      {},
-      12_000,
-    ],
+    ['leaves it to waitMs under a manual clock', { defaults: { outageWaitMs: undefined } }, {}, {}, 10_000],
+    ['comes from the defaults of the locks', { defaults: { outageWaitMs: 12_000 } }, {}, {}, 12_000],
     [
       'comes from its own defaults first',
       { defaults: { outageWaitMs: 12_000 } },

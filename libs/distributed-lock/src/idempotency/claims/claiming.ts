@@ -15,7 +15,9 @@ import {
   type Instant,
 } from '../../core/index.js';
 import { OwnedRecord, type RunOnceCall } from './owned-record.js';
+import { stopsAfterCrash } from '../options/idempotency-options.js';
 import { claimUnconfirmed, notAdmitted } from '../outcomes/idempotency-errors.js';
+import { withName } from '../records/stop-marks.js';
 import {
   PER_TICK_SUFFIX,
   UNLIMITED_ATTEMPTS,
@@ -51,10 +53,20 @@ export class Claiming {
    * @throws {StoreUnavailableError}
    */
   sendOnce(): Promise<ClaimAnswer | undefined> {
-    const { clock, options, leases, local, graceOver } = this.call;
-    this.#ownerId = newOwnerId();
+    const { call } = this;
     this.#response = undefined;
     this.#wasSent = false;
+    const paused = call.leases.takeoverPause.before(call, signalsOf(call));
+    if (!paused) return this.#send();
+    return paused.then(
+      () => this.#send(),
+      (cause: unknown) => Promise.reject(this.#claimFailure(cause)),
+    );
+  }
+
+  #send(): Promise<ClaimAnswer | undefined> {
+    const { clock, options, leases, local, graceOver } = this.call;
+    this.#ownerId = newOwnerId();
     this.#noteOwnClaims();
     const claim = claimBy(this.#ownerId, this.call);
     const timeoutMs = commandTimeoutMs(options.leaseMs);
@@ -91,15 +103,47 @@ export class Claiming {
     if (first.kind === 'claimed' || first.kind === 'done') return first;
     return claimUntilDecided(call, first, {
       claim: async () => this.#requireValidResponse(await this.sendOnce()),
-      waitForOwner: async () =>
-        (await this.#undoOwnClaims()) || endsWithin(call, call.options.waitMs - this.waitedMs),
+      waitForOwner: async () => (await this.#undoOwnClaims()) || this.#waitForOwner(),
       waitedMs: () => this.waitedMs,
     });
+  }
+
+  async #waitForOwner(): Promise<boolean> {
+    const { call } = this;
+    const { waitMs, leaseMs } = call.options;
+    if (await endsWithin(call, waitMs - this.waitedMs)) return true;
+    return (
+      call.longWaitEnd !== undefined && endsWithin(call, waitMs + leaseMs - this.waitedMs, call.longWaitEnd)
+    );
   }
 
   /** Starts the lease on the record, after the store has granted the latest claim. */
   own(claimed: Claimed): OwnedRecord {
     emitClaimed(this.call, claimed);
+    return this.#lease(claimed);
+  }
+
+  /**
+   * Claims a record that this call has freed while it waited for its lock. Undefined unless the record was still free.
+   * The call then starts over, which also handles an outage. Never rejects.
+   */
+  async reclaim(): Promise<OwnedRecord | undefined> {
+    const { call } = this;
+    try {
+      await call.leases.earlierEndings(call);
+      const response = this.#requireValidResponse(await this.#send());
+      if (response.kind !== 'claimed') return undefined;
+      const record = this.#lease(response);
+      if (!response.takenOver) return record;
+      await record.end({ kind: 'lapsed', countsAttempt: false });
+    } catch {
+      // The next claim meets the same failure, if it lasts.
+    }
+    return undefined;
+  }
+
+  #lease(claimed: Claimed): OwnedRecord {
+    this.call.leases.takeoverPause.noteWrite(this.call);
     return new OwnedRecord(this.call, this.#ownerId, claimed, this.#sentAt);
   }
 
@@ -136,6 +180,7 @@ export class Claiming {
     call.options.pairedLock?.cancel();
     if (isLockError(cause)) return cause;
     if (!this.#wasSent && call.graceOver.aborted) return notAdmitted(call);
+    call.leases.takeoverPause.noteFailedClaim();
     call.emit({ type: 'store-unanswered', step: 'claim', cause });
     if (!this.#wasSent || wasUnsent(cause)) return claimUnconfirmed(call, cause);
     const ending = { kind: 'freed', countsAttempt: false, keepMs: call.options.keepMs } as const;
@@ -156,19 +201,28 @@ async function claimAndNoteRecord(
   return response;
 }
 
-export function claimBy(ownerId: string, { identity, options }: RunOnceCall): RecordClaim {
+export function claimBy(ownerId: string, call: RunOnceCall): RecordClaim {
+  const { identity, options, stopMark, store, encryption, origin } = call;
   const { id } = identity;
-  const label = options.perTick ? identity.label + PER_TICK_SUFFIX : identity.label;
+  const marked = stopsAfterCrash(options) ? identity.label + stopMark : identity.label;
+  const plain = options.perTick ? marked + PER_TICK_SUFFIX : marked;
+  // Encrypting the name might cost each call a request. A crashed transaction has left nothing to trace.
+  const isNamed = store.scan && !encryption && !options.transactional;
+  const label = isNamed ? withName(plain, identity, origin?.requestKey) : plain;
   const { fingerprint, leaseMs, keepMs, onCrash, steps } = options;
   // For a method with steps, always ask to take over a crashed attempt's record, and set no attempt limit. Only the
   // journal shows whether such a method may be repeated, so `ClaimedWork` decides that after the claim.
   const takeOver = onCrash !== 'reject' || Boolean(steps);
-  const maxAttempts = steps ? UNLIMITED_ATTEMPTS : options.maxAttempts;
+  // With `'stop'`, the store hands over only a record without a counted attempt, as 1.7 leaves one after a busy nested
+  // lock. The work of `runOnce()` may have steps, so it reads the journal first.
+  const limit = onCrash === 'stop' && !options.allowsSteps ? 1 : options.maxAttempts;
+  const maxAttempts = steps ? UNLIMITED_ATTEMPTS : limit;
   return { id, ownerId, fingerprint, leaseMs, keepMs, takeOver, maxAttempts, label };
 }
 
-export function emitClaimed({ emit, local }: RunOnceCall, claimed: Claimed): void {
+export function emitClaimed({ emit, local, origin }: RunOnceCall, claimed: Claimed): void {
   local.hasClaimed = true;
+  if (claimed.takenOver) origin?.noteTakeover();
   const { attempt, fence, takenOver, changedRequest } = claimed;
   emit({ type: 'claimed', attempt, fence, takenOver, ...(changedRequest && { changedRequest }) });
 }
@@ -197,14 +251,14 @@ const MAX_WAITERS = 1_000;
  *
  * It polls with reads instead of claims, because on some stores even a rejected claim writes.
  */
-async function endsWithin(call: RunOnceCall, waitMs: number): Promise<boolean> {
+async function endsWithin(call: RunOnceCall, waitMs: number, end?: AbortSignal): Promise<boolean> {
   const { duplicates } = call;
   if (waitMs <= 0 || duplicates.waiting >= MAX_WAITERS) return false;
   const untilMs = call.clock.monotonicMs() + waitMs;
   duplicates.waiting += 1;
   try {
     const backoff = new Backoff(CLAIM_BACKOFF);
-    while (await pauseIfTimeRemains(untilMs, backoff.nextMs(), call))
+    while ((await pauseIfTimeRemains(untilMs, backoff.nextMs(), call)) && !end?.aborted)
       if (!(await isRunning(call, untilMs))) return true;
     return false;
   } finally {

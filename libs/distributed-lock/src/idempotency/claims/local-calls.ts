@@ -47,6 +47,10 @@ export class LocalCall {
   /** True once the call knows that its record exists. From then on, it behaves as without the option. */
   hasSeenRecord = false;
   isUnprotected = false;
+  /** True once the call has waited for the owner of a lapsed record. See takeover-pause.ts. */
+  hasPaused = false;
+  /** Set if the call was rejected, because an earlier attempt has stopped. It resolves once that is logged and listed. */
+  stopReport: Promise<void> | undefined = undefined;
   /** When the call began, or last read its record. Its `outageWaitMs` counts from then. */
   availableAtMs = 0;
   /** The wait in which the call retries its claim. Whatever gets the store's response must end it, because the work follows. */

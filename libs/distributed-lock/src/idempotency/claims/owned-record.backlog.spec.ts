@@ -28,7 +28,12 @@ function setUp(leaseMs = LEASE_MS) {
     jest.spyOn(store, 'renew'),
     jest.spyOn(journal, 'put'),
   ];
-  const service = new IdempotencyService({ store, clock, defaults: { leaseMs, waitMs: 0 } });
+  const service = new IdempotencyService({
+    store,
+    namespace: 'shop',
+    clock,
+    defaults: { leaseMs, waitMs: 0 },
+  });
   const slowly = oneConnection(clock);
   const slowDown = () => {
     settle.mockImplementation((...args) => slowly(() => forward.settle(...args)));

@@ -46,7 +46,7 @@ async function afterCrash(): Promise<{ again: IdempotencyService; events: Idempo
 
 describe('a lost attempt that is repeated with other data', () => {
   it.each<[string, RunOnceOptions<boolean>]>([
-    ['by itself', {}],
+    ['by itself', { onCrash: 'rerun' }],
     ['in a transaction', { transactional: { claim: 'inside' } }],
   ])('is the same call: claimed %s it is done, and an event reports the change', async (_how, options) => {
     const { again, events } = await afterCrash();
@@ -61,7 +61,7 @@ describe('a lost attempt that is repeated with other data', () => {
 
   it('says nothing of a change where there is none', async () => {
     const { again, events } = await afterCrash();
-    await again.runOnce('evt_1', { fingerprint: first }, () => 1);
+    await again.runOnce('evt_1', { fingerprint: first, onCrash: 'rerun' }, () => 1);
     expect(events[0]).toMatchObject({ type: 'claimed', takenOver: true });
     expect(events[0]).not.toHaveProperty('changedRequest');
   });
@@ -84,7 +84,7 @@ describe('a lost attempt that is repeated with other data', () => {
 
   it('is done once: a later call with other data is rejected', async () => {
     const { again } = await afterCrash();
-    await again.runOnce('evt_1', { fingerprint: changed }, () => 1);
+    await again.runOnce('evt_1', { fingerprint: changed, onCrash: 'rerun' }, () => 1);
     const rejected = outcomeOf(again.runOnce('evt_1', { fingerprint: fingerprintOf('other') }, () => 2));
     expect(await rejected).toMatchObject({ code: 'IDEMPOTENCY_KEY_REUSED' });
   });

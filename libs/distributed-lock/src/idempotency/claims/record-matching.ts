@@ -4,13 +4,12 @@
 // version 0.1 used other algorithms. Released versions read what we store, so the stored fingerprint cannot be
 // normalized. Instead, the store's response to a duplicate is checked here. A first call needs no extra command.
 
-import type { RunOnceCall } from './owned-record.js';
-import { hadOtherVersionIn01, mayBeFrom01 } from './legacy-records.js';
+import type { StoreCall } from './store-call.js';
 import { sameRequest, type ClaimAnswer, type RecordClaim } from '../store/idempotency-store.js';
-import { NO_FINGERPRINT } from '../records/record-identity.js';
+import { isVersionedFingerprint, NO_FINGERPRINT, OF_DATA } from '../records/record-identity.js';
 
 /** Whether the fingerprint of a record belongs to the request of this call. */
-export function matchesRequest({ options }: RunOnceCall, stored: string): boolean {
+export function matchesRequest({ options }: StoreCall, stored: string): boolean {
   const { fingerprint, givenFingerprint, equivalentFingerprints } = options;
   // 0.1 stored a fingerprint that was given as text without hashing it.
   if (stored === fingerprint || stored === givenFingerprint || stored === NO_FINGERPRINT) return true;
@@ -22,7 +21,7 @@ export function matchesRequest({ options }: RunOnceCall, stored: string): boolea
 
 /** Sends a claim, and corrects the response where the store's comparison differs from {@link matchesRequest}. */
 export function sendClaim(
-  call: RunOnceCall,
+  call: StoreCall,
   claim: RecordClaim,
   timeoutMs: number,
   send: (claim: RecordClaim) => Promise<ClaimAnswer> = (one) => call.store.claim(one, timeoutMs),
@@ -48,10 +47,27 @@ export function sendClaim(
 
 /** Undefined unless the record is running or done. */
 async function storedFingerprint(
-  { store }: RunOnceCall,
+  { store }: StoreCall,
   { id }: RecordClaim,
   timeoutMs: number,
 ): Promise<string | undefined> {
   const record = await store.read(id, timeoutMs);
   return record?.state === 'running' || record?.state === 'done' ? record.fingerprint : undefined;
+}
+
+/**
+ * True if the fingerprint has a format that release 0.1 stored. That does not prove its age: the current release uses
+ * the same format for fingerprints of arguments.
+ */
+function mayBeFrom01(fingerprint: string): boolean {
+  return fingerprint.startsWith(OF_DATA) || !isVersionedFingerprint(fingerprint);
+}
+
+/**
+ * True if release 0.1 computed this call's fingerprint with a different algorithm. A store treats fingerprints of
+ * different algorithms as matching, so it cannot detect a reused key when the record was written by 0.1.
+ */
+function hadOtherVersionIn01({ givenFingerprint }: StoreCall['options']): boolean {
+  if (givenFingerprint === NO_FINGERPRINT) return false;
+  return !givenFingerprint.startsWith(OF_DATA) || !isVersionedFingerprint(givenFingerprint);
 }

@@ -9,6 +9,7 @@ import {
   withinTime,
   type Clock,
 } from '../../core/index.js';
+import { asciiJson } from '../serialization/ascii-json.js';
 import type { ResultEncryption } from '../serialization/encryption.js';
 import type { IdempotencyStore } from '../store/idempotency-store.js';
 import type {
@@ -177,7 +178,8 @@ export class Journals {
     const { encryption } = this.options;
     const text = JSON.stringify(saved);
     const hasData = saved.call !== undefined || saved.steps.some(([, step]) => hasEffect(step));
-    const body = encryption && hasData ? ENCRYPTED + (await encryption.encrypt(text, id)) : PLAIN + text;
+    const body =
+      encryption && hasData ? ENCRYPTED + (await encryption.encrypt(text, id)) : PLAIN + asciiJson(text);
     return saved.call?.caughtErrors ? HAS_CAUGHT_ERRORS + body : body;
   }
 

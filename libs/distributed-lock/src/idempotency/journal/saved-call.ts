@@ -271,6 +271,8 @@ export function pauseMs({ recoveries, leaseMs }: SavedCall): number {
  * - `refused`: a step was refused after another was done. Only a client's retry sends the refused step again.
  * - `refusal-final`: the method acted on a refusal and then threw it, and another step is done. The refused step is not
  * sent again. Let the method throw `UndoneError`, or end the call with `resolve()`.
+ * - `crashed`: the call has no steps. It has crashed or lost its lock, and `onCrash` forbids a rerun. End it with
+ * `resolve()` or `forget()`.
  * - `gave-up`: the call's recoveries have failed for `retentionMs`.
  * - `unknown-step`: `onUnknown` has left a step to an operator.
  * - `input-changed`: a rerun passed a different input to a done or unknown step.
@@ -282,7 +284,7 @@ export function pauseMs({ recoveries, leaseMs }: SavedCall): number {
  * - `error-caught`: the method went on after a transaction had failed, so that transaction does not run again. Two
  * reruns in a row got its stored error, and failed without `UndoneError`.
  */
-export type UnfinishedReason = 'no-recover' | 'gave-up' | MissReason | RefusalReason | Obstacle;
+export type UnfinishedReason = 'crashed' | 'no-recover' | 'gave-up' | MissReason | RefusalReason | Obstacle;
 
 /**
  * Returns why the call will get no further recovery, or undefined if it will get one. Recoveries give up when the

@@ -1,6 +1,7 @@
 // Says in words what state a call is in, and what an operator can do about it. The command line and the dashboard show
 // the same texts.
 
+import { hasAnyStopMark } from '../records/stop-marks.js';
 import type { StoredRecord } from '../store/idempotency-store.js';
 import type { UnfinishedReason } from '../journal/saved-call.js';
 import type { UnfinishedCall } from './unfinished-calls.js';
@@ -28,8 +29,13 @@ export interface CallAdvice {
 
 const ASK_PROVIDER = 'Ask the provider, and say what became of the step. The method then goes on from there.';
 
+const FIND_OUT =
+  'Find out what that attempt did. Resolve the record if the work was done, and forget it if not. ' +
+  'One request can stop several calls, such as those of a route and its service. Settle each, the inner one first.';
+
 /** For each reason: what has happened, and what to do about it. */
 const REASONS: Readonly<Record<UnfinishedReason, readonly [why: string, advice: string]>> = {
+  crashed: ['It has crashed or lost its lock, and onCrash forbids a rerun.', FIND_OUT],
   'unknown-step': [
     'The outcome of its step is unknown, and the step may not be repeated: onUnknown forbids that, or its key has expired (keyTtlMs).',
     ASK_PROVIDER,
@@ -119,16 +125,13 @@ const RUNNING: CallAdvice = {
   actions: [],
 };
 
-const FIND_OUT =
-  'Find out what that attempt did. Resolve the record if the work was done, and forget it if not.';
-
 const RECORD_ADVICE: Readonly<Record<StoredRecord['state'], CallAdvice>> = {
   running: RUNNING,
   lapsed: {
     status: 'outcome unknown',
     advice:
-      'An attempt has ended without a known outcome. With the default onCrash, the next retry runs it again, and you need not act. ' +
-      `With another onCrash, the retry may be rejected. ${FIND_OUT}`,
+      'An attempt has ended without a known outcome. If its code allows a rerun, the next retry runs it again, and you need not act. ' +
+      `Otherwise the retry is rejected. ${FIND_OUT}`,
     actions: ['resolve', 'forget'],
   },
   abandoned: {
@@ -146,8 +149,9 @@ const RECORD_ADVICE: Readonly<Record<StoredRecord['state'], CallAdvice>> = {
 };
 
 /** Returns the status, advice and possible actions to show an operator for a record that has no unfinished steps. */
-export function adviceOnRecord({ state }: StoredRecord): CallAdvice {
-  return RECORD_ADVICE[state];
+export function adviceOnRecord({ state, attempt, label }: StoredRecord): CallAdvice {
+  const isStopped = state === 'lapsed' && attempt > 0 && hasAnyStopMark(label);
+  return RECORD_ADVICE[isStopped ? 'abandoned' : state];
 }
 
 /** Whether the step is done, and its result is stored. */

@@ -61,6 +61,8 @@ interface Watch {
  * removes a call that another replica finishes.
  */
 const MAX_CALLS = 10_000;
+/** The events that show whether an attempt has gone on after its claim. */
+const AFTER_VERDICT: readonly string[] = ['step', 'completed', 'failed', 'unfinished', 'outcome-unknown'];
 const WATCH_PERIOD_MS = 5_000;
 const OUTAGE_PAUSE_MS = 5 * 60_000;
 
@@ -68,6 +70,8 @@ export class CallLog {
   readonly #calls = new Map<string, Logged>();
   /** The calls, by record id, for which this process logs changes made on the command line. */
   readonly #watched = new Map<string, Watch>();
+  /** The takeovers that are not reported yet, because the claim may only have served to read the journal. */
+  readonly #takeovers = new Map<string, () => void>();
   readonly #storedChanges = new WarnOnce(MAX_CALLS);
   /** When a recovery that failed on an unavailable store was last logged, by the monotonic clock. */
   #outageAtMs = -Infinity;
@@ -81,11 +85,18 @@ export class CallLog {
     private readonly clock: Clock,
   ) {}
 
-  /** @param isRecovery whether the event belongs to an attempt that a sweep has started */
-  note(call: Subject, event: IdempotencyHappening, isRecovery: boolean): void {
+  /**
+   * @param isRecovery whether the event belongs to an attempt that a sweep has started
+   * @param mayStop whether the call stops after a crash, unless it has stored steps
+   */
+  note(call: Subject, event: IdempotencyHappening, isRecovery: boolean, mayStop = false): void {
+    if (this.#takeovers.size > 0 && AFTER_VERDICT.includes(event.type)) {
+      if (event.type !== 'outcome-unknown') this.#takeovers.get(nameOf(call))?.();
+      this.#takeovers.delete(nameOf(call));
+    }
     switch (event.type) {
       case 'claimed':
-        return this.#claimed(call, event, isRecovery);
+        return this.#claimed(call, event, isRecovery, mayStop);
       case 'completed':
         return this.#finished(call, '');
       case 'failed':
@@ -116,7 +127,12 @@ export class CallLog {
     this.#timer?.cancel();
   }
 
-  #claimed(call: Subject, { takenOver, attempt }: Event<'claimed'>, isRecovery: boolean): void {
+  #claimed(
+    call: Subject,
+    { takenOver, attempt }: Event<'claimed'>,
+    isRecovery: boolean,
+    mayStop: boolean,
+  ): void {
     // This process has warned about an earlier call with this record id. A fresh claim suggests that an operator has
     // ended that call. Log the operator's change now, before any warning about the new call.
     if (!takenOver && this.#watched.has(call.id ?? '')) void this.#logRemoteChanges();
@@ -125,8 +141,15 @@ export class CallLog {
     // Warn of a takeover only after a crash, and only once per call. A crash uses up an attempt number. So if the new
     // attempt is number 1, its predecessor did not crash, but failed with an error that does not count as an attempt.
     const isNews = !logged || (logged.state === 'continued' && logged.busyAttempt !== attempt);
-    if (takenOver && attempt > 1 && isNews)
-      warn('CALL_TAKEN_OVER', { label: call.label, key: readableKey(call.key) });
+    const report = (): void => {
+      this.reports.noteTakeover(call.label);
+      if (isNews) warn('CALL_TAKEN_OVER', { label: call.label, key: readableKey(call.key) });
+    };
+    if (takenOver && attempt > 1) {
+      if (mayStop) this.#takeovers.set(nameOf(call), report);
+      else report();
+      limit(this.#takeovers);
+    }
     if (!logged) this.#set(call, { state: 'continued' });
     else if (isRecovery && logged.state === 'waiting' && !isMissReason(logged.reason))
       this.#set(call, { state: 'unfinished' });

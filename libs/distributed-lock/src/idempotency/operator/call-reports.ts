@@ -15,16 +15,14 @@ export class CallReports {
     private readonly isEncrypted: boolean,
   ) {}
 
-  note(record: NamedRecord, event: IdempotencyHappening): void {
+  /** @param isRecovery true for an attempt that a sweep has started, which is no retry of a client */
+  note(record: NamedRecord, event: IdempotencyHappening, isRecovery: boolean): void {
     switch (event.type) {
-      case 'claimed':
-        // Report only a takeover after a crash. A crash uses up an attempt number, so attempt 1 cannot follow a crash.
-        if (!event.takenOver || event.attempt === 1) return;
-        return this.locks?.inspector.mainActivity.noteTakeover(record.label);
       case 'in-progress':
+        if (isRecovery) return;
         return this.locks?.inspector.mainActivity.noteFailedRetry(this.#reported(record));
       case 'outcome-unknown':
-        this.locks?.inspector.mainActivity.noteFailedRetry(this.#reported(record));
+        if (!isRecovery) this.locks?.inspector.mainActivity.noteFailedRetry(this.#reported(record));
         return this.#noteUnknown(record);
       case 'failed':
         if (event.ending !== 'lapsed' || isRetryableBusyLock(event.cause)) return;
@@ -34,6 +32,10 @@ export class CallReports {
       case 'lease-lost':
         return this.#noteUnknown(record);
     }
+  }
+
+  noteTakeover(label: string): void {
+    this.locks?.inspector.mainActivity.noteTakeover(label);
   }
 
   /**

@@ -8,9 +8,24 @@ import type { CallView } from './call-view.js';
 export const UNCHECKED_RESULT =
   "The fields of this step's result are not known, so it cannot be checked. It must be exactly what the step's function returns.";
 
+/** A record does not know the calls above and below it, so no text may promise what a retry of the request gets. */
+export const OTHER_CALLS = 'If another call of the same request has stopped, settle that too.';
+
 /** Returns the facts of a call by their labels. An empty fact is not shown. */
 export function factsOf(
-  { id, method, operation, caller, unfinished, record, actions }: CallView,
+  {
+    id,
+    method,
+    operation,
+    caller,
+    tenant,
+    requestKey,
+    begunAt,
+    ageMs,
+    unfinished,
+    record,
+    actions,
+  }: CallView,
   describeDuration: (ms: number) => string,
 ): Readonly<Record<string, string | null | undefined>> {
   const needsResult =
@@ -20,8 +35,10 @@ export function factsOf(
     Method: method,
     Operation: operation === method ? undefined : operation,
     Caller: caller,
-    Tenant: unfinished?.tenant,
-    Age: unfinished && describeDuration(unfinished.ageMs),
+    Tenant: tenant,
+    "Request's key": requestKey,
+    Began: `${begunAt.slice(0, 19).replace('T', ' ')} UTC`,
+    Age: describeDuration(ageMs),
     Steps: Object.entries(unfinished?.steps ?? {})
       .map(([name, state]) => `${name}: ${state}`)
       .join(', '),
@@ -81,14 +98,13 @@ export function describeAction(action: CallAction, { unfinished, record }: CallV
         condition: unfinished
           ? 'To end the call without its remaining steps and writes, if you have booked it yourself'
           : 'If the work was done, with the result that retries will get',
-        consequence: `Every retry gets this result. ${unfinished ? 'The remaining steps and transactions never run, so book the payment yourself.' : 'The work does not run again.'}`,
+        consequence: `A retry that reaches this call gets this result. ${unfinished ? 'The remaining steps and transactions never run, so book the payment yourself.' : `The work does not run again. ${OTHER_CALLS}`}`,
       };
     case 'forget':
       return {
         label: 'Forget the record',
         condition: `To let the next call do the work${record?.state === 'done' ? ' a second time' : ''}`,
-        consequence:
-          'The next call does the work. If an earlier attempt did have an effect, it has that effect twice.',
+        consequence: `A retry that reaches this call does the work. If an earlier attempt did have an effect, it has that effect twice. ${OTHER_CALLS}`,
       };
   }
 }

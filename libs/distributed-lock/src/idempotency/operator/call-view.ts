@@ -1,22 +1,23 @@
 // The view of a call that the command line and the dashboard show, and the commands that it suggests. `CallInspector`
 // builds it. It is also the JSON of `--json` and of the dashboard's routes, so its fields keep their names.
 
-import { shellCommand, type CommandFlags } from '../../core/index.js';
+import { shellCommand, type Clock, type CommandFlags } from '../../core/index.js';
 import { outlineOf } from '../journal/result-shapes.js';
-import type { RecordIdentity } from '../records/record-identity.js';
+import { withoutStopMark, type CallName } from '../records/stop-marks.js';
 import type { StoredRecord } from '../store/idempotency-store.js';
 import { adviceOnCall, adviceOnRecord, hasResult, type CallAction, type CallAdvice } from './call-advice.js';
 import { revisionOfRecord, type UnfinishedCall } from './unfinished-calls.js';
 
-/** What identifies a call. The key is empty if it is unknown, because a record has only a digest of it. */
-export type CallName = Pick<RecordIdentity, 'id' | 'key'> &
-  Partial<Pick<RecordIdentity, 'operation' | 'caller' | 'tenant'>>;
+export type { CallName };
 
 /** An unfinished call or a plain record, without its arguments and results. */
-export interface CallView extends CallAdvice, Omit<CallName, 'tenant'> {
+export interface CallView extends CallAdvice, CallName {
   /** For a plain record, its label. */
   readonly method: string;
   readonly revision: string;
+  /** When its first step began, or else its latest attempt, as an ISO date. */
+  readonly begunAt: string;
+  readonly ageMs: number;
   /** Null for a plain record. */
   readonly unfinished: UnfinishedCall | null;
   /** Null for an unfinished call. */
@@ -27,9 +28,14 @@ export interface CallView extends CallAdvice, Omit<CallName, 'tenant'> {
   readonly failedRetries?: number;
 }
 
-/** @param flags those with which the command line finds the stores */
-export function viewOfCall(call: UnfinishedCall, flags: CommandFlags): CallView {
-  const { id, key, operation, caller, method, revision } = call;
+interface ViewContext {
+  /** The flags with which the command line finds the stores. */
+  readonly flags: CommandFlags;
+  readonly clock: Clock;
+}
+
+export function viewOfCall(call: UnfinishedCall, { flags, clock }: ViewContext): CallView {
+  const { id, key, operation, caller, tenant, method, revision, ageMs } = call;
   const advice = adviceOnCall(call);
   const commands = advice.actions.map((action) => changeCommand(call, action, flags, call));
   return {
@@ -37,8 +43,11 @@ export function viewOfCall(call: UnfinishedCall, flags: CommandFlags): CallView 
     key,
     operation,
     caller,
+    tenant,
     method,
     revision,
+    begunAt: new Date(clock.wallMs() - ageMs).toISOString(),
+    ageMs,
     ...advice,
     unfinished: call,
     record: null,
@@ -50,18 +59,25 @@ export function viewOfCall(call: UnfinishedCall, flags: CommandFlags): CallView 
 export function viewOfRecord(
   name: CallName,
   stored: StoredRecord,
-  flags: CommandFlags,
+  { flags, clock }: ViewContext,
   isKeyExact: boolean,
 ): CallView {
-  const { id, key, operation, caller } = name;
-  const { state, attempt, leaseRemainingMs, expiresInMs, label: method } = stored;
+  const { id, key, operation, caller, tenant, requestKey } = name;
+  const { state, attempt, leaseRemainingMs, expiresInMs } = stored;
+  const method = withoutStopMark(stored.label);
   const record = { state, attempt, leaseRemainingMs, expiresInMs };
   const revision = revisionOfRecord(id, stored);
   const advice = adviceOnRecord(stored);
   const commands = advice.actions.map((action) =>
     changeCommand(isKeyExact ? name : { id, key: '' }, action, flags, { revision }),
   );
-  return { id, key, operation, caller, method, revision, ...advice, unfinished: null, record, commands };
+  const begunAtMs = stored.fence / 1_000; // A fence is the store's time in microseconds.
+  const times = {
+    begunAt: new Date(begunAtMs).toISOString(),
+    ageMs: Math.max(0, clock.wallMs() - begunAtMs),
+  };
+  const named = { id, key, operation, caller, tenant, requestKey };
+  return { ...named, method, revision, ...times, ...advice, unfinished: null, record, commands };
 }
 
 /** A command that names the call by its key and the other parts of its identity, or else by its id. */

@@ -27,7 +27,7 @@ export function doubtAbout(
     const isAdvised = reason === 'code-changed' || reason === 'refusal-final';
     const instead = isAdvised
       ? 'Look it up at the provider, and book it yourself first'
-      : 'To let the method book it, use resolve-step';
+      : 'To let the method book it, enter the outcome of that step instead';
     if (unknown !== undefined)
       return `the step "${unknown}" may have had an effect, and nothing would book it. ${instead}`;
     return done === undefined || isAdvised

@@ -124,7 +124,12 @@ export class IdempotencyListeners {
 
   /** @param observe gets each event first, with all that its emitter knows about the call */
   constructor(
-    private readonly observe?: (subject: Subject, details: IdempotencyHappening, isRecovery: boolean) => void,
+    private readonly observe?: (
+      subject: Subject,
+      details: IdempotencyHappening,
+      isRecovery: boolean,
+      mayStop: boolean,
+    ) => void,
   ) {}
 
   /** Returns the function that ends the subscription. */
@@ -134,8 +139,8 @@ export class IdempotencyListeners {
   }
 
   /** @param isRecovery whether the event belongs to an attempt that a sweep has started */
-  emit(subject: Subject, details: IdempotencyHappening, isRecovery = false): void {
-    this.observe?.(subject, details, isRecovery);
+  emit(subject: Subject, details: IdempotencyHappening, isRecovery = false, mayStop = false): void {
+    this.observe?.(subject, details, isRecovery, mayStop);
     if (this.#listeners.size === 0) return;
     const event = { key: subject.key, label: subject.label, ...details };
     for (const listener of [...this.#listeners]) emitSafely(listener, event);

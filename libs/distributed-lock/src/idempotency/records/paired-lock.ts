@@ -88,6 +88,7 @@ export class PairedLock {
 
   /** Makes the lock's release also store `value` in the record. Call it as the last step while the lock is held. */
   beforeRelease<T>(lease: Lease, value: T): Promise<T> | T {
+    if (lease !== lease.hold.lease) return value; // With a second key, no single release ends the call's locks.
     const send = this.stores.releaseAndSettle?.bind(this.stores);
     const preparing = send && this.prepareCompletion?.(value);
     if (!preparing) return value;

@@ -3,10 +3,10 @@ import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
 import type { Recovery } from '../journal/recovery.js';
 
-it('recovers a method that is registered without limits, as by release 0.5, within the default lease', async () => {
+it('recovers a method that is registered without limits within the default lease', async () => {
   const clock = new ManualClock();
   const store = memoryIdempotencyStore({ clock });
-  const calls = new IdempotencyService({ store, clock, defaults: { leaseMs: 1_000 } });
+  const calls = new IdempotencyService({ store, namespace: 'shop', clock, defaults: { leaseMs: 1_000 } });
   function pay(recovery?: Recovery): Promise<string> {
     if (recovery) recovery.hasArrived = true;
     const steps = { isRecoverable: true, recovery, describe: () => ({ method: 'pay', args: '[]' }) };

@@ -1,12 +1,21 @@
 // Runs the calls of `attempt.transaction()` in one attempt. Each transaction commits a marker row with its result. A
 // rerun that finds the marker returns that result instead of running the transaction again.
 
-import { contextLeases, LockConfigInvalidError, newOwnerId, warnOnce } from '../../core/index.js';
+import {
+  contextLeases,
+  LockConfigInvalidError,
+  newOwnerId,
+  rejectMistakes,
+  warningOf,
+  warnOnce,
+} from '../../core/index.js';
 import { flushedAfter } from '../store/deferred-writes.js';
 import type { SavedCall } from '../journal/saved-call.js';
 import { unfinished } from '../outcomes/idempotency-errors.js';
 import type { ClaimAnswer, RecordEnding } from '../store/idempotency-store.js';
+import { isAfterFirstStep } from '../records/begun-steps.js';
 import { NO_FINGERPRINT } from '../records/record-identity.js';
+import { asciiJson } from '../serialization/ascii-json.js';
 import type { AttemptTransactionOptions } from '../options/step-options.js';
 import type { CallProgress } from './call-progress.js';
 import { KEEP_MARKER_MS, markerDatabasesOf, markerId, type MarkerDatabase } from './markers.js';
@@ -133,9 +142,12 @@ export class AttemptTransactions {
     const databases = markerDatabasesOf(call.fences);
     const leases = contextLeases();
     const database = databases.choose(chosen, tenant, leases);
-    if (!chosen && databases.isAmbiguous(database, tenant, leases))
+    if (!chosen && databases.isAmbiguous(database, tenant, leases)) {
+      if (!journal.isUsed && !isAfterFirstStep())
+        rejectMistakes([warningOf('TRANSACTION_DATABASE_AMBIGUOUS', { label })]);
       warnOnce('TRANSACTION_DATABASE_AMBIGUOUS', { label });
-    progress.requireOwner();
+    }
+    this.#requireOwner();
     const isContinued = this.#isContinued;
     if (isContinued || isReplay) this.#inDoubt.add(name);
     // An earlier attempt's COMMIT of this transaction may still be in flight. So assume that it may be committed until
@@ -162,7 +174,7 @@ export class AttemptTransactions {
         // Check again that this attempt owns the record, to prevent a second commit. The marker may be missing only
         // because a newer attempt finished the call so long ago that the marker has expired. In that case this
         // attempt's lease has expired too, and the check throws.
-        progress.requireOwner();
+        this.#requireOwner();
         value = await flushedAfter(manager, given.work(manager));
         const ending = await this.#endingWith(id, value);
         this.#unconfirmed.add(id);
@@ -192,6 +204,16 @@ export class AttemptTransactions {
     );
   }
 
+  #requireOwner(): void {
+    const { progress } = this;
+    try {
+      progress.requireOwner();
+    } catch (error) {
+      progress.call.fences?.countIfLost?.(error, [...progress.leases, ...contextLeases()]);
+      throw error;
+    }
+  }
+
   /**
    * Makes sure that the call's id is stored in the journal, because a rerun needs it to find the transaction's marker.
    * Returns that id, or undefined if the store turned out to hold an earlier attempt's entry.
@@ -219,7 +241,7 @@ export class AttemptTransactions {
         ? ({ outcome: 'omitted', codec: CODEC, body: '' } as const)
         : encryption
           ? ({ outcome: 'value', codec: ENCRYPTED_CODEC, body: await encryption.encrypt(text, id) } as const)
-          : ({ outcome: 'value', codec: CODEC, body: text } as const);
+          : ({ outcome: 'value', codec: CODEC, body: asciiJson(text) } as const);
     return { kind: 'done', result, keepMs: KEEP_MARKER_MS };
   }
 

@@ -12,7 +12,12 @@ it('replays the error of a transaction where DOMException is missing, as in the 
   );
   const [clock, fences] = [new ManualClock(), {}];
   markerDatabasesOf(fences).add(mockDatabase(undefined));
-  const calls = new IdempotencyService({ store: memoryIdempotencyStore({ clock }), clock, fences });
+  const calls = new IdempotencyService({
+    store: memoryIdempotencyStore({ clock }),
+    namespace: 'shop',
+    clock,
+    fences,
+  });
   const errors: unknown[] = [];
   const order = ({ step, transaction }: Attempt) =>
     transaction('book', () => Promise.reject(new RangeError(`sold out in run ${errors.length + 1}`))).catch(

@@ -1,7 +1,7 @@
 // Finds the idempotent call that the running code belongs to, through the async context. An in-process queue may run
 // code in another caller's context, so these functions are only used to warn or to reject.
 
-import { contextChain, currentExecution } from '../../core/index.js';
+import { contextChain, currentExecution, warnOnce } from '../../core/index.js';
 import { AttemptBody } from '../claims/attempt-body.js';
 import { Recovery } from '../journal/recovery.js';
 import { PlainWrites } from './plain-writes.js';
@@ -29,6 +29,24 @@ export function enclosingSteps(
   const { parts } = contextChain;
   const hasContext = parts.some((part) => part instanceof AttemptBody && part.steps === attempt);
   return [...requesting].flatMap(([name, part]) => (!hasContext || parts.includes(part) ? [name] : []));
+}
+
+/** Whether the current code runs in a call with steps, which another user or a recovery may finish. */
+export function isInCallWithSteps(): boolean {
+  return contextChain.parts.some((part) => part instanceof AttemptBody && !part.over && part.hasSteps);
+}
+
+/** Whether the current code continues a call with steps that an earlier attempt has begun. */
+export function isInResumedCall(): boolean {
+  return contextChain.parts.some((part) => part instanceof AttemptBody && !part.over && part.attempt.resumed);
+}
+
+/** Warns if a call with steps begins in one whose retry would stop after a crash, and so never reach those steps. */
+export function warnIfInStoppingCall(inner: string): void {
+  for (const part of contextChain.parts) {
+    const outer = part instanceof AttemptBody && !part.over ? part.stoppingLabel : undefined;
+    if (outer !== undefined) warnOnce('STEPS_BEHIND_STOPPING_CALL', { outer, inner });
+  }
 }
 
 export function isInRecoverableCall(): boolean {

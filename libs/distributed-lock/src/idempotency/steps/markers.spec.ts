@@ -6,6 +6,7 @@ import { LockConfigInvalidError, LockService } from '../../core/index.js';
 import { memoryIdempotencyStore, memoryStore } from '../../stores/memory/index.js';
 import { IdempotencyService, type IdempotencyServiceOptions } from '../idempotency-service.js';
 import type { Attempt } from '../options/idempotency-options.js';
+import { fingerprintOf } from '../records/record-identity.js';
 import { markerDatabasesOf, type MarkerDatabase } from './markers.js';
 
 const timeOut = (): Promise<never> => Promise.reject(new Error('timeout'));
@@ -17,10 +18,10 @@ const book = ({ transaction }: Attempt, database?: object, name = 'book') =>
 function setUp(options: Partial<IdempotencyServiceOptions> = {}) {
   const clock = new ManualClock();
   const store = memoryIdempotencyStore({ clock });
-  const locks = new LockService({ stores: { default: memoryStore({ clock }) }, clock });
+  const locks = new LockService({ stores: { default: memoryStore({ clock }) }, namespace: 'shop', clock });
   const databases = markerDatabasesOf(locks.fences);
   const replica = (changes: Partial<IdempotencyServiceOptions> = {}) =>
-    new IdempotencyService({ store, clock, locks, ...options, ...changes });
+    new IdempotencyService({ store, namespace: 'shop', clock, locks, ...options, ...changes });
   /** Its transactions get `name` as their manager, and it is protected by the lock of that name. */
   function add(name: string, changes: Partial<MarkerDatabase> = {}): MarkerDatabase {
     const database: MarkerDatabase = {
@@ -73,21 +74,42 @@ it('a transaction runs on MongoDB if the application has no other database', asy
 });
 
 describe('beside MongoDB', () => {
-  it.each<[string[], number]>([
-    [[], 1],
-    [['sql'], 0],
-    [['sql', 'mongodb'], 1],
-  ])('a transaction under the locks %j runs on the SQL database, with %i warnings', async (keys, count) => {
-    const { add, calls, locks, warnings } = setUp();
-    add('sql');
-    add('mongodb', { isAuxiliary: true });
-    const around = (work: () => Promise<string>) =>
-      keys.reduce((inner, key) => () => locks.withLock(key, inner), work)();
-    expect(await calls.runOnce({ key: 'k', operation: `under ${keys.length}` }, { around }, book)).toBe(
-      'sql',
-    );
-    expect(warningsIn(warnings, 'TRANSACTION_DATABASE_AMBIGUOUS')).toHaveLength(count);
-  });
+  const AMBIGUOUS = 'TRANSACTION_DATABASE_AMBIGUOUS';
+
+  it.each<[string[], string]>([
+    [[], `[${AMBIGUOUS}]`],
+    [['sql'], 'sql'],
+    [['sql', 'mongodb'], `[${AMBIGUOUS}]`],
+  ])(
+    'a first transaction under the locks %j ends with %s, and runs once it names its database',
+    async (keys, outcome) => {
+      const { add, calls, locks } = setUp();
+      const sql = add('sql');
+      add('mongodb', { isAuxiliary: true });
+      const around = (work: () => Promise<string>) =>
+        keys.reduce((inner, key) => () => locks.withLock(key, inner), work)();
+
+      const first = await calls.runOnce('k', { around }, book).catch(({ message }) => message.split(' ')[0]);
+      const named = await calls.runOnce('k', { around }, (attempt) => book(attempt, sql));
+      expect([first, named]).toEqual([outcome, 'sql']);
+    },
+  );
+
+  it.each(['step', 'transaction', "caller's step"])(
+    'a transaction after a %s only warns, and is booked',
+    async (first) => {
+      const { add, calls, warnings } = setUp();
+      const sql = add('sql');
+      add('mongodb', { isAuxiliary: true });
+
+      const booked = await calls.runOnce({ key: 'k', operation: first }, {}, async (attempt) => {
+        if (first === 'transaction') await book(attempt, sql, 'reserve');
+        else await attempt.step('charge', {}, () => 1, { onUnknown: 'reject' });
+        return first === "caller's step" ? calls.runOnce('inner', {}, book) : book(attempt);
+      });
+      expect([booked, warningsIn(warnings, AMBIGUOUS).length]).toEqual(['sql', 1]);
+    },
+  );
 
   it.each([
     ['sql', 'sql'],
@@ -183,4 +205,26 @@ it.each([
   expect(warningsIn(warnings, 'MARKER_TABLE_UNUSABLE')).toEqual(
     Array(count).fill(expect.stringContaining('The table is missing.')),
   );
+});
+
+describe("data with $: 'undefined' beside other properties", () => {
+  const data = { $: 'undefined', amount: 100 };
+  const REJECT = { onUnknown: 'reject' } as const;
+
+  it('is rejected in a first step, which is not sent', async () => {
+    const charge = jest.fn();
+    const call = setUp().calls.runOnce('k', {}, ({ step }) => step('charge', data, charge, REJECT));
+    await expect(call).rejects.toThrow('FINGERPRINT_INCOMPLETE');
+    expect(charge).not.toHaveBeenCalled();
+  });
+
+  it('only warns after a step, in the next step and in a nested call, so that the charge is booked', async () => {
+    const { calls, warnings } = setUp();
+    const result = await calls.runOnce('k', {}, async ({ step }) => {
+      const charge = await step('charge', {}, () => data, REJECT);
+      await step('receipt', charge, () => 1, REJECT);
+      return calls.runOnce('book', { fingerprint: fingerprintOf(charge) }, () => 'booked');
+    });
+    expect([result, warningsIn(warnings, 'FINGERPRINT_INCOMPLETE').length]).toEqual(['booked', 1]);
+  });
 });

@@ -2,12 +2,12 @@
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import type { LockService } from '../../core/index.js';
+import { LockConfigInvalidError, type LockService, wrapMethod } from '../../core/index.js';
 import { type IdempotencyStore, markerDatabasesOf } from '../../idempotency/index.js';
 import { dataSourcesOf, isDeclaredReadOnly } from '../diagnostics/data-sources.js';
 
 /**
- * Gives a store without transactions those of the only DataSource that writes, if its records prove to be there. With tenants or
+ * Gives a store without transactions those of the only DataSource that writes, if its records prove to be there. With
  * several databases, the place of the records does not say which database a method writes to.
  */
 export function borrowTransactions(
@@ -15,9 +15,26 @@ export function borrowTransactions(
   locks: LockService,
   modules: ModulesContainer,
 ): Promise<void> | undefined {
-  if (!store || store.transactions || locks.hasTenants) return undefined;
-  const [database, another] = markerDatabasesOf(locks.fences).all.filter(({ isAuxiliary }) => !isAuxiliary);
+  if (!store || store.transactions) return undefined;
+  const [database, another] = fencedDatabasesOf(locks);
   const writers = dataSourcesOf(modules).filter(({ dataSource }) => !isDeclaredReadOnly(dataSource));
   const isOnly = !another && writers.every(({ dataSource }) => database?.is(dataSource));
-  return isOnly ? database?.lendTransactions?.(store) : undefined;
+  const lending = isOnly ? database?.lendTransactions?.(store) : undefined;
+  return locks.hasTenants ? lending?.then(() => rejectSecondDatabase(store, locks)) : lending;
+}
+
+/** The database of a tenant may open after the boot. */
+function rejectSecondDatabase({ transactions }: IdempotencyStore, locks: LockService): void {
+  if (!transactions) return;
+  wrapMethod(transactions, 'requireReady', (_, requireReady, ...args) => {
+    if (fencedDatabasesOf(locks).length < 2) return requireReady(...args);
+    throw new LockConfigInvalidError(
+      'A transactional call did not run, because a second database is fenced, and its record may be in another database ' +
+        'than its writes. Use attempt.transaction(), or name the database: idempotency: { store: typeormIdempotencyStore({ dataSource }) }.',
+    );
+  });
+}
+
+function fencedDatabasesOf(locks: LockService): ReturnType<typeof markerDatabasesOf>['all'] {
+  return markerDatabasesOf(locks.fences).all.filter(({ isAuxiliary }) => !isAuxiliary);
 }

@@ -7,7 +7,7 @@ import type { NestProvider } from '../framework/nest-core.js';
 import { scheduleOf } from '../framework/nest-schedule.js';
 import { isLocked } from '../locked/locked-call.js';
 import { chainOf, type DecoratedMethod } from '../methods/method-source.js';
-import { setStoredName } from '../methods/provider-identity.js';
+import { noteKnownAtBoot, setStoredName, stablePartOf } from '../methods/provider-identity.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 import { unlessItThrows } from '../framework/unless-it-throws.js';
@@ -35,6 +35,7 @@ interface Use {
 export function assignStoredNames(providers: readonly NestProvider[]): void {
   const groups = new Map<unknown, Use[]>();
   for (const use of providers.flatMap((provider) => unlessItThrows(() => usesIn(provider)) ?? [])) {
+    noteKnownAtBoot(use.type.constructor);
     const id = groupOf(use.method);
     const group = groups.get(id) ?? [];
     const isKnown = group.some(
@@ -77,11 +78,6 @@ function usesIn(provider: NestProvider): Use[] {
       .map((method) => ({ ...common, method, target: holder }));
   const staticUses = isClass ? usesOf(metatype, metatype) : [];
   return [...chainOf(type).flatMap((owner) => usesOf(owner, target)), ...staticUses];
-}
-
-/** Nest gives global enhancers and mixins a random name at each start. */
-function stablePartOf(name: unknown): string {
-  return String(name).replace(/ \(UUID: .*|^[\da-f]{21}$/, '');
 }
 
 /** A route with a header key is identified by its path. */

@@ -1,7 +1,7 @@
 // Warns of settings that are valid but probably not what was meant. module.ts and checks.ts call it at boot, in
 // production too.
 
-import { type KeyTemplate, raise, warn, type Warning, warningOf } from '../../core/index.js';
+import { type KeyTemplate, warn, type Warning, warningOf } from '../../core/index.js';
 import { parameterTypesOf } from '../idempotent/argument-classes.js';
 import { isAccepting } from '../locked/accept-fencing-token.js';
 import { isLocked } from '../locked/locked-call.js';
@@ -25,7 +25,6 @@ export function warnOfDefaults({ defaults, idempotency }: ModuleDefaults): void 
 
 export function warnOfMethod(method: DecoratedMethod): void {
   const place = placeOf(method);
-  for (const warning of missedPlaceholdersOf(method)) raise(warning);
   for (const template of templatesOf(method)) {
     const parameters = readMethodSource(method)?.parameters;
     for (const { source } of withComputedDefaults(template, { ...method, parameters }))

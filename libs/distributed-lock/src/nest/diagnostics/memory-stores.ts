@@ -1,17 +1,43 @@
-// Warns of stores in memory where other processes probably run the same application. open-stores.ts calls it at boot.
+// Finds stores in memory where other processes probably run the same application. open-stores.ts calls it at boot.
 
 import cluster from 'node:cluster';
 
-import { warn } from '../../core/index.js';
+import { parseStoreAddress } from '../../addresses/index.js';
+import { nodeEnv, warn } from '../../core/index.js';
+
+/** The options of an application that runs in one process only. */
+export const MEMORY_FACTORIES = 'store: memoryStore(), idempotency: { store: memoryIdempotencyStore() }';
+
+function signOfOtherProcesses(): string | undefined {
+  if (cluster.isWorker) return 'This process is a cluster worker';
+  return nodeEnv() === 'production' ? 'NODE_ENV is "production"' : undefined;
+}
 
 /**
- * It never rejects: nothing proves that there is a second process.
+ * The URL `memory:` usually comes from a variable that was copied from development.
+ *
+ * @param urls the URL of each store, by the option that sets it
+ */
+export function memoryUrlMistakes(urls: Readonly<Record<string, string | undefined>>): readonly string[] {
+  const evidence = signOfOtherProcesses();
+  if (!evidence) return [];
+  const [option] =
+    Object.entries(urls).find(([, url]) => url && parseStoreAddress(url).kind === 'memory') ?? [];
+  if (!option) return [];
+  return [
+    `${evidence}, and ${option} is 'memory:'. No other process sees its locks and records, so each replica runs the same ` +
+      "work, and a retry runs again after a restart. Use a store that all processes share, such as 'redis://localhost:6379', " +
+      `or 'sqlite:locks.db' on a single machine. To accept the risk, write ${MEMORY_FACTORIES}.`,
+  ];
+}
+
+/**
+ * A named store or a factory may be in memory on purpose, so it only gets a warning.
  *
  * @param kinds the kind of each store, by the option that sets it
  */
 export function warnOfMemoryStores(kinds: Readonly<Record<string, string | undefined>>): void {
   const options = Object.keys(kinds).filter((option) => kinds[option] === 'memory');
-  if (options.length === 0 || !(cluster.isWorker || process.env['NODE_ENV'] === 'production')) return;
-  const evidence = cluster.isWorker ? 'This process is a cluster worker' : 'NODE_ENV is "production"';
-  warn('STORE_IN_MEMORY', { options: options.join(', '), evidence });
+  const evidence = signOfOtherProcesses();
+  if (options.length > 0 && evidence) warn('STORE_IN_MEMORY', { options: options.join(', '), evidence });
 }

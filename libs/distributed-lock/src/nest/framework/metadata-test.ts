@@ -1,42 +1,57 @@
 // Tests at boot that the installed Nest stores its metadata where nest-common.ts reads it. It applies Nest's own
 // decorators to a class, and reads them back.
 
-import { Body, Headers, Post, Res, UseGuards, UseInterceptors } from '@nestjs/common';
+import { Body, Headers, Post, Res, UseInterceptors } from '@nestjs/common';
+import type { ModulesContainer } from '@nestjs/core';
 
-import { warnOnce } from '../../core/index.js';
 import {
   changesData,
   hasInterceptors,
-  isGuarded,
   isHttpHandler,
   nestParametersOf,
   sendsOwnResponse,
 } from './nest-common.js';
 
-/** Logs an error for each kind of metadata that cannot be read, and names the guarantee that depends on it. */
-export function testNestMetadata(): void {
+/**
+ * A mistake for each kind of metadata that cannot be read, if a route is idempotent. That metadata is what marks a route,
+ * so each idempotent method of a controller counts.
+ */
+export function unknownMetadata(
+  modules: ModulesContainer,
+  idempotentMethods: readonly { readonly owner: object }[],
+  coversAllRoutes: boolean,
+): readonly string[] {
+  const mistakes = testMetadata();
+  if (mistakes.length === 0 || coversAllRoutes) return mistakes;
+  const prototypes = [...modules.values()]
+    .flatMap(({ controllers }) => [...controllers.values()])
+    .map(({ metatype }) => Object(metatype?.prototype) as object);
+  const isInController = ({ owner }: { readonly owner: object }): boolean =>
+    prototypes.some((one) => one === owner || Object.prototype.isPrototypeOf.call(owner, one));
+  return idempotentMethods.some(isInController) ? mistakes : [];
+}
+
+function testMetadata(): readonly string[] {
   class Probe {
     route(): void {}
   }
   const place = { owner: Probe.prototype, name: 'route' };
   const { owner, name } = place;
   const descriptor = Object.getOwnPropertyDescriptor(owner, name) as PropertyDescriptor;
-  const enhancer = { canActivate: (): boolean => true, intercept: (): never => undefined as never };
-  for (const decorate of [Post(), UseGuards(enhancer), UseInterceptors(enhancer)])
-    decorate(owner, name, descriptor);
+  const enhancer = { intercept: (): never => undefined as never };
+  for (const decorate of [Post(), UseInterceptors(enhancer)]) decorate(owner, name, descriptor);
   for (const [index, decorate] of [Body(), Headers(), Res()].entries()) decorate(owner, name, index);
+  const mistakes: string[] = [];
   const expect = (isRead: boolean, decorators: string, consequence: string): void => {
-    if (!isRead) warnOnce('NEST_METADATA_UNKNOWN', { decorators, consequence });
+    if (isRead) return;
+    mistakes.push(
+      `This version of Nest stores ${decorators} in an unknown way. So ${consequence}. Install version 10, 11 or 12 of @nestjs/common.`,
+    );
   };
   expect(
     isHttpHandler(place) && changesData(place),
     '@Post()',
     '@Idempotent does not recognize routes, and a retry may run twice',
-  );
-  expect(
-    isGuarded(place),
-    '@UseGuards()',
-    "the boot does not find guarded routes that name no caller, and a retry may get another user's response",
   );
   expect(
     hasInterceptors(place),
@@ -48,4 +63,5 @@ export function testNestMetadata(): void {
     '@Body(), @Headers() and @Res()',
     '@Idempotent compares the wrong arguments, and may replay the wrong response',
   );
+  return mistakes;
 }

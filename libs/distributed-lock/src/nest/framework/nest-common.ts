@@ -19,7 +19,6 @@ const HTTP_CODE = '__httpCode__';
 const SERVER_SENT_EVENTS = '__sse__';
 /** The metadata key that `@Res({ passthrough: true })` sets. */
 const PASSTHROUGH = '__responsePassthrough__';
-const GUARDS = '__guards__';
 const INTERCEPTORS = '__interceptors__';
 /** The metadata key of the exception types that a filter lists in `@Catch()`. */
 const CAUGHT_TYPES = '__filterCatchExceptions__';
@@ -106,11 +105,6 @@ export function hostParametersOf(place: Place): number[] {
 /** Whether the method has `@Sse()`. */
 export function sendsEvents(place: Place): boolean {
   return metadataAt(place, SERVER_SENT_EVENTS) !== undefined;
-}
-
-/** Whether the method or its class has guards. Global guards do not count. */
-export function isGuarded(place: Place): boolean {
-  return metadataAt(place, GUARDS) !== undefined || Reflect.hasMetadata(GUARDS, place.owner.constructor);
 }
 
 /** Whether the handler sends the response itself: it has `@Res()` without `passthrough`, or `@Next()`. */

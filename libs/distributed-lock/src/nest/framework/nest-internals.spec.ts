@@ -9,7 +9,6 @@ import {
   Res,
   Sse,
   UseFilters,
-  UseGuards,
 } from '@nestjs/common';
 import { LazyModuleLoader, ModulesContainer } from '@nestjs/core';
 import { MessagePattern } from '@nestjs/microservices';
@@ -19,7 +18,6 @@ import { Test } from '@nestjs/testing';
 import {
   sendsOwnResponse,
   filtersOf,
-  isGuarded,
   isHttpHandler,
   nestParametersOf,
   sendsEvents,
@@ -35,7 +33,6 @@ import { intervalMsOf, isCronJob } from './nest-schedule.js';
  */
 
 const CurrentUser = createParamDecorator(() => 'somebody');
-const guard = { canActivate: () => true };
 const [ofClass, ofMethod] = [{ catch: () => undefined }, { catch: () => undefined }];
 
 @Controller()
@@ -56,9 +53,8 @@ class Everything {
   @Sse('events')
   events(): void {}
 
-  @UseGuards(guard)
   @UseFilters(ofMethod)
-  guarded(): void {}
+  filtered(): void {}
 
   @MessagePattern('message')
   message(): void {}
@@ -68,12 +64,6 @@ class Everything {
 
   @Interval(5_000)
   often(): void {}
-}
-
-@Controller()
-@UseGuards(guard)
-class Guarded {
-  any(): void {}
 }
 
 const at = (name: keyof Everything) => ({ owner: Everything.prototype, name });
@@ -87,8 +77,6 @@ describe('what is known of Nest beyond its public API', () => {
     expect(which(isHttpHandler)).toEqual(['plain', 'sends', 'next', 'passes', 'events']);
     expect(which(sendsEvents)).toEqual(['events']);
     expect(which(isMessageHandler)).toEqual(['message']);
-    expect(which(isGuarded)).toEqual(['guarded']);
-    expect(isGuarded({ owner: Guarded.prototype, name: 'any' })).toBe(true);
     expect(which(isCronJob)).toEqual(['nightly']);
     expect([intervalMsOf(at('often')), intervalMsOf(at('nightly'))]).toEqual([5_000, undefined]);
   });
@@ -111,7 +99,7 @@ describe('what is known of Nest beyond its public API', () => {
 
   it('reads and writes the filters of classes and methods', () => {
     expect(filtersOf(Everything)).toEqual([ofClass]);
-    expect(filtersOf(Everything.prototype.guarded)).toEqual([ofMethod]);
+    expect(filtersOf(Everything.prototype.filtered)).toEqual([ofMethod]);
     setFilters(Everything, [ofMethod, ofClass]);
     expect(filtersOf(Everything)).toEqual([ofMethod, ofClass]);
   });

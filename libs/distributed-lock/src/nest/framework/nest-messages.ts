@@ -13,12 +13,23 @@ const GATEWAY = 'websockets:is_gateway';
 /** The metadata key that `@SubscribeMessage()` of `@nestjs/websockets` sets. */
 export const SOCKET_MESSAGE = 'websockets:message_mapping';
 
+/** The contexts of Nest's transports that never deliver an event again. A custom transport may do so. */
+const AT_MOST_ONCE = new Set<unknown>(['RedisContext', 'NatsContext', 'MqttContext', 'TcpContext']);
+
+export function isDeliveredAtMostOnce(messageContext: unknown): boolean {
+  return AT_MOST_ONCE.has((Object(messageContext) as object).constructor?.name);
+}
+
 export function isGateway(type: object): boolean {
   return unlessItThrows(() => Reflect.hasMetadata(GATEWAY, type)) ?? false;
 }
 
 export function isMessageHandler(place: Place): boolean {
   return metadataAt(place, MESSAGE_PATTERN) !== undefined;
+}
+
+export function isSocketHandler(place: Place): boolean {
+  return metadataAt(place, SOCKET_MESSAGE) !== undefined;
 }
 
 /** Whether the method has `@GrpcStreamMethod()`. */

@@ -114,10 +114,15 @@ export function hasUnreadableCronJob(modules: ModulesContainer): boolean {
  * Calls `listener` before each further job is added to the `SchedulerRegistry`. It hooks into the registry's map, because
  * tests spy on `addCronJob()`.
  */
-export function onCronJobAdded(modules: ModulesContainer, listener: () => void): void {
+export function onCronJobAdded(
+  modules: ModulesContainer,
+  listener: (job: object, callbacks: readonly object[]) => void,
+): void {
   for (const registry of registriesOf(modules)) {
     const jobs = registry.getCronJobs();
-    wrapMethod(jobs, 'set', (_, set, ...args) => (listener(), set(...args)), { isCopied: false });
+    wrapMethod(jobs, 'set', (_, set, name, job) => (listener(job, job._callbacks ?? []), set(name, job)), {
+      isCopied: false,
+    });
   }
 }
 

@@ -3,7 +3,7 @@
 
 import { EventEmitter } from 'node:events';
 
-import type { ModulesContainer } from '@nestjs/core';
+import { MetadataScanner, type ModulesContainer } from '@nestjs/core';
 
 import { providersOf } from './nest-core.js';
 import { unlessItThrows } from './unless-it-throws.js';
@@ -14,6 +14,9 @@ import { unlessItThrows } from './unless-it-throws.js';
  */
 const BULLMQ_PROCESSOR = 'bullmq:processor_metadata';
 const BULLMQ_WORKER = '_worker';
+/** The metadata keys of `@Processor()` and `@Process()` in `@nestjs/bull`. */
+const BULL_PROCESSOR = 'bull:module_queue';
+const BULL_HANDLER = 'bull:module_queue_process';
 /** The injection token of a queue begins with this, in both `@nestjs/bull` and `@nestjs/bullmq`. */
 const QUEUE_TOKEN = 'BullQueue_';
 /** The provider of `@golevelup/nestjs-rabbitmq` that has all its connections. */
@@ -21,7 +24,13 @@ const AMQP_CONNECTIONS = 'AmqpConnectionManager';
 
 type Handler = (...args: unknown[]) => unknown;
 
+/** A queue runs the job of a dead worker again, unless this is 0. */
+interface StallSettings {
+  readonly maxStalledCount?: number;
+}
+
 export interface BullMqWorker {
+  readonly opts?: StallSettings;
   /** The job processor. It is a protected member in BullMQ, which the worker reads anew for each job. */
   processFn?: Handler;
   emit: Handler;
@@ -30,6 +39,8 @@ export interface BullMqWorker {
 }
 
 export interface BullQueue {
+  readonly name: string;
+  readonly settings?: StallSettings;
   /** The job processors, by job name. It is an undocumented member in Bull, which the queue reads anew for each job. */
   handlers?: Record<string, Handler | undefined>;
   emit: Handler;
@@ -52,6 +63,21 @@ export interface FailedJob {
   readonly finishedOn?: number | null;
 }
 
+/** The job that a processor gets, in BullMQ and in Bull. */
+export interface RunningJob {
+  /** The attempts that have failed. */
+  attemptsMade: number;
+  /** Only Bull has `timeout`. */
+  readonly opts: { readonly attempts?: number; readonly timeout?: number };
+  moveToDelayed(timestamp: number, token?: string): Promise<unknown>;
+}
+
+/** The method that a queue calls for its jobs. */
+export interface Processor {
+  readonly host: object;
+  readonly method: string;
+}
+
 interface QueueJob {
   readonly name: string;
   readonly data: unknown;
@@ -67,16 +93,20 @@ export function isQueueJob(value: unknown): value is QueueJob {
 }
 
 /** Passes the worker of each `@Processor()` to `listener`, also one that is registered later. */
-export function onBullMqWorkers(modules: ModulesContainer, listener: (worker: BullMqWorker) => void): void {
-  for (const host of bullMqHostsOf(modules)) {
+export function onBullMqWorkers(
+  modules: ModulesContainer,
+  listener: (worker: BullMqWorker, processor: Processor) => void,
+): void {
+  for (const host of hostsOf(modules, BULLMQ_PROCESSOR)) {
+    const processor = { host, method: 'process' };
     let worker = Reflect.get(host, BULLMQ_WORKER) as BullMqWorker | undefined;
-    if (worker) listener(worker);
+    if (worker) listener(worker, processor);
     Reflect.defineProperty(host, BULLMQ_WORKER, {
       configurable: true,
       get: () => worker,
       set(given: BullMqWorker | undefined) {
         worker = given;
-        if (given) listener(given);
+        if (given) listener(given, processor);
       },
     });
   }
@@ -84,7 +114,7 @@ export function onBullMqWorkers(modules: ModulesContainer, listener: (worker: Bu
 
 /** The workers that exist now, from the public getter of `WorkerHost`. Mocks are left out. */
 export function bullMqWorkersOf(modules: ModulesContainer): BullMqWorker[] {
-  return bullMqHostsOf(modules).flatMap((host) => {
+  return hostsOf(modules, BULLMQ_PROCESSOR).flatMap((host) => {
     try {
       const { worker } = host as { readonly worker?: BullMqWorker };
       return worker && !isMock(worker) ? [worker] : [];
@@ -94,16 +124,34 @@ export function bullMqWorkersOf(modules: ModulesContainer): BullMqWorker[] {
   });
 }
 
-function bullMqHostsOf(modules: ModulesContainer): object[] {
+/** The method with `@Process()` that Bull has registered under this name. */
+export function bullProcessorOf(
+  modules: ModulesContainer,
+  queue: BullQueue,
+  name: string,
+): Processor | undefined {
+  const nameIn = (key: string, target: unknown, fallback: string): unknown => {
+    if (typeof target !== 'function' || !Reflect.hasMetadata(key, target)) return undefined;
+    return (Reflect.getMetadata(key, target) as { readonly name?: string } | undefined)?.name ?? fallback;
+  };
+  const scanner = new MetadataScanner();
+  return hostsOf(modules, BULL_PROCESSOR)
+    .filter((host) => nameIn(BULL_PROCESSOR, host.constructor, 'default') === queue.name)
+    .flatMap((host) =>
+      scanner.getAllMethodNames(Object.getPrototypeOf(host) as object).map((method) => ({ host, method })),
+    )
+    .find(({ host, method }) => nameIn(BULL_HANDLER, Reflect.get(host, method), '__default__') === name);
+}
+
+/** The providers whose class has this metadata. */
+function hostsOf(modules: ModulesContainer, metadataKey: string): object[] {
   return providersOf(modules)
     .map(({ instance }): unknown => instance)
     .filter(
       (host): host is object =>
         typeof host === 'object' &&
         unlessItThrows(
-          () =>
-            typeof host?.constructor === 'function' &&
-            Reflect.hasMetadata(BULLMQ_PROCESSOR, host.constructor),
+          () => typeof host?.constructor === 'function' && Reflect.hasMetadata(metadataKey, host.constructor),
         ) === true,
     );
 }

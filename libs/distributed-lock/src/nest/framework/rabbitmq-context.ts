@@ -35,3 +35,6 @@ function hasId(content: Buffer): boolean {
     return true; // The application has a serializer of its own.
   }
 }
+
+/** Marks `RmqAckInterceptor`, so that the boot checks of any copy of this package find it. */
+export const ACKNOWLEDGES = Symbol.for('nestjs-distributed-lock/acknowledges');

@@ -1,7 +1,7 @@
 // Applies a class-level `@Idempotent()` to the routes and mutations that change data. The decorator in idempotent.ts
 // calls it.
 
-import { LockConfigInvalidError, warn } from '../../core/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 import { sendsOwnResponse, changesData } from '../framework/nest-common.js';
 import { isMutation } from '../framework/nest-graphql.js';
 import {
@@ -19,7 +19,7 @@ import { skipsClassDecorator } from './skip-idempotency.js';
  * Applies `decorate` to the POST, PUT, PATCH and DELETE routes and the mutations of a class, unless they are exempt or have
  * their own `@Idempotent`. An inherited one is overridden, so other subclasses are not affected.
  *
- * @throws {LockConfigInvalidError} the class has no such method, or one that locks a stream
+ * @throws {LockConfigInvalidError} the class has no such method, or one that locks a stream or sends its own response
  */
 export function decorateUnsafeMethods(
   { prototype, name: className }: { readonly prototype: object; readonly name: string },
@@ -40,14 +40,22 @@ export function decorateUnsafeMethods(
         `@Idempotent on ${className}: ${streaming.label} returns a stream under ${streaming.decorator}. Return a promise, e.g. lastValueFrom(…).`,
       );
     }
-    if (changesData(place) && sendsOwnResponse(place)) {
-      warn('ROUTE_NOT_IDEMPOTENT', { method: labelOf(prototype, name) });
-      continue;
-    }
+    if (changesData(place) && sendsOwnResponse(place))
+      throw new LockConfigInvalidError(
+        `@Idempotent on ${className}: ${ownResponseMistake(labelOf(prototype, name))}`,
+      );
     const descriptor = Object.getOwnPropertyDescriptor(owner, name) as PropertyDescriptor;
     decorate([prototype, name, descriptor], owner);
     Object.defineProperty(prototype, name, descriptor);
   }
+}
+
+export function ownResponseMistake(label: string): string {
+  return (
+    `${label} sends its own response through @Res(), which cannot be stored. So a retry would run it again. Return the ` +
+    'body, and use @Res({ passthrough: true }) only for headers and status, or @Redirect() for a redirect. If it may ' +
+    'run twice, as a login may, put @SkipIdempotency() on it.'
+  );
 }
 
 /** A decorator of ours under which the method returns a stream. It would start only after the record is complete. */

@@ -65,6 +65,12 @@ export class IdempotentRoutes {
     );
   }
 
+  get mistakes(): readonly string[] {
+    return [...this.routes.values()].flatMap((routes) =>
+      [...routes.values()].flatMap(({ mistake }) => (mistake ? `idempotentRoutes: ${mistake}` : [])),
+    );
+  }
+
   /**
    * Call it before Nest registers the routes.
    *

@@ -12,7 +12,7 @@ export function checkOnUnavailable({ owner, name, options }: IdempotentMethod): 
     recover: options.recover,
     transactional: options.transactional,
     perTick: options.perTick,
-    onCrash: options.onCrash !== undefined && options.onCrash !== 'rerun',
+    onCrash: options.onCrash === 'reject' || typeof options.onCrash === 'function',
     '@CurrentAttempt()': positionsOf(owner, name, '@CurrentAttempt').length > 0,
     '@IdempotencyKey()': positionsOf(owner, name, '@IdempotencyKey').length > 0,
   };

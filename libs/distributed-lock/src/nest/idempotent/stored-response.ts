@@ -15,6 +15,7 @@ import {
   toTypedJson,
   UnstoredResult,
   type Attempt,
+  type CallOrigin,
   type SentResponseStore,
   type FinalErrors,
   type ResultClasses,
@@ -102,6 +103,7 @@ interface RequestTraits {
    * if the user cannot be identified. See `readerOf()`.
    */
   readonly reader: string | undefined;
+  readonly origin: CallOrigin | undefined;
   /** The handler has `@Res()`, so it may set a status and headers. */
   readonly takesResponse: boolean;
   /**
@@ -208,7 +210,7 @@ export class ResponseRecorder {
       if (!this.#attempt || !(result.value instanceof PendingBody)) return;
       const late = this.#lateResponse(result, this.#own?.returned);
       if (late instanceof UnstoredResult) this.#warnOfOmitted(late.why);
-      await this.results.put(this.#attempt, 'value', late, OWN_CLASSES, true);
+      await this.results.put(this.#attempt, this.traits.origin, 'value', late, OWN_CLASSES, true);
     };
     if (this.#hasFailedOutside) putLate().catch((error: unknown) => this.#warnOfFailedPut(error));
     this.#holdUntilStored(result, (sent) => this.#putResponse(result, sent), putLate);
@@ -248,7 +250,14 @@ export class ResponseRecorder {
       throw resultOmitted(this.method, cause);
     }
     this.#holdUntilStored(result, async (sent) => {
-      if (sent) await this.results.put(late.owner, 'value', asSent(sent, late.reader), OWN_CLASSES);
+      if (sent)
+        await this.results.put(
+          late.owner,
+          this.traits.origin,
+          'value',
+          asSent(sent, late.reader),
+          OWN_CLASSES,
+        );
     });
     this.response.status(result.status);
     return this.#replay(result.headers, value);
@@ -352,6 +361,7 @@ export class ResponseRecorder {
     if (sent && this.reader !== undefined)
       return this.results.put(
         this.#attempt,
+        this.traits.origin,
         'value',
         asSent(sent, this.reader),
         OWN_CLASSES,
@@ -360,7 +370,7 @@ export class ResponseRecorder {
     if (!(result.value instanceof PendingBody)) return undefined;
     const why = sent ? UNKNOWN_READER : this.#tooLarge;
     this.#warnOfOmitted(why);
-    return this.results.put(this.#attempt, 'value', new UnstoredResult(why));
+    return this.results.put(this.#attempt, this.traits.origin, 'value', new UnstoredResult(why));
   }
 
   async #putFailure(failure: HttpFailure, sent?: CapturedResponse): Promise<void> {
@@ -368,7 +378,7 @@ export class ResponseRecorder {
     if (!this.#attempt || !sent || reader === undefined) return;
     if (addsNothing(sent, { ...failure, value: failure.response })) return;
     const response = reader === '' ? { sent } : { sentTo: { reader, sent } };
-    await this.results.put(this.#attempt, 'error', { ...failure, ...response });
+    await this.results.put(this.#attempt, this.traits.origin, 'error', { ...failure, ...response });
   }
 
   #replay(headers: Headers, value: unknown): unknown {

@@ -65,7 +65,7 @@ export interface RepeatRequest {
 
 export type JobIdentity = Pick<
   Tick,
-  'name' | 'formerName' | 'sharesFormerName' | 'store' | 'tenant' | 'ttlMs' | 'endsWithBody'
+  'name' | 'formerName' | 'sharesFormerName' | 'store' | 'tenant' | 'ttlMs' | 'endsWithBody' | 'reruns'
 >;
 type PlannedTick = Tick & PlannedRun & { readonly log: RunLog };
 type Args = readonly unknown[];
@@ -109,6 +109,8 @@ export interface JobTick {
 
 /** The arguments for a run that no timer started. They imitate `cron`, which passes one argument to its callbacks. */
 const TIMER_ARGS: Args = [undefined];
+/** A day on which the clocks go forward is shorter than 24 hours. */
+const SHORTEST_DAY_MS = 22 * 3_600_000;
 const JOB = Symbol.for('nestjs-distributed-lock/job');
 
 /** One scheduled job. Its timer calls {@link onTick}. */
@@ -193,6 +195,13 @@ export class Job {
         .flatMap((planned) => (planned ? this.#scheduledTick(planned, [], cronTime) : []));
       return new TickReader(this.locks, this.#pastTicks(cronTime)).unresolved(open);
     });
+  }
+
+  async wasSkippedByPause(planned: PlannedRun): Promise<boolean> {
+    const markers = new TickMarkers(this.locks, this.#tickOf(planned, []));
+    return (
+      (await markers.recordedState()) === 'paused' || (await this.pauses.at(planned.plannedAt)) !== undefined
+    );
   }
 
   /** The name that the log gives a tick. Undefined if the job's key is known only inside a run. */
@@ -465,9 +474,12 @@ export class Job {
 
   #tickOf(planned: PlannedRun, args: Args): PlannedTick {
     const { definition } = this;
+    const identity = definition.identify(planned, args);
     const tick = {
       ...planned,
-      ...definition.identify(planned, args),
+      ...identity,
+      // Without its schedule, so that a job keeps this name when its time changes.
+      dailyJob: planned.everyMs >= SHORTEST_DAY_MS ? identity.name.replace(/ \([^()]*\)$/, '') : undefined,
       ...timesOf(planned, definition.everyMs !== undefined),
       pauses: this.pauses,
     };

@@ -5,7 +5,6 @@ import 'reflect-metadata';
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import { warningOf, type Warning } from '../../core/index.js';
 import { providersOf, type NestProvider } from '../framework/nest-core.js';
 import { enabledSchedules, scheduleKindOf, type ScheduleKind } from '../framework/nest-schedule.js';
 import { unlessItThrows } from '../framework/unless-it-throws.js';
@@ -42,14 +41,14 @@ const CAUSES = {
   },
 } as const;
 
-export function unarmedJobs(modules: ModulesContainer): Warning[] {
+export function unarmedJobs(modules: ModulesContainer): string[] {
   const enabled = enabledSchedules(modules);
   if (enabled.length === 0) return [];
   const found = providersOf(modules).flatMap((one) => unlessItThrows(() => unarmedIn(one, enabled)) ?? []);
-  return [...new Map(found.map((warning) => [warning.message, warning])).values()];
+  return [...new Set(found)];
 }
 
-function unarmedIn(provider: NestProvider, enabled: readonly ScheduleKind[]): Warning[] {
+function unarmedIn(provider: NestProvider, enabled: readonly ScheduleKind[]): string[] {
   const { metatype, inject, isAlias } = provider;
   const instance: unknown = provider.instance;
   const type = typeof metatype === 'function' && !inject ? metatype : undefined;
@@ -71,7 +70,8 @@ function unarmedIn(provider: NestProvider, enabled: readonly ScheduleKind[]): Wa
         if (isStaticOwner(owner) || !provider.isDependencyTreeStatic()) cause = 'scope';
         else if (!visible) cause = 'metadata';
         else if (!own.some(isLocked)) cause = 'override';
-        return warningOf('JOB_NOT_ARMED', { method: labelOf(owner, name), ...CAUSES[cause] });
+        const { reason, advice } = CAUSES[cause];
+        return `${labelOf(owner, name)} is scheduled, but will not run once per tick. ${reason} ${advice}`;
       });
     },
   );

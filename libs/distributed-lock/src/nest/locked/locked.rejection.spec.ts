@@ -39,7 +39,7 @@ describe('@Locked on what cannot be locked', () => {
     await expect(billing.settle('42')).rejects.toMatchObject({
       code: 'LOCK_CONFIG_INVALID',
       outcome: 'not-started',
-      message: expect.stringMatching(/Billing\.settle.*"new" outside Nest.*LockTesting\.install\(\)/s),
+      message: expect.stringMatching(/Billing\.settle.*"new" outside Nest.*LockTesting\.setup\(\)/s),
     });
     expect(billing.ran).toEqual([]);
   });

@@ -1,7 +1,10 @@
 // Defines the `@Locked` decorator, which applications put on methods, and validates its options. locked-call.ts and
 // locked-streams.ts run each call.
 
+import { isDeepStrictEqual } from 'node:util';
+
 import { LOCK_RULES, readOptions, type OptionRules, LockConfigInvalidError } from '../../core/index.js';
+import { ON_CRASH_RULE } from '../../idempotency/index.js';
 import type { KeysSource } from '../methods/method-key.js';
 import type { DecoratedMethod, Method } from '../methods/method-source.js';
 import { decoratedMethodsOf, wrapMethod } from '../methods/wrap-method.js';
@@ -80,6 +83,7 @@ const RULES: OptionRules<LockedOptions> = {
   ...LOCK_RULES,
   onBusy: ON_BUSY_RULE,
   catchUpMs: CATCH_UP_RULE,
+  onCrash: ON_CRASH_RULE,
   lease: 'function',
   returns: ['promise', 'observable', 'async-iterable'],
 };
@@ -94,7 +98,7 @@ const RUN = {
  * Handles several `@Locked` decorators on one method. Only the innermost one fills `@CurrentLease()`, so this removes
  * the lease parameters from an outer one.
  *
- * @throws {LockConfigInvalidError} two locks have the same key, so the inner one would wait for the outer one
+ * @throws {LockConfigInvalidError} two locks can have the same key, so that calls could wait for each other
  */
 function reconcileWithInnerLocks(method: LockedMethod): LockedMethod {
   const inner = decoratedMethodsOf(method.owner, method.name).filter(isLocked);
@@ -103,10 +107,16 @@ function reconcileWithInnerLocks(method: LockedMethod): LockedMethod {
   const inSameStore = inner.filter(
     (one) => options.store === one.options.store && options.tenant === one.options.tenant,
   );
-  const innerKeys = inSameStore.flatMap((one) => one.templates.map(({ text }) => text));
-  const duplicate = templates.find(({ text }) => innerKeys.includes(text));
-  if (!duplicate) return { ...method, leaseParameters: [] };
-  throw new LockConfigInvalidError(
-    `${method.label} has two @Locked with the key '${duplicate.text}', and the inner one would wait for the outer one. Remove one.`,
-  );
+  const innerTemplates = inSameStore.flatMap((one) => one.templates);
+  for (const { text, literals } of templates) {
+    const twin = innerTemplates.find((one) => isDeepStrictEqual(one.literals, literals));
+    if (!twin) continue;
+    throw new LockConfigInvalidError(
+      twin.text === text
+        ? `${method.label} has two @Locked with the key '${text}', and the inner one would wait for the outer one. Remove one.`
+        : `${method.label} has two @Locked of one kind, so two calls with swapped values would wait for each other. ` +
+            `Write @Locked(['${text}', '${twin.text}']), which takes them in a fixed order.`,
+    );
+  }
+  return { ...method, leaseParameters: [] };
 }

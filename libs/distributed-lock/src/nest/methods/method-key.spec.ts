@@ -36,7 +36,7 @@ describe('the key of a call', () => {
     const warn = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
     keyOfMethod('payout:<id>', { decorator: '@Idempotent', label: 'Payouts.pay', parameters });
     keyOf('user:<id>', ['a@b']);
-    for (const key of ['payout:a@b', 'user:a@b']) labelledKey(key);
+    for (const key of ['payout:a:b', 'user:a:b']) labelledKey(key);
     const warningFor = (template: string) => [
       expect.stringContaining(`lockKey('${template}')`),
       expect.anything(),

@@ -37,3 +37,19 @@ export function setStoredName({ label }: DecoratedMethod, target: object, name: 
   const value = new Map((target as WithStoredNames)[STORED_NAMES]).set(label, name);
   Object.defineProperty(target, STORED_NAMES, { value, configurable: true });
 }
+
+/** Nest gives global enhancers and mixins a random name at each start. */
+export function stablePartOf(name: unknown): string {
+  return String(name).replace(/ \(UUID: .*|^[\da-f]{21}$/, '');
+}
+
+const knownAtBoot = new WeakSet<object>();
+
+export function noteKnownAtBoot(type: unknown): void {
+  if (typeof type === 'function') knownAtBoot.add(type);
+}
+
+/** False for a class that has got no stored name of its own: that of a lazy module, or of an object that is created later. */
+export function isKnownAtBoot(type: object): boolean {
+  return knownAtBoot.has(type);
+}

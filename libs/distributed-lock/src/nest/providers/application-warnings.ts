@@ -23,12 +23,12 @@ const MAX_BOOT_WARNINGS = 1_000;
 
 /** These explain why a test gets an old result, no result or a timeout, so they are printed under the testing logger too. */
 const PRINTED_IN_TESTS: ReadonlySet<string> = new Set<WarningCode>([
-  'ARGUMENT_KEY_REPLAYED',
   'ERROR_CLASS_UNKNOWN',
   'NESTED_CALL_WAITS',
   'RECORDS_NOT_RESET',
   'REFUSAL_CLASS_UNKNOWN',
   'RESULT_NOT_STORED',
+  'RESULT_OF_OTHER_CALL',
   'RUN_REPLAYED',
   'STEP_RESULT_OMITTED',
 ]);

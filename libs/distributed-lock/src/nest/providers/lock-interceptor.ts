@@ -22,7 +22,7 @@ import {
 } from '../../core/index.js';
 
 /** Finds the lock keys of a request. With an empty list, the request takes no lock. Guards have run by then; pipes have not. */
-export type RequestKeys = (context: ExecutionContext) => KeysInput | Promise<KeysInput>;
+type RequestKeys = (context: ExecutionContext) => KeysInput | Promise<KeysInput>;
 
 /**
  * Locks a route or resolver together with the interceptors that follow it, such as one that opens a transaction. `@Locked` runs inside all

@@ -12,7 +12,10 @@ import type { IdempotentMethod } from './idempotent-method.js';
  * Identifies the sender by the module's `caller` function, or without one by the user's id. Undefined if that yields no
  * name.
  */
-export function senderOf({ caller }: AppIdempotency, request: CallerRequest): string | undefined {
+export function senderOf(
+  { caller }: Pick<AppIdempotency, 'caller'>,
+  request: CallerRequest,
+): string | undefined {
   if (!caller) return userIdOf(request);
   const name = tryCaller(caller, request);
   if (name === undefined || request.user) return name;
@@ -159,7 +162,7 @@ function nameFromResult(result: unknown): string | undefined {
 }
 
 /** Converts an id to a caller's name. Undefined for values that two callers may have in common, such as '' and NaN. */
-function nameFrom(value: unknown): string | undefined {
+export function nameFrom(value: unknown): string | undefined {
   if (typeof value === 'string' && value !== '') return value;
   return Number.isFinite(value) ? String(value) : undefined;
 }

@@ -20,11 +20,29 @@ const MAX_FIELD_LENGTH = 1_024;
 /** The default of the option `header` on HTTP. */
 export const DEFAULT_KEY_HEADER = 'Idempotency-Key';
 
+const RANDOM_UUID = /[\da-f]{8}-[\da-f]{4}-[47][\da-f]{3}-[89ab][\da-f]{3}-[\da-f]{12}/i;
+
 /** The default header, and those that a route has read a key from. */
 const keyHeaders = new Set([DEFAULT_KEY_HEADER]);
 
-export function hasKeyHeader({ headers }: CallerRequest): boolean {
-  return [...keyHeaders].some((name) => headers?.[name.toLowerCase()] !== undefined);
+/** The key of a request, for a method that is not its handler. Undefined if it has no valid one. */
+export function defaultKeyHeaderOf(request: CallerRequest): string | undefined {
+  for (const name of keyHeaders) {
+    const key = keyInHeader(request, name);
+    if (key !== undefined) return key;
+  }
+  return undefined;
+}
+
+/** Undefined if the header is missing or invalid. */
+export function keyInHeader({ headers }: CallerRequest, name: string): string | undefined {
+  const key = parseKey(headers?.[name.toLowerCase()]);
+  return key && key.length <= MAX_KEY_LENGTH ? key : undefined;
+}
+
+/** Whether the key holds a UUID of version 4 or 7. Two senders do not choose the same such key. */
+export function hasRandomUuid(key: string): boolean {
+  return RANDOM_UUID.test(key);
 }
 
 /**

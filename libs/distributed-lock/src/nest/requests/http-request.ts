@@ -29,13 +29,20 @@ export interface HttpRequest {
   readonly routeOptions?: { readonly url?: unknown };
 }
 
+interface NodeResponse {
+  readonly destroyed?: boolean;
+  readonly writableEnded?: boolean;
+  /** Only HTTP/2 has it. */
+  readonly stream?: { readonly destroyed: boolean };
+}
+
 /** The part of a response of Express or Fastify that is used here. */
-export interface HttpResponse {
+export interface HttpResponse extends NodeResponse {
   /** True once sending the response has begun. Only Express has it. */
   readonly headersSent?: boolean;
   /** True once the response has been sent. Only Fastify has it. */
   readonly sent?: boolean;
-  readonly raw?: { readonly headersSent: boolean };
+  readonly raw?: NodeResponse & { readonly headersSent: boolean };
   readonly statusCode: number;
   status(code: number): unknown;
   header(name: string, value: unknown): unknown;
@@ -79,6 +86,12 @@ export function splitExchange(
   const [request, response] = args.slice(-2);
   if (args.length <= requestIndex || !isRequest(request) || !isResponse(response)) return [args, undefined];
   return [args.slice(0, -2), { request, response }];
+}
+
+/** True if the connection has closed before a response was sent. */
+export function hasHungUp(response: HttpResponse): boolean {
+  const { destroyed, stream, writableEnded } = response.raw ?? response;
+  return (stream?.destroyed ?? destroyed) === true && !writableEnded;
 }
 
 function isRequest(value: unknown): value is HttpRequest {

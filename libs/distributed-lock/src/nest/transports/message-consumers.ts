@@ -15,6 +15,7 @@ import {
   type Lifecycle,
   type RequestScope,
 } from '../../core/index.js';
+import { messageServersOf } from '../framework/nest-application.js';
 import { providersOf } from '../framework/nest-core.js';
 import { AbandonedMessages, type SettlingChannel } from './abandoned-messages.js';
 import { dropRepliesAfterQuit } from './redis-replies.js';
@@ -37,6 +38,13 @@ interface KafkaContext {
   getTopic(): string;
 }
 
+/** The part of Nest's RabbitMQ transport that is used here. */
+interface RmqServer {
+  readonly noAck?: boolean;
+  /** The wrapper of amqp-connection-manager. */
+  readonly channel?: { readonly _channel?: RmqChannel } | null;
+}
+
 type QueueContext = Partial<RmqContext & KafkaContext>;
 
 /** One RabbitMQ consumer or one Kafka topic. */
@@ -56,6 +64,8 @@ interface Subscription {
 export interface FetchedMessage {
   /** The transport's own object. */
   readonly message: object;
+  /** True if the broker has dropped it on delivery, as RabbitMQ does with Nest's default `noAck`. */
+  readonly isAcknowledged: boolean;
   request?: RequestScope;
   /** Call it if the handler has failed. */
   noteFailure(error: unknown): void;
@@ -180,6 +190,7 @@ export class MessageConsumers {
     const message = context.getMessage?.() ?? context;
     const fetched: FetchedMessage = {
       message,
+      isAcknowledged: this.#acknowledgesFirst(subscription),
       end,
       // The handler may have awaited a call that was made in another async context, as behind an in-process queue.
       noteFailure: (error) => {
@@ -193,6 +204,11 @@ export class MessageConsumers {
     };
     subscription.running.add(fetched);
     return fetched;
+  }
+
+  #acknowledgesFirst({ channel }: Subscription): boolean {
+    const servers: readonly RmqServer[] = channel ? messageServersOf(this.modules) : [];
+    return servers.some((server) => server.noAck === true && server.channel?._channel === channel);
   }
 
   #ofRabbitMq(context: RmqContext): Subscription | undefined {

@@ -10,6 +10,7 @@ import { finalize } from 'rxjs/operators';
 import { isCoveredByRecord, isLockError, type LockError, warn } from '../../core/index.js';
 import { retryDelayMs } from '../errors/lock-problem.js';
 import {
+  ACKNOWLEDGES,
   expectsReply,
   type RmqChannel,
   type RmqContext,
@@ -27,19 +28,24 @@ import {
  * | did not begin, because a lock was busy or a store was unavailable | goes back into the queue, after a pause |
  * | has failed, or was rejected and would be again | goes to the dead letters of the queue, or is dropped if there are none |
  *
- * If a process dies, another one gets its messages. So a handler may run twice, unless it has `@Idempotent`.
+ * If a process dies, another one gets its messages. So a handler may run twice, unless it has `@Idempotent`. Then the
+ * message of the crashed call goes to the dead letters, unless the handler has `onCrash: 'rerun'`. So give the queue a
+ * dead-letter exchange. The boot fails until you confirm that with `onCrash`, on the method or in `idempotency.defaults`.
  *
  * @example
  * class Invoices {
  *   @ EventPattern('invoice.paid')
  *   @ UseInterceptors(RmqAckInterceptor)
- *   @ Idempotent('booking:<invoice.id>')
+ *   @ Idempotent('booking:<invoice.id>', { onCrash: 'stop' }) // the queue has a dead-letter exchange
  *   @ Locked('invoice:<invoice.id>')
  *   async book(invoice: { id: string }): Promise<void> {}
  * }
  */
 @Injectable()
 export class RmqAckInterceptor implements NestInterceptor {
+  /** @internal */
+  readonly [ACKNOWLEDGES] = true;
+
   intercept(host: ExecutionContext, next: CallHandler<unknown>): Observable<unknown> {
     const context = rmqContextOf(host);
     if (!context) return next.handle();

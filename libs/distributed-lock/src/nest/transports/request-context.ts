@@ -22,7 +22,7 @@ import { redacted } from '../errors/redacted-error.js';
 import { watchClientStream } from '../framework/client-streams.js';
 import { handlersOf } from '../framework/handlers.js';
 import { wrapConsumers } from '../framework/nest-core.js';
-import { isEventHandler } from '../framework/nest-messages.js';
+import { isDeliveredAtMostOnce, isEventHandler } from '../framework/nest-messages.js';
 import { arrivalMsOf, watchArrivals } from './arrivals.js';
 import { type DispatchedRequest, unlessTooLate } from './late-requests.js';
 import { type FetchedMessage, MessageConsumers } from './message-consumers.js';
@@ -51,6 +51,7 @@ export function runHandler(
   dispatcher?: object,
 ): unknown {
   const pending = { idempotent: 0, unprotected: 0 };
+  const isEvent = context.getType() === 'rpc' && isEventHandler(context.getHandler());
   const request: NestRequest = {
     context,
     over: false,
@@ -59,7 +60,8 @@ export function runHandler(
     hasCalls: false,
     arrivedAtMs: arrivalMsOf(context),
     isFetched: fetched !== undefined,
-    isEvent: context.getType() === 'rpc' && isEventHandler(context.getHandler()),
+    isEvent,
+    isLastDelivery: isEvent && (fetched?.isAcknowledged ?? isDeliveredAtMostOnce(context.getArgByIndex(1))),
     fetched,
     dispatcher,
   };

@@ -9,7 +9,7 @@ import {
   isLive,
   type KeyTemplate,
   labelledKey,
-  type Lease,
+  Lease,
   LockConfigInvalidError,
   type LockService,
   matchKey,
@@ -19,13 +19,12 @@ import {
   NumberRule,
   RESET_ADVICE,
   type WaitLimit,
-  warn,
-  warnOnce,
 } from '../../core/index.js';
 import {
   type FenceRow,
   ownerRejection,
   type PinOwner,
+  staleWriteEvent,
   type TenantKeys,
   voidTransaction,
 } from '../../transaction/index.js';
@@ -37,7 +36,6 @@ import { evictHolder } from './eviction.js';
 import { FenceRaises } from './fence-raises.js';
 import { FenceRows } from './fence-rows.js';
 import { fenceTable, fenceTableSql } from './fence-table.js';
-import { oldReadRisks, type RiskSearch } from './old-read-risks.js';
 import type { ReadPoolLoad } from './raise-gathering.js';
 import { SignatureRows } from './signature-rows.js';
 import { STALE_GRACE_MS, type StaleSessions } from './stale-sessions.js';
@@ -62,6 +60,9 @@ export const FENCE_POOL_SIZE_RULE = new NumberRule('poolSize', {
 const LOOKUP_TIMEOUT_MS = 1_000;
 /** How long a forced release tries to raise the fence against the current holder, before it reports `blocked`. */
 const EVICT_MS = 1_000;
+
+/** Events and the dashboard show it in place of an entity's name, if a whole transaction is rejected. */
+export const FENCED_TRANSACTIONS = 'fenced transactions';
 
 type CheckedKey = Pick<TokenCheck, 'key' | 'store'>;
 
@@ -113,7 +114,6 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   readonly #acceptance: TokenAcceptance;
   readonly #options: DatabaseFenceOptions<Entity>;
   #isPrepared = false;
-  #hasWarnedOfOldReads = false;
 
   constructor(options: DatabaseFenceOptions<Entity>) {
     this.#options = options;
@@ -208,26 +208,51 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
       staleSessions,
       next: this.#withTemplate(token),
       limitMs,
-      raise: () => this.accept(token, limitMs, 0),
+      raise: () => this.#accept(token, limitMs, 0),
       read: () => this.newestOwner(token.qualifiedKey),
     });
   }
 
-  async accept(token: TokenCheck, timeoutMs: number, graceMs = STALE_GRACE_MS): Promise<void> {
-    if (!this.concerns(token)) return;
-    await this.requireVerified(token);
+  async accept(token: TokenCheck, timeoutMs: number): Promise<void> {
     try {
-      const outcome = await this.#runOnOwnConnection(token, timeoutMs, (session, remainingMs) =>
-        this.#options.staleSessions.unblockFence(session, this.#withTemplate(token), graceMs, () =>
-          this.#acceptance.accept(session, token, remainingMs),
-        ),
-      );
-      if (outcome === 'raised') this.emitRaised(this.#withTemplate(token));
+      await this.#accept(token, timeoutMs, STALE_GRACE_MS);
     } catch (error) {
       const [entity] = this.#entitiesOf(token.key);
       if (hasCode(error, 'FENCED_OUT') && entity) await this.reportStale(entity, token);
       throw error;
     }
+  }
+
+  /** A forced release calls it directly, because its token is not that of a stale owner. */
+  async #accept(token: TokenCheck, timeoutMs: number, graceMs: number): Promise<void> {
+    if (!this.concerns(token)) return;
+    await this.requireVerified(token);
+    const outcome = await this.#runOnOwnConnection(token, timeoutMs, (session, remainingMs) =>
+      this.#options.staleSessions.unblockFence(session, this.#withTemplate(token), graceMs, () =>
+        this.#acceptance.accept(session, token, remainingMs),
+      ),
+    );
+    if (outcome === 'raised') this.emitRaised(this.#withTemplate(token));
+  }
+
+  /** @throws {LeaseLostError | LockNotHeldError} one of the locks has ended, so no transaction may begin under it */
+  requireWritable(leases: readonly Lease[]): void {
+    this.#options.locks.fences.requireWritable(leases);
+  }
+
+  /** Counts `error` as a stale write, if it rejects a transaction because one of `owners` has lost its lock. */
+  countIfLost(error: unknown, owners: Iterable<PinOwner>, transaction?: object): void {
+    const leases = [...owners].filter((owner) => owner instanceof Lease);
+    this.#options.locks.fences.countIfLost(error, leases, transaction);
+  }
+
+  /** Reports that the fence has rejected a transaction of `owner`, once its successor has been read. */
+  protected async reportRejected(owner: PinOwner): Promise<void> {
+    const { key, token, ownerId = null, store = 'none' } = owner;
+    const { template = this.#templateOf(key), heldMs = null } = owner as Partial<Lease>;
+    const newest = await this.newestOwner(owner.qualifiedKey).catch(() => null);
+    const write = { key, template, store, token, ownerId, entity: FENCED_TRANSACTIONS, heldMs };
+    this.#options.locks.events.emit(staleWriteEvent('stale-write-refused', write, newest));
   }
 
   /**
@@ -264,19 +289,6 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   async close(): Promise<void> {
     await this.own.close();
     await this.#options.staleSessions.close();
-  }
-
-  /** Warns if an owner may read old rows in this database. Never rejects. */
-  protected async warnOfOldReads(search: Omit<RiskSearch, 'newConnections'>): Promise<void> {
-    if (this.#hasWarnedOfOldReads) return;
-    const isTenant = this.#options.tenantKeys.tenant !== undefined;
-    // A tenant's first call waits for this check, and each further tenant tries another connection anyway.
-    const newConnections = isTenant ? 'never' : 'if-likely';
-    for (const risk of await oldReadRisks(this.database, { ...search, newConnections })) {
-      this.#hasWarnedOfOldReads = true;
-      if (isTenant) warnOnce('READS_MAY_BE_OLD', risk);
-      else warn('READS_MAY_BE_OLD', risk);
-    }
   }
 
   protected async raiseNow(lease: Lease, timeoutMs: number): Promise<void> {
@@ -352,10 +364,11 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 
   #withTemplate(token: TokenCheck): TokenCheck & Pick<Lease, 'template'> {
-    return {
-      ...token,
-      template: this.#entitiesOf(token.key)[0]?.template.text ?? labelledKey(token.key).template,
-    };
+    return { ...token, template: this.#templateOf(token.key) };
+  }
+
+  #templateOf(key: string): string {
+    return this.#entitiesOf(key)[0]?.template.text ?? labelledKey(key).template;
   }
 
   #entitiesOf(key: string): readonly Entity[] {

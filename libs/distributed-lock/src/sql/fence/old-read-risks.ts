@@ -1,5 +1,5 @@
-// The set-ups in which a lock's owner may read old rows, and their advice. The boot warns of them, and `doctor` notes
-// them. Neither fails, because no sign proves harm: a standby may be synchronous, and a proxy may use only one node.
+// The set-ups in which a lock's owner may read old rows, and their advice. `OldReadCheck` decides what the boot does about
+// them, and `doctor` notes them.
 
 import type { OwnSession, SqlDatabase } from '../connections/connection.js';
 import {
@@ -8,7 +8,7 @@ import {
   riskySettings,
   type SettingsScope,
 } from '../connections/server-settings.js';
-import { type NewConnections, reachesSeveralServers } from '../connections/several-servers.js';
+import { type NewConnections, searchServers } from '../connections/several-servers.js';
 
 const PAGE = 'node_modules/nestjs-distributed-lock/docs/reference/clusters.md';
 
@@ -24,7 +24,8 @@ const SEVERAL_SERVERS: Risk = {
   fix: `Send all statements to the primary. In Pgpool-II, set load_balance_mode = off. See ${PAGE}.`,
 };
 
-const MYSQL_SETTINGS: readonly RiskySetting[] = [
+/** With these, a pooled connection stays in a transaction. */
+const SESSION_SETTINGS: readonly RiskySetting[] = [
   {
     name: 'autocommit',
     isRisky: (value) => value === 'OFF',
@@ -37,9 +38,16 @@ const MYSQL_SETTINGS: readonly RiskySetting[] = [
     consequence: KEEPS_SNAPSHOTS,
     fix: 'Set completion_type = NO_CHAIN.',
   },
+];
+
+/** `wsrep_on` cannot tell, because a session can turn it off. */
+const isGalera = (provider: string | undefined): boolean => Boolean(provider) && provider !== 'none';
+
+const MYSQL_SETTINGS: readonly RiskySetting[] = [
+  ...SESSION_SETTINGS,
   {
-    name: 'wsrep_on',
-    isRisky: (value) => value === 'ON',
+    name: 'wsrep_provider',
+    isRisky: isGalera,
     consequence: SEVERAL_WRITERS,
     fix:
       'Send the connections of all replicas to one node of Galera, and let your proxy close them when it changes that node. ' +
@@ -47,9 +55,9 @@ const MYSQL_SETTINGS: readonly RiskySetting[] = [
   },
   {
     name: 'wsrep_sync_wait',
-    dependsOn: 'wsrep_on',
+    dependsOn: 'wsrep_provider',
     // It is a bit mask, whose lowest bit makes reads wait for the other nodes' writes.
-    isRisky: (value, settings) => settings['wsrep_on'] === 'ON' && Number(value) % 2 === 0,
+    isRisky: (value, settings) => isGalera(settings['wsrep_provider']) && Number(value) % 2 === 0,
     consequence: LAGS,
     fix: 'Set wsrep_sync_wait = 1.',
   },
@@ -67,13 +75,25 @@ export interface RiskSearch {
   readonly newConnections: NewConnections;
 }
 
+export interface OldReadRisk extends Risk {
+  /** Set if the sign shows that this connection's own statements are affected, and not only that they may be. */
+  readonly proof?: 'servers' | 'session';
+}
+
 /** Never rejects. */
 export async function oldReadRisks(
   database: SqlDatabase,
   { session, scope, newConnections }: RiskSearch,
-): Promise<readonly Risk[]> {
+): Promise<readonly OldReadRisk[]> {
   const { dialect } = database;
   const settings = await riskySettings(session, dialect, scope, dialect === 'mysql' ? MYSQL_SETTINGS : []);
-  const hasSeveralServers = await reachesSeveralServers(database, session, newConnections);
-  return hasSeveralServers ? [SEVERAL_SERVERS, ...settings] : settings;
+  const risks = settings.map((risk): OldReadRisk =>
+    SESSION_SETTINGS.some(({ fix }) => fix === risk.fix) ? { ...risk, proof: 'session' } : risk,
+  );
+  const servers = await searchServers(database, session, newConnections);
+  if (servers === 'one') return risks;
+  return [
+    servers === 'several-in-one-connection' ? { ...SEVERAL_SERVERS, proof: 'servers' } : SEVERAL_SERVERS,
+    ...risks,
+  ];
 }

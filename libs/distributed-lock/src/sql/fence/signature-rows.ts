@@ -7,7 +7,7 @@ import { OwnConnections } from '../connections/own-connections.js';
 import { fenceRowOf, fenceTable } from './fence-table.js';
 
 /** No lock store has this id, so no release purges these rows, or takes them for fences. */
-const STORE_ID = 'namespace';
+export const NO_STORE = 'namespace';
 const TIMEOUT_MS = 1_000;
 
 export class SignatureRows implements SignatureStore {
@@ -24,7 +24,7 @@ export class SignatureRows implements SignatureStore {
     const rows = signatures
       .map(
         ({ subject, hasTables, namespace }) =>
-          `(${text(keyOf(subject))}, '${STORE_ID}', ${Number(hasTables)}, ${text(namespace)})`,
+          `(${text(subjectKey(subject))}, '${NO_STORE}', ${Number(hasTables)}, ${text(namespace)})`,
       )
       .sort();
     const replace =
@@ -46,7 +46,7 @@ export class SignatureRows implements SignatureStore {
   async read(subjects: readonly string[]): Promise<readonly Signature[]> {
     const { dialect } = this.database;
     const key = quoteName(dialect, 'key');
-    const keys = subjects.map((subject) => textLiteral(dialect, keyOf(subject)));
+    const keys = subjects.map((subject) => textLiteral(dialect, subjectKey(subject)));
     const sql = `SELECT ${key}, store_id, token, owner_id FROM ${fenceTable(this.database)} WHERE ${key} IN (${keys.join(', ')})`;
     const rows = (await this.own.run(TIMEOUT_MS, (session) => session.query(sql))) as Record<
       string,
@@ -54,13 +54,13 @@ export class SignatureRows implements SignatureStore {
     >[];
     const byKey = new Map(rows.map((row) => [String(row['key']), fenceRowOf(row)]));
     return subjects.flatMap((subject) => {
-      const row = byKey.get(keyOf(subject));
+      const row = byKey.get(subjectKey(subject));
       return row ? { subject, namespace: row.ownerId, hasTables: row.token === 1 } : [];
     });
   }
 }
 
 /** `\@<subject>`. The key of a lock cannot begin so, because `storedKey()` doubles its backslashes. */
-function keyOf(subject: string): string {
+export function subjectKey(subject: string): string {
   return storedKey(`\\@${subject}`).slice(1);
 }

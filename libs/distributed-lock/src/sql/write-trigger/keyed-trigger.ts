@@ -21,6 +21,7 @@ const UNFENCED_VARIABLE = '@lock_unfenced';
 const REPORTED_SETTING = 'nestjs_distributed_lock.reported';
 
 // The fix is part of the message, because ORMs drop a hint. The key follows it, because MySQL cuts a long message.
+// trigger-keys.ts finds the key after the first of these.
 const USE_TX = 'Use the tx of db.transaction(), under the lock';
 const WRONG_LOCK = 'Wrong lock or trigger key. Lock this row as';
 const GIVE_REASON = `first send: SET LOCAL ${UNFENCED_SETTING} = ''your reason''`;

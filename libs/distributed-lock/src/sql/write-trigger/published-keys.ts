@@ -41,13 +41,18 @@ function markSeparators(literal: string): string {
   return literal.replace(/[^\w.-]/gu, '\0$&');
 }
 
+/** The literals of a template, as the trigger's condition has them. */
+export function hexLiteralsOf({ literals }: KeyTemplate): readonly string[] {
+  return literals.map((literal) => Buffer.from(markSeparators(literal)).toString('hex'));
+}
+
 /** A condition that is true if the row has a key, and the session has not published it. */
 export function lacksKeySql(dialect: ServerDialect, template: KeyTemplate, row: 'OLD' | 'NEW'): string {
   const { bytes, asStored, asCompared, isUnpublished } = KEY_SQL[dialect];
   const columns = template.placeholders.map(({ source }) => `${row}.${checkedName(dialect, source)}`);
   const partsWith = (spell: (column: string) => string): string[] =>
-    template.literals.flatMap((literal, i) => [
-      ...(literal === '' ? [] : [bytes(Buffer.from(markSeparators(literal)).toString('hex'))]),
+    hexLiteralsOf(template).flatMap((hex, i) => [
+      ...(hex === '' ? [] : [bytes(hex)]),
       ...columns.slice(i, i + 1).map(spell),
     ]);
   return [

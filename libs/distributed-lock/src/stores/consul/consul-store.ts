@@ -6,6 +6,7 @@ import {
   jittered,
   LockConfigInvalidError,
   NativeTokens,
+  NumberRule,
   numberRules,
   type OptionRules,
   readSettings,
@@ -41,7 +42,7 @@ import {
   type LockRejection,
   type TtlLimits,
 } from './consul-commands.js';
-import { Attempts, HoldSessions } from './hold-sessions.js';
+import { Attempts, HoldSessions, MAX_LOCK_DELAY_MS } from './hold-sessions.js';
 import { ReleaseWatch } from './release-watch.js';
 
 /** Options of {@link consulStore}. */
@@ -62,9 +63,9 @@ export interface ConsulStoreOptions {
   /**
    * How long a key stays locked after its holder's session has expired, in addition to the TTL.
    *
-   * A normal release frees the key at once. The delay gives a holder that has lost its lock time to stop before the
-   * next one starts. Set it only if the work writes to a resource that cannot check fencing tokens. Default 0, at most
-   * 60 000.
+   * A normal release frees the key at once. The delay lets the next holder start only after the
+   * deadline of the last one, even if its session has ended early, as when its agent stops. Default: the lock's TTL, at
+   * most 60 000.
    */
   readonly lockDelayMs?: number;
   /**
@@ -92,8 +93,14 @@ const RULES = {
     accepts: (prefix) => /^[\w-]+(?:\/[\w-]+)*\/?$/.test(prefix),
     expected: 'one like "lock/", of letters, digits, "_", "-" and single slashes',
   }),
+  lockDelayMs: new NumberRule('lockDelayMs', {
+    type: 'duration',
+    whole: true,
+    default: undefined,
+    atLeast: 0,
+    atMost: MAX_LOCK_DELAY_MS,
+  }),
   ...numberRules({
-    lockDelayMs: { type: 'duration', whole: true, default: 0, atLeast: 0, atMost: 60_000 }, // Consul's limit
     maxConnections: { type: 'number', whole: true, default: 20, atLeast: 2 },
   }),
   tokenOffset: TOKEN_OFFSET_RULE,
@@ -102,7 +109,7 @@ const RULES = {
 interface ConsulSettings {
   readonly client: ClientSettings;
   readonly keyPrefix: string;
-  readonly lockDelayMs: number;
+  readonly lockDelayMs: number | undefined;
   readonly tokenOffset: number;
 }
 
@@ -124,8 +131,8 @@ const BUSY: Busy = { kind: 'busy', retryAfterMs: null };
  * A lock is one key. A session of its own holds the key, and the key ends with the session.
  *
  * - **TTLs** are 10 s to 24 h. `session_ttl_min` of the servers lowers the 10 s.
- * - **After a crash** a lock is free after two TTLs plus `lockDelayMs`, because the servers retain a session
- *   for twice its TTL. A holder that is still running detects its loss after one TTL.
+ * - **After a crash** a lock is free after three TTLs: the servers retain a session for twice its TTL, and
+ *   `lockDelayMs` follows. A holder that is still running detects its loss after one TTL.
  * - **Tokens** are Raft indexes, plus `tokenOffset`. They decrease only if the servers lose their data, or
  *   are restored from an older snapshot. A process that has seen a higher index then acquires no locks. Raise
  *   `tokenOffset` above the last token.
@@ -448,6 +455,7 @@ function adviceOn(cause: unknown, keyPrefix: string): string | undefined {
 /** @throws {LockConfigInvalidError} the URL or the token is invalid. The message names the fix */
 function settingsOf(options: Settings<ConsulStoreOptions, typeof RULES>): ConsulSettings {
   const { token, tls, keyPrefix, lockDelayMs, maxConnections, tokenOffset } = options;
+  if (lockDelayMs !== undefined) RULES.lockDelayMs.check(lockDelayMs);
   if (token !== undefined && !/^[\x21-\x7e]+$/.test(token)) rejectToken();
   return {
     client: { url: securedUrl(urlOf(options.url), tls), token, tls, maxConnections },

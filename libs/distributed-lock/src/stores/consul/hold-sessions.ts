@@ -19,6 +19,8 @@ import type { ConsulCommands } from './consul-commands.js';
 const LATE_RESPONSE_MS = 5_000;
 /** The servers retain a session for twice its TTL. */
 const SESSION_TTL_FACTOR = 2;
+/** Consul's limit. */
+export const MAX_LOCK_DELAY_MS = 60_000;
 
 /**
  * The sessions of this process, one per lock. Consul chooses their ids, so they come from its responses or from the
@@ -31,7 +33,7 @@ export class HoldSessions {
 
   constructor(
     private readonly commands: ConsulCommands,
-    private readonly lockDelayMs: number,
+    private readonly lockDelayMs: number | undefined,
   ) {}
 
   of(owner: LockClaimer): string | undefined {
@@ -40,7 +42,8 @@ export class HoldSessions {
 
   /** Creates a session. If `signal` aborts first, the session is destroyed when the response arrives. */
   async begin(name: string, ttlMs: number, signal: AbortSignal): Promise<string> {
-    const session = { name: `lock ${name.slice(0, 200)}`, ttlMs, lockDelayMs: this.lockDelayMs };
+    const lockDelayMs = this.lockDelayMs ?? Math.min(ttlMs, MAX_LOCK_DELAY_MS);
+    const session = { name: `lock ${name.slice(0, 200)}`, ttlMs, lockDelayMs };
     const created = this.commands.createSession(session, signal, AbortSignal.timeout(LATE_RESPONSE_MS));
     try {
       return await withinTime(systemClock, Infinity, () => created, { signals: [signal] });

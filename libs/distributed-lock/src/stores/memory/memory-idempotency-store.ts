@@ -11,6 +11,7 @@ import {
 } from '../../core/index.js';
 import {
   ABSENT,
+  NAME_END,
   nextRecordState,
   sameRequest,
   type ClaimAnswer,
@@ -129,9 +130,9 @@ class MemoryIdempotencyStore implements IdempotencyStore {
     return Promise.resolve(this.#step(id, { type: 'resolve', result }, times) ? 'resolved' : 'refused');
   }
 
-  forget(id: string): Promise<'forgotten' | 'running' | 'absent'> {
+  forget(id: string, _timeoutMs?: number, fence?: number): Promise<'forgotten' | 'running' | 'absent'> {
     const { state } = this.#current(id);
-    if (state === ABSENT) return Promise.resolve('absent');
+    if (state === ABSENT || (fence !== undefined && state.fence !== fence)) return Promise.resolve('absent');
     return Promise.resolve(this.#step(id, { type: 'forget' }, { expiresAtMs: 0 }) ? 'forgotten' : 'running');
   }
 
@@ -148,6 +149,11 @@ class MemoryIdempotencyStore implements IdempotencyStore {
       expiresInMs: expiresAtMs - this.#nowMs(),
       result: state.kind === 'done' ? state.result : null,
     });
+  }
+
+  // eslint-disable-next-line @typescript-eslint/require-await -- the port is asynchronous
+  async *scan(): AsyncIterable<readonly string[]> {
+    yield [...this.#records].filter(([, { state }]) => state.kind !== 'done').map(([id]) => id);
   }
 
   purge(limit: number): Promise<number> {
@@ -180,7 +186,9 @@ class MemoryIdempotencyStore implements IdempotencyStore {
   }
 
   #put(id: string, state: RecordState, times: Times): void {
-    const { label } = this.#records.get(id) ?? NO_ENTRY;
+    const { label: named } = this.#records.get(id) ?? NO_ENTRY;
+    const isKnown = state.kind === 'done' || state.kind === 'absent';
+    const label = isKnown ? named.slice(named.indexOf(NAME_END) + 1) : named;
     this.#delete(id);
     if (state.kind === 'absent' && state.attempts === 0) return;
     const leaseEndsAtMs = state.kind === 'running' ? (times.leaseEndsAtMs ?? Infinity) : Infinity;

@@ -10,6 +10,7 @@ import {
   sameRequest,
   type StoredRecord,
   type StoredResult,
+  NAME_END,
   uncountedAttempts,
 } from '../../idempotency/index.js';
 import type { Fields } from './driver.js';
@@ -48,7 +49,8 @@ const RECORD = {
   expiresInMs: msUntil('$expiresAt'),
 };
 const CLAIMED = { ...RECORD, ownerId: 1, takenOver: 1, changedRequest: 1 };
-const FREE = { state: 'absent', ownerId: null, fingerprint: '', result: null };
+const WITHOUT_NAME = { $last: { $split: ['$label', NAME_END] } };
+const FREE = { state: 'absent', ownerId: null, fingerprint: '', label: WITHOUT_NAME, result: null };
 
 interface ClaimedRecord extends StoredRecord {
   readonly ownerId: string | null;
@@ -119,10 +121,11 @@ export class MongoRecordStore implements IdempotencyStore {
     return (await this.#change(id, cases, timeoutMs)) ? 'resolved' : 'refused';
   }
 
-  async forget(id: string, timeoutMs: number): Promise<'forgotten' | 'running' | 'absent'> {
+  async forget(id: string, timeoutMs: number, fence?: number): Promise<'forgotten' | 'running' | 'absent'> {
     // The document stays, because the next fence must exceed its fence.
     const update = firstOf([not(is(STATE, 'running')), { ...FREE, attempt: 0, expiresAt: NOW }]);
-    const change = { query: { _id: id, $expr: EXISTS }, update, fields: { state: STATE } };
+    const query = { _id: id, $expr: EXISTS, ...(fence !== undefined && { fence }) };
+    const change = { query, update, fields: { state: STATE } };
     const before = await this.server.modify<StoredRecord | null>(RECORDS, change, timeoutMs);
     if (!before) return 'absent';
     return before.state === 'running' ? 'running' : 'forgotten';
@@ -217,7 +220,7 @@ function leased({ leaseMs, keepMs }: RecordRenewal): Fields {
 }
 
 function done(result: StoredResult, keepMs: number): Fields {
-  return { state: 'done', result: literal(result), expiresAt: inMs(keepMs) };
+  return { state: 'done', label: WITHOUT_NAME, result: literal(result), expiresAt: inMs(keepMs) };
 }
 
 function abandoned(keepMs: number): Fields {

@@ -1,38 +1,92 @@
-// Scans Redis for the records that are not done. Only an operator's command calls it, through the idempotency store.
+// Scans Redis for records. The idempotency store calls it to find stopped calls, and at its first boot.
 
-import { linksToMasters, readInfo, type RedisClient, type RedisConnection } from './server/index.js';
+import {
+  linksToMasters,
+  readInfo,
+  ScriptBatches,
+  type RedisClient,
+  type RedisConnection,
+} from './server/index.js';
 
 const RECORD_ID_LENGTH = 43;
 
 /** A key of another type is no record. */
-const STATE = `return redis.call('TYPE', KEYS[1]).ok == 'hash' and redis.call('HMGET', KEYS[1], 'state')[1]`;
+const STATES = `
+  local states = {}
+  for i, key in ipairs(KEYS) do
+    states[i] = redis.call('TYPE', key).ok == 'hash' and redis.call('HMGET', key, 'state')[1] or ''
+  end
+  return states
+`;
+/** For a client that lacks `scan()`. Clusters and serverless offers reject a script without a key. */
+const SCAN = `return redis.call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', 500)`;
 
-/** Only an operator's command scans, and it has a connection of ioredis. */
+type Page = [next: string, keys: string[]];
+
 interface ScanningClient extends RedisClient {
-  scan(cursor: string, ...options: string[]): Promise<[next: string, keys: string[]]>;
+  scan?(cursor: string, ...options: string[]): Promise<Page>;
 }
 
-/** An id may be returned twice. Each script names its one key, as clusters and serverless offers require. */
+/** An id may be returned twice. */
 export async function* scanRecords(
   link: RedisConnection,
   keyPrefix: string,
   timeoutMs: number,
 ): AsyncIterable<readonly string[]> {
-  const pattern = keyPrefix.replace(/[\\*?[\]]/g, '\\$&') + '?'.repeat(RECORD_ID_LENGTH);
-  await readInfo(link); // A cluster knows its masters after its first command.
+  const pattern = patternOf(keyPrefix);
+  const states = new ScriptBatches(
+    (keys) => link.send(timeoutMs, (client) => client.eval(STATES, keys.length, ...keys)),
+    link.isCluster,
+  );
+  const isOpen = (state: unknown): boolean => state === 'running' || state === 'abandoned';
+  if (link.isCluster) await readInfo(link); // A cluster knows its masters after its first command.
   for (const master of linksToMasters(link)) {
     let cursor = '0';
     do {
-      const [next, keys] = await master.send(timeoutMs, (client) =>
-        (client as ScanningClient).scan(cursor, 'MATCH', pattern, 'COUNT', '500'),
+      const [next, keys] = await master.send(
+        timeoutMs,
+        (client: ScanningClient) =>
+          client.scan?.(cursor, 'MATCH', pattern, 'COUNT', '500') ??
+          (client.eval(SCAN, 0, cursor, pattern) as Promise<Page>),
       );
-      const states = await Promise.all(
-        keys.map((key) => link.send(timeoutMs, (client) => client.eval(STATE, 1, key))),
+      const ids = keys.map((key) => key.slice(-RECORD_ID_LENGTH));
+      const areOpen = await Promise.all(
+        ids.map((id) => states.submit(keyPrefix + id, [], timeoutMs, isOpen)),
       );
-      yield keys
-        .filter((_, i) => states[i] === 'running' || states[i] === 'abandoned')
-        .map((key) => key.slice(-RECORD_ID_LENGTH));
-      cursor = next;
+      yield ids.filter((_, i) => areOpen[i]);
+      cursor = String(next);
     } while (cursor !== '0');
   }
+}
+
+/** A script, because an application's own client may lack `scan()`. Replies with the next cursor, or 'found'. */
+const FIND_ANY = `
+  local page = redis.call('SCAN', ARGV[1], 'MATCH', ARGV[2], 'COUNT', 5000)
+  return #page[2] > 0 and 'found' or page[1]
+`;
+/** On a server with more than about 200,000 other keys, the search would delay each boot. */
+const MAX_PAGES = 40;
+
+/** True only if a complete scan has found no record. */
+export async function hasNoRecords(
+  link: RedisConnection,
+  keyPrefix: string,
+  timeoutMs: number,
+): Promise<boolean> {
+  const pattern = patternOf(keyPrefix);
+  const masters = linksToMasters(link);
+  let pages = 0;
+  for (const master of masters) {
+    let cursor = '0';
+    do {
+      cursor = String(await master.send(timeoutMs, (client) => client.eval(FIND_ANY, 0, cursor, pattern)));
+      if (cursor === 'found' || (pages += 1) > MAX_PAGES) return false;
+    } while (cursor !== '0');
+  }
+  return masters.length > 0;
+}
+
+/** The application's client may put a prefix of its own first. */
+function patternOf(keyPrefix: string): string {
+  return '*' + keyPrefix.replace(/[\\*?[\]]/g, '\\$&') + '?'.repeat(RECORD_ID_LENGTH);
 }

@@ -127,10 +127,15 @@ export const RENEW = script(`${PRELUDE}
   return 'renewed'
 `);
 
+/** Drops the call's name from a label. 31 is the code of `NAME_END`. */
+const WITHOUT_NAME = `
+  local function withoutName(label) return string.sub(label, (string.find(label, '\\31', 1, true) or 0) + 1) end
+`;
+
 /** The function behind {@link SETTLE} and {@link SETTLE_ALL}. */
-const SETTLE_RECORD = `
+const SETTLE_RECORD = `${WITHOUT_NAME}
   local function settle(key, owner, ending, uncounted, keepMs, answer, how)
-    local found = redis.call('HMGET', key, 'state', 'owner', 'attempt')
+    local found = redis.call('HMGET', key, 'state', 'owner', 'attempt', 'label')
     if found[2] ~= owner then return 'refused' end
     if found[1] == 'done' and ending == 'done' then return 'settled' end
     if ending == 'answered' then
@@ -143,7 +148,7 @@ const SETTLE_RECORD = `
     local attempt = found[3] - uncounted
     if ending == 'done' then
       redis.call('HDEL', key, 'leaseEndsMs', 'takenOver')
-      redis.call('HSET', key, 'state', 'done', 'answer', answer)
+      redis.call('HSET', key, 'state', 'done', 'answer', answer, 'label', withoutName(found[4] or ''))
       if how then redis.call('HSET', key, 'how', how) end
     elseif ending == 'abandoned' then
       redis.call('HSET', key, 'state', 'abandoned')
@@ -157,7 +162,7 @@ const SETTLE_RECORD = `
       redis.call('HSET', key, 'leaseEndsMs', '0', 'attempt', attempt)
       redis.call('HDEL', key, 'owner')
     elseif attempt > 0 then
-      redis.call('HSET', key, 'state', 'absent', 'attempt', attempt)
+      redis.call('HSET', key, 'state', 'absent', 'attempt', attempt, 'label', withoutName(found[4] or ''))
       redis.call('HDEL', key, 'owner', 'leaseEndsMs', 'fingerprint')
     else
       redis.call('DEL', key)
@@ -207,21 +212,24 @@ export const SETTLE_ALL = script(`${SETTLE_RECORD}
  * Stores a result for a record that was abandoned, or whose lease has expired. ARGV: retention in ms, result body, and
  * the result's encoding (`how`) unless it is the default. Returns `resolved` or `refused`.
  */
-export const RESOLVE = script(`${PRELUDE}
-  local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs')
+export const RESOLVE = script(`${PRELUDE}${WITHOUT_NAME}
+  local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs', 'label')
   local lapsed = found[1] == 'running' and tonumber(found[2]) <= nowMs
   if not lapsed and found[1] ~= 'abandoned' then return 'refused' end
   redis.call('HDEL', KEYS[1], 'owner', 'leaseEndsMs', 'takenOver')
-  redis.call('HSET', KEYS[1], 'state', 'done', 'answer', ARGV[2])
+  redis.call('HSET', KEYS[1], 'state', 'done', 'answer', ARGV[2], 'label', withoutName(found[3] or ''))
   if ARGV[3] then redis.call('HSET', KEYS[1], 'how', ARGV[3]) end
   redis.call('PEXPIRE', KEYS[1], ARGV[1])
   return 'resolved'
 `);
 
-/** Clears a record, unless its call is still running. Returns `forgotten`, `running` or `absent`. */
+/**
+ * Clears a record, unless its call is still running. ARGV: optionally, the fence that it must have. Returns `forgotten`,
+ * `running` or `absent`.
+ */
 export const FORGET = script(`${PRELUDE}
-  local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs')
-  if not found[1] then return 'absent' end
+  local found = redis.call('HMGET', KEYS[1], 'state', 'leaseEndsMs', 'fence')
+  if not found[1] or (ARGV[1] and ARGV[1] ~= found[3]) then return 'absent' end
   if found[1] == 'running' and tonumber(found[2]) > nowMs then return 'running' end
   redis.call('DEL', KEYS[1])
   return 'forgotten'

@@ -26,7 +26,7 @@ import {
 } from '../../idempotency/index.js';
 import { LossDetector } from './loss-detector.js';
 import { pairableLockStores, RedisPairedStores, serverOf } from './paired-scripts.js';
-import { scanRecords } from './record-scan.js';
+import { hasNoRecords, scanRecords } from './record-scan.js';
 import { CLAIM, FORGET, READ, RENEW, RESOLVE, SETTLE, SETTLE_ALL } from './record-scripts.js';
 import { RedisJournal } from './redis-journal.js';
 import {
@@ -35,6 +35,9 @@ import {
   checkServer,
   connectTo,
   messageOf,
+  OnePrimaryCheck,
+  PersistenceCheck,
+  type PersistenceTerms,
   requireAccepted,
   ScriptBatches,
   ScriptRunner,
@@ -42,9 +45,8 @@ import {
   wholeMs,
   type RedisConnection,
   type RedisScript,
-  type RedisTarget,
 } from './server/index.js';
-import type { RedisStoreOptions, WithAnyClient } from './store-options.js';
+import { REQUIRE_PERSISTENCE_RULE, type RedisStoreOptions, type WithAnyClient } from './store-options.js';
 
 interface RecordKeyPrefix {
   /**
@@ -66,6 +68,7 @@ const RULES = {
   ...PLACE_RULES,
   keyPrefix: valueRule('any', 'idempotency:'),
   allowEviction: ALLOW_EVICTION_RULE,
+  requirePersistence: REQUIRE_PERSISTENCE_RULE,
 } satisfies OptionRules<RedisIdempotencyStoreOptions>;
 
 /**
@@ -91,23 +94,18 @@ const MIN_LEASE_MS = 20;
  */
 export function redisIdempotencyStore(given: WithAnyClient<RedisIdempotencyStoreOptions>): IdempotencyStore {
   const options = readSettings('redisIdempotencyStore()', given as RedisIdempotencyStoreOptions, RULES);
-  return recordStoreOn(options, options.keyPrefix, options.allowEviction);
+  return recordStoreOn(options, options.keyPrefix);
 }
 
 /** Creates the store from options that a factory has checked. */
 export function recordStoreOn(
-  target: RedisTarget,
+  target: PersistenceTerms,
   keyPrefix: string,
-  allowEviction: boolean,
+  onePrimary: OnePrimaryCheck = new OnePrimaryCheck(),
 ): IdempotencyStore {
   return storeFromFactory(
     () =>
-      new RedisIdempotencyStore(
-        connectTo(target, 'redisIdempotencyStore'),
-        keyPrefix,
-        allowEviction,
-        serverOf(target),
-      ),
+      new RedisIdempotencyStore(connectTo(target, 'redisIdempotencyStore'), keyPrefix, target, onePrimary),
   );
 }
 
@@ -115,7 +113,11 @@ class RedisIdempotencyStore implements PairableStore {
   readonly kind = 'redis';
   readonly minLeaseMs = MIN_LEASE_MS;
   readonly purgesItself = true;
+  readonly mayLoseRecords: boolean;
+  readonly persistence: PersistenceCheck;
   readonly journal: RedisJournal;
+  private readonly server: unknown;
+  private readonly allowEviction: boolean;
   readonly #scripts: ScriptRunner;
   readonly #losses: LossDetector;
   readonly #claims: ScriptBatches;
@@ -125,9 +127,13 @@ class RedisIdempotencyStore implements PairableStore {
   constructor(
     private readonly link: RedisConnection,
     private readonly keyPrefix: string,
-    private readonly allowEviction: boolean,
-    private readonly server: unknown,
+    target: PersistenceTerms,
+    private readonly onePrimary: OnePrimaryCheck,
   ) {
+    this.server = serverOf(target);
+    this.allowEviction = target.allowEviction;
+    this.mayLoseRecords = !target.requirePersistence;
+    this.persistence = new PersistenceCheck(link, keyPrefix, target);
     this.#scripts = new ScriptRunner(link);
     this.journal = new RedisJournal(this.#scripts, keyPrefix, link.address);
     this.#losses = new LossDetector(this.#scripts, keyPrefix, link.isCluster ?? false);
@@ -142,7 +148,8 @@ class RedisIdempotencyStore implements PairableStore {
   }
 
   async open(): Promise<void> {
-    await checkServer(this.link, { keyPrefix: this.keyPrefix, allowEviction: this.allowEviction });
+    const { link, keyPrefix, allowEviction, onePrimary } = this;
+    this.persistence.servers = await checkServer(link, { keyPrefix, allowEviction, onePrimary });
     // Check that records can be written. A failure is only a warning, because configuring a store by URL opens this
     // store even in an application that makes no idempotent calls.
     await requireAccepted(this.link.address, this.keyPrefix, (timeoutMs) =>
@@ -216,8 +223,8 @@ class RedisIdempotencyStore implements PairableStore {
     return reply === 'resolved' ? 'resolved' : 'refused';
   }
 
-  async forget(id: string, timeoutMs: number): Promise<'forgotten' | 'running' | 'absent'> {
-    const reply = await this.#run(FORGET, id, [], timeoutMs);
+  async forget(id: string, timeoutMs: number, fence?: number): Promise<'forgotten' | 'running' | 'absent'> {
+    const reply = await this.#run(FORGET, id, fence === undefined ? [] : [String(fence)], timeoutMs);
     if (reply === 'forgotten' || reply === 'running' || reply === 'absent') return reply;
     return throwUnusable(this.#key(id), describeBadReply(reply));
   }
@@ -229,6 +236,10 @@ class RedisIdempotencyStore implements PairableStore {
 
   scan(timeoutMs: number): AsyncIterable<readonly string[]> {
     return scanRecords(this.link, this.keyPrefix, timeoutMs);
+  }
+
+  isEmpty(timeoutMs: number): Promise<boolean> {
+    return hasNoRecords(this.link, this.keyPrefix, timeoutMs);
   }
 
   /** Redis expires records itself. */

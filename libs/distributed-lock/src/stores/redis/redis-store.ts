@@ -37,6 +37,9 @@ import {
   checkServer,
   connectTo,
   isNodeRedis,
+  OnePrimaryCheck,
+  PersistenceCheck,
+  type PersistenceTerms,
   RedisProcessRegistry,
   redisKeys,
   releaseChannel,
@@ -50,14 +53,16 @@ import {
   wholeMs,
   type RedisConnection,
   type RedisScript,
+  type ServerTerms,
 } from './server/index.js';
-import type { RedisStoreOptions, RedisStoreSettings, WithAnyClient } from './store-options.js';
+import { REQUIRE_PERSISTENCE_RULE, type RedisStoreOptions, type WithAnyClient } from './store-options.js';
 import { queueBeside, queueInMessage, updateWaitQueue } from './wait-queue.js';
 
 const RULES = {
   ...PLACE_RULES,
   keyPrefix: keyPrefixRule('lock:'),
   allowEviction: ALLOW_EVICTION_RULE,
+  requirePersistence: REQUIRE_PERSISTENCE_RULE,
   ...numberRules({ minReplicas: { type: 'number', whole: true, default: 0, atLeast: 0, atMost: Infinity } }),
 } satisfies OptionRules<RedisStoreOptions>;
 
@@ -91,12 +96,10 @@ export function redisStore(given: WithAnyClient<RedisStoreOptions>): LockStore {
     throw new LockConfigInvalidError(
       'minReplicas needs a client with pipelines. Pass one of ioredis or node-redis.',
     );
-  const settings = { keyPrefix, allowEviction, minReplicas };
-  const store = storeFromFactory(
-    () => new RedisStore(connectTo(options, 'redisStore'), settings, serverOf(options)),
-  );
+  const settings = { keyPrefix, allowEviction, minReplicas, onePrimary: new OnePrimaryCheck() };
+  const store = storeFromFactory(() => new RedisStore(connectTo(options, 'redisStore'), settings, options));
   return withRecords(store, () =>
-    recordStoreOn(options, `${given.keyPrefix ?? ''}idempotency:`, allowEviction),
+    recordStoreOn(options, `${given.keyPrefix ?? ''}idempotency:`, settings.onePrimary),
   );
 }
 
@@ -266,6 +269,7 @@ class RedisStore implements LockStore {
   readonly batchesAcquires = true;
   readonly renewsTogether: number;
   readonly board: ProcessRegistry;
+  readonly persistence: PersistenceCheck;
   readonly #highestCredible = new HighestCredibleToken();
   readonly #scripts: ScriptRunner;
   readonly #watch: ReleaseWatch;
@@ -277,12 +281,13 @@ class RedisStore implements LockStore {
 
   constructor(
     private readonly link: RedisConnection,
-    private readonly settings: Required<RedisStoreSettings>,
-    server: unknown,
+    private readonly settings: Required<ServerTerms>,
+    target: PersistenceTerms,
   ) {
     const { isCluster = false } = link;
     this.renewsTogether = isCluster ? 1 : MAX_RENEWAL_BATCH;
     this.board = new RedisProcessRegistry(link, settings.keyPrefix);
+    this.persistence = new PersistenceCheck(link, settings.keyPrefix, target);
     this.#scripts = new ScriptRunner(link);
     this.#watch = new ReleaseWatch(link);
     this.#permits = new RedisPermits(this.#scripts, (...command) => this.#write(...command));
@@ -306,7 +311,7 @@ class RedisStore implements LockStore {
     if (isCluster) return;
     pairableLockStores.set(this, {
       store: this,
-      server,
+      server: serverOf(target),
       runner: this.#scripts,
       acquire: ACQUIRE,
       release: RELEASE,
@@ -319,7 +324,7 @@ class RedisStore implements LockStore {
 
   async open(): Promise<void> {
     const { link, settings } = this;
-    await checkServer(link, settings);
+    this.persistence.servers = await checkServer(link, settings);
     const fence = this.#fenceFor(this.#ownerKey('probe'), link.isCluster ?? false);
     await requireAccepted(link.address, settings.keyPrefix, (timeoutMs) => touchKey(link, fence, timeoutMs));
     await requireAccepted(link.address, settings.keyPrefix, (timeoutMs) => probeLock(this, timeoutMs), true);

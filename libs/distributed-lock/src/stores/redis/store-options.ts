@@ -1,5 +1,6 @@
 // The options of `redisStore()`. `redisIdempotencyStore()` takes most of them too.
 
+import { valueRule } from '../../core/index.js';
 import type { NodeRedisClient, RedisClient, RedisTarget } from './server/index.js';
 
 export interface RedisStoreSettings {
@@ -16,12 +17,20 @@ export interface RedisStoreSettings {
    */
   readonly allowEviction?: boolean;
   /**
+   * `false` accepts that the server forgets finished calls in a restart or a failover. Default true: the boot fails if the
+   * server has the records of steps. Outside development, it also fails if the server has `appendonly no`, and has other
+   * records or the ticks of a job with `catchUpMs`. `allowEviction` skips only the latter check.
+   */
+  readonly requirePersistence?: boolean;
+  /**
    * How many replicas of the Redis server must acknowledge each acquisition and renewal. If fewer acknowledge an
    * acquisition, the lock is released and the call throws `STORE_UNAVAILABLE`. A renewal is retried until the lease
    * expires. A failover to a replica that has not acknowledged can still lose the lock. Default 0.
    */
   readonly minReplicas?: number;
 }
+
+export const REQUIRE_PERSISTENCE_RULE = valueRule('flag', true);
 
 /** Options of `redisStore()`. Set one of `url`, `client`, `sentinels` and `cluster`. */
 export type RedisStoreOptions = RedisStoreSettings & RedisTarget;

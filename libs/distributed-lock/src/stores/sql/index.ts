@@ -3,7 +3,6 @@ export {
   type SqlDatabase,
   sqlDatabase,
   type SqlDatabaseOptions,
-  type SqlSession,
   type SqlSource,
 } from '../../sql/index.js';
 export {

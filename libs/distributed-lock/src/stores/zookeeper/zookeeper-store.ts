@@ -110,6 +110,7 @@ const UNKNOWN_LIMITS: SessionLimits = { minMs: 1, maxMs: 2 ** 31 - 1 };
  * keep the session alive.
  *
  * - **TTLs** are 4 to 40 s, unless the servers are configured otherwise (2 to 20 ticks).
+ * - **`extend()`** does not move the deadline beyond the first TTL, because a restart or an election returns to that.
  * - **After a crash** a lock is free when its TTL has passed, up to a tick late.
  * - **Tokens** are the transactions that created the nodes (czxid), plus `tokenOffset`. They fall only when
  *   the ensemble loses its data. A process that has seen a higher one then takes no locks. Raise
@@ -130,6 +131,7 @@ class ZooKeeperStore implements LockStore {
   readonly kind = 'zookeeper';
   readonly tokenOrder = 'log';
   readonly keepsReleasedKeys = false;
+  readonly forgetsExtensions = true;
   readonly triesAtOnce: number;
   readonly #reader: NodeReader;
   readonly #tokens: NativeTokens;

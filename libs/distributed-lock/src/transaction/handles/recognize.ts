@@ -22,6 +22,8 @@ export interface Transaction extends FoundTransaction {
   readonly library: TransactionLibrary;
   /** The DataSource of a TypeORM transaction. */
   readonly dataSource?: unknown;
+  /** True if it may look the same after its end. It is then only proven if the caller passes it as an argument of its own. */
+  readonly hidesEnd?: boolean;
 }
 
 type Handle = Readonly<Record<PropertyKey, unknown>>;
@@ -93,7 +95,12 @@ function ofMikroOrm(em: Handle): Transaction | undefined {
   const context = transactionOf(call(em, 'getTransactionContext'));
   if (!context) return undefined;
   const library = context.library === 'MongoDB' ? 'MongoDB' : 'MikroORM';
-  return { ...context, library, ...(isFlushing(em) && { isProven: false, mayBeFlush: true }) };
+  return {
+    ...context,
+    library,
+    hidesEnd: false,
+    ...(isFlushing(em) && { isProven: false, mayBeFlush: true }),
+  };
 }
 
 /** A flush puts its own transaction on the manager, which other callers may share. It computes these changes first. */
@@ -113,7 +120,7 @@ function ofMongoSession(session: Handle): Transaction | undefined {
 function ofSequelize(transaction: Handle): Transaction | undefined {
   const root = outermost(transaction, 'parent');
   if (typeof own(root, 'id') !== 'string' || root['finished']) return undefined;
-  return { library: 'Sequelize', isProven: false, root };
+  return { library: 'Sequelize', isProven: true, root };
 }
 
 /** Only the result of `startTransaction()` says whether it has ended. */
@@ -121,7 +128,13 @@ function ofKysely(tx: Handle): Transaction | undefined {
   if (tx['isTransaction'] !== true || tx['isCommitted'] || tx['isRolledBack']) return undefined;
   // A savepoint of MikroORM 7 may belong to one of our transactions, and does not show which.
   const isProven = tx['isCommitted'] === false && !Object.hasOwn(tx, 'savepointName');
-  return { library: 'Kysely', isProven, root: tx, hidesRoot: true };
+  return {
+    library: 'Kysely',
+    isProven,
+    root: tx,
+    hidesRoot: true,
+    hidesEnd: tx['isCommitted'] === undefined,
+  };
 }
 
 /** Nothing shows that a transaction of Drizzle has ended. */
@@ -131,13 +144,15 @@ function ofDrizzle(tx: Handle): Transaction | undefined {
   // On postgres.js each savepoint has its own session, and the client belongs to one transaction. Other clients are pooled.
   const client = own(session, 'client');
   const root = isObject(client) && own(client, 'savepoint') ? client : session;
-  return { library: 'Drizzle', isProven: false, root };
+  return { library: 'Drizzle', isProven: false, hidesEnd: true, root };
 }
 
-/** The status lags behind a failed COMMIT, and belongs to whoever has borrowed the client now. */
+/** The status belongs to whoever has borrowed the client now. */
 function ofPgClient(client: Handle): Transaction | undefined {
   if (!own(client, 'connection') || call(client, 'getTransactionStatus') !== 'T') return undefined;
-  return { library: 'pg', isProven: false, root: client };
+  // The error of a failed COMMIT arrives before the new status.
+  if (own(client, 'readyForQuery') === false && own(client, '_activeQuery') === null) return undefined;
+  return { library: 'pg', isProven: false, hidesEnd: true, root: client };
 }
 
 function ofKnex(trx: Handle): Transaction | undefined {
@@ -149,7 +164,7 @@ function ofKnex(trx: Handle): Transaction | undefined {
 function ofPostgresJs(sql: Handle): Transaction | undefined {
   if (!['savepoint', 'unsafe', 'typed'].every((name) => typeof own(sql, name) === 'function'))
     return undefined;
-  return { library: 'postgres.js', isProven: false, root: sql, hidesRoot: true };
+  return { library: 'postgres.js', isProven: false, hidesEnd: true, root: sql, hidesRoot: true };
 }
 
 const PRISMA_SCOPE = Symbol.for('prisma.client.transaction.scope_context');
@@ -157,15 +172,22 @@ const PRISMA_SCOPE = Symbol.for('prisma.client.transaction.scope_context');
 /** A client without `$connect`. Newer versions have a private scope, which is empty once the transaction has ended. */
 function ofPrisma(tx: Handle): Transaction | undefined {
   if (!('$executeRawUnsafe' in tx && '_engineConfig' in tx) || '$connect' in tx) return undefined;
-  if (own(own(own(tx[PRISMA_SCOPE], 'scopeState'), 'stack'), 'length') === 0) return undefined;
-  return { library: 'Prisma', isProven: false, root: tx, hidesRoot: true };
+  const depth = own(own(own(tx[PRISMA_SCOPE], 'scopeState'), 'stack'), 'length');
+  if (depth === 0) return undefined;
+  return {
+    library: 'Prisma',
+    isProven: depth !== undefined,
+    hidesEnd: depth === undefined,
+    root: tx,
+    hidesRoot: true,
+  };
 }
 
 /** The client has the same members, but does not inherit `invalidated`. */
 function ofPrisma8(tx: Handle): Transaction | undefined {
   if (!Object.hasOwn(tx, 'nativeEnums') || typeof own(tx, 'transaction') !== 'function') return undefined;
   if (tx['invalidated'] !== false) return undefined;
-  return { library: 'Prisma', isProven: false, root: tx, hidesRoot: true };
+  return { library: 'Prisma', isProven: true, root: tx, hidesRoot: true };
 }
 
 function outermost(handle: Handle, parentName: string): Handle {

@@ -18,16 +18,20 @@ export function markTracked(handle: unknown): void {
 
 /** Examines `value`, and if that is no transaction, its own properties. */
 export function collectUntracked(value: unknown, found: FoundTransaction[]): void {
-  if (!isObject(value) || examine(value, found)) return;
-  for (const name of propertiesOf(value)) examine(own(value, name), found);
+  if (!isObject(value) || examine(value, found, 'argument')) return;
+  for (const name of propertiesOf(value)) examine(own(value, name), found, 'property');
 }
 
-/** Returns whether `value` is a transaction, tracked or not. */
-function examine(value: unknown, found: FoundTransaction[]): boolean {
+/**
+ * Returns whether `value` is a transaction, tracked or not. Nobody passes a finished transaction as an argument, but an
+ * event or a request may still carry one.
+ */
+function examine(value: unknown, found: FoundTransaction[], place: 'argument' | 'property'): boolean {
   const transaction = transactionOf(value);
   if (!transaction) return false;
+  const isProven = transaction.isProven || (place === 'argument' && transaction.hidesEnd === true);
   if (!tracked.has(transaction.root) && !tracked.has(transaction.dataSource as object))
-    found.push({ ...transaction, advice: ADVICE[transaction.library] });
+    found.push({ ...transaction, isProven, advice: ADVICE[transaction.library] });
   return true;
 }
 

@@ -3,7 +3,7 @@
 
 import type { DataSource, DataSourceOptions } from 'typeorm';
 
-import { WarnOnce, warn } from '../../core/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
 import {
   type MysqlDriver,
   type MysqlSettings,
@@ -35,10 +35,11 @@ interface LoadedDriver {
 /**
  * The database of a DataSource, which only supplies the driver and the settings, and need not be initialised.
  *
- * @throws {LockConfigInvalidError} the database is not supported, or is in memory
+ * @throws {LockConfigInvalidError} the database is not supported, is in memory, or would not get the TLS that its URL requires
  */
 export function databaseOf(dataSource: DataSource): SqlDatabase {
   requireSharedDatabase(dataSource);
+  requireTlsOfUrl(dataSource);
   return {
     ...placeOf(dataSource),
     origin: dataSource,
@@ -86,21 +87,40 @@ function postgresSettings(options: OptionsOf<'postgres'>): PgSettings {
   };
 }
 
-const warned = new WarnOnce();
+/** TypeORM drops the parameters of a MySQL URL, and we cannot change the application's pool. */
+function requireTlsOfUrl({ driver, options }: DataSource): void {
+  if (options.type !== 'mysql' && options.type !== 'mariadb') return;
+  const { replication } = options;
+  for (const server of replication ? [replication.master, ...replication.slaves] : [options]) {
+    const { url = '' } = server;
+    const settings = mysqlSettings(driver as unknown as LoadedDriver, options, server);
+    if (prefersTls(url) || hasTlsSetting(settings) || !mysqlTls(url)) continue;
+    throw new LockConfigInvalidError(
+      'The URL of a MySQL DataSource requires TLS, but TypeORM ignores its parameters, and would send your data in clear. ' +
+        "Write new DataSource({ ...connectionOptions(url), entities }), with connectionOptions from 'nestjs-distributed-lock/typeorm'. " +
+        'Or set the option ssl of the DataSource.',
+    );
+  }
+}
 
-/** TypeORM drops the parameters of a MySQL URL. We honour those about TLS, but cannot change the application's pool. */
 function mysqlPool(driver: LoadedDriver, options: MysqlOptions, size: number): Promise<SqlPool> {
   const primary = options.replication?.master ?? options;
   const { url = '' } = primary;
-  const settings = driver.createConnectionOptions(
-    { ...options, ssl: (primary.ssl ?? options.ssl) as unknown },
-    primary,
-  );
-  const ssl = (settings['ssl'] ?? settings['uri']) === undefined ? mysqlTls(url) : undefined;
-  if (ssl && warned.isFirst(options)) {
-    warn('MYSQL_TLS_IGNORED');
-  }
+  const settings = mysqlSettings(driver, options, primary);
+  const ssl = hasTlsSetting(settings) ? undefined : mysqlTls(url);
   return openMysql(driver.mysql, { ...settings, ...(ssl && { ssl }) }, size, prefersTls(url));
+}
+
+function mysqlSettings(
+  driver: LoadedDriver,
+  options: MysqlOptions,
+  server: { readonly ssl?: unknown },
+): MysqlSettings {
+  return driver.createConnectionOptions({ ...options, ssl: server.ssl ?? (options.ssl as unknown) }, server);
+}
+
+function hasTlsSetting(settings: MysqlSettings): boolean {
+  return (settings['ssl'] ?? settings['uri']) !== undefined;
 }
 
 function sqlitePool(driver: LoadedDriver, options: SqliteOptions): Promise<SqlPool> {

@@ -5,6 +5,7 @@ import {
   type HandedOverToken,
   labelledKey,
   LockConfigInvalidError,
+  TokenInvalidError,
   tryParseToken,
   withReceivedTokens,
 } from '../../core/index.js';
@@ -26,8 +27,8 @@ import {
  *
  * @throws {FencedOutError} the work around it was given another token for one of the keys; `work` did not run. If the key is locked here
  *   with another token, the write is rejected instead
- * @throws {LockConfigInvalidError | LockKeyInvalidError} a token is neither a non-negative safe integer nor its decimal
- *   digits, a key is invalid, or `tokens` is empty; `work` did not run
+ * @throws {TokenInvalidError} a token is neither a non-negative safe integer nor its decimal digits; `work` did not run
+ * @throws {LockConfigInvalidError | LockKeyInvalidError} a key is invalid, or `tokens` is empty; `work` did not run
  */
 export async function withExpectedLockToken<T>(
   tokens: Readonly<Record<string, number | string>>,
@@ -49,7 +50,7 @@ function expectedToken(text: string, token: unknown): HandedOverToken {
   const { key } = labelledKey(text);
   const parsed = tryParseToken(token);
   if (parsed !== null) return { key, token: parsed };
-  throw new LockConfigInvalidError(
+  throw new TokenInvalidError(
     `The token expected for "${key}" is ${typeof token === 'string' ? `'${token}'` : String(token)}. Pass the token of ` +
       'the hold, a safe integer or its decimal digits. The work did not run.',
     { key },

@@ -1,6 +1,7 @@
 export { Unfenced, unfenced } from './calls/call-context.js';
 export {
   type DataSourceGuard,
+  guardByDefault,
   guardDataSource,
   guardedDataSources,
   guardOf,

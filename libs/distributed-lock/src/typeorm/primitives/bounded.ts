@@ -4,7 +4,7 @@
 import type { EntityManager, ObjectLiteral, QueryRunner, Repository } from 'typeorm';
 
 import {
-  convertOptions,
+  readOptions,
   LockConfigInvalidError,
   LockTimeoutError,
   numberRules,
@@ -39,7 +39,7 @@ export function timeoutOf<Options extends TimeoutOption>(
   otherRules: OptionRules<Omit<NoInfer<Options>, 'timeoutMs' | 'dataSource'>>,
 ): number {
   const rules = { ...NUMBERS, dataSource: 'any', ...otherRules } as const;
-  return NUMBERS.timeoutMs.resolve(convertOptions(options, rules, caller).timeoutMs);
+  return NUMBERS.timeoutMs.resolve(readOptions(caller, options, rules).timeoutMs);
 }
 
 /** True when a wait timed out because another transaction held the lock or the connection. */

@@ -4,11 +4,12 @@
 import type { DataSource, EntityManager } from 'typeorm';
 
 import {
-  convertOptions,
+  contextLeases,
+  readOptions,
   type OptionRules,
   type Lease,
   LockConfigInvalidError,
-  requireLease,
+  requireLeaseForFence,
 } from '../../core/index.js';
 import { dataSourceOf, isDeclaredReadOnly } from '../database/index.js';
 import {
@@ -34,8 +35,8 @@ export interface FencedTransactionOptions {
    */
   readonly isolation?: Isolation;
   /**
-   * The locks that must be held until the commit. Default: only the innermost held lock. If the transaction also relies
-   * on an outer lock, pass both leases: `[outer, inner]`.
+   * The locks that must be held until the commit. Default: the innermost lock, and each outer lock of the same
+   * DataSource whose call has not ended.
    */
   readonly leases?: readonly Lease[];
   /**
@@ -88,16 +89,30 @@ export async function fencedTransaction<T>(
     isolation,
     leases: given,
     manager,
-  } = convertOptions(options, RULES, 'fencedTransaction()');
-  const held = (given ?? [requireLease()]).flatMap(({ each }) => each).map(({ hold }) => hold.lease);
+  } = readOptions('fencedTransaction()', options, RULES);
+  const held = (given ?? [requireLeaseForFence()]).flatMap(({ each }) => each).map(({ hold }) => hold.lease);
   const named = dataSource ?? (manager?.queryRunner && dataSourceOf(manager.queryRunner));
   if (isDeclaredReadOnly(dataSource) || (manager && isDeclaredReadOnly(dataSourceOf(manager))))
     reject('it was given one with readOnly: true, or a manager of that. Use the guarded one');
   const guard = named ? guardGiven(named) : guardMeant(held);
   const leases = held.filter((lease) => guard.fence.concerns(lease));
   if (leases.length === 0) reject(`${lockOf(held)} protects none of its entities. ${PASS_LEASES}`);
-  for (const lease of leases) lease.assertHeld();
-  return pinnedTransaction(guard, { leases, isolation, manager }, work);
+  const { fence } = guard;
+  const outer = given
+    ? []
+    : contextLeases().filter((lease) => !leases.includes(lease) && fence.concerns(lease));
+  fence.requireWritable([...leases, ...outer.filter(isRunning)]);
+  return pinnedTransaction(guard, { leases, isolation, manager }, async (inner, runner) => {
+    const result = await work(inner);
+    // The outer locks come last, because their calls may end during the work.
+    for (const lease of outer.filter(isRunning)) await fence.pinOuter(runner, lease, isRunning);
+    return result;
+  });
+}
+
+/** A listener, a timer or the task of an in-process queue may outlive the call in whose context it runs. */
+function isRunning(lease: Lease): boolean {
+  return !lease.over && lease.state.kind !== 'released';
 }
 
 function guardGiven(dataSource: DataSource): DataSourceGuard {

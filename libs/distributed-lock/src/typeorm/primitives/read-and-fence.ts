@@ -4,7 +4,7 @@
 import type { DataSource, EntityManager, EntityTarget, ObjectLiteral } from 'typeorm';
 
 import {
-  convertOptions,
+  readOptions,
   type OptionRules,
   contextLeases,
   type Lease,
@@ -13,7 +13,7 @@ import {
 } from '../../core/index.js';
 import { dataSourceOf } from '../database/index.js';
 import { type DataSourceGuard, guardOf, guardsOfLease, readOnlyGuardOf } from '../guard/index.js';
-import { warnOfIgnoredColumns } from './ignored-columns.js';
+import { rejectIgnoredColumns } from './ignored-columns.js';
 
 /** Options of {@link readAndFence}. */
 export interface ReadAndFenceOptions {
@@ -56,7 +56,7 @@ export async function readAndFence<Entity extends ObjectLiteral>(
   id: string | number | bigint | Date | Partial<Entity>,
   options: ReadAndFenceOptions = {},
 ): Promise<Entity | null> {
-  const { dataSource, manager } = convertOptions(options, RULES, 'readAndFence()');
+  const { dataSource, manager } = readOptions('readAndFence()', options, RULES);
   const named = dataSource ?? (manager?.queryRunner && dataSourceOf(manager.queryRunner));
   if (named?.hasMetadata(target))
     readOnlyGuardOf(named)?.requireUnfenced(named.getMetadata(target), 'readAndFence()');
@@ -65,7 +65,7 @@ export async function readAndFence<Entity extends ObjectLiteral>(
     ? guard.entityOf(guard.dataSource.getMetadata(target))
     : undefined;
   if (!entity) reject('the entity is not fenced there');
-  warnOfIgnoredColumns(entity.metadata, id);
+  rejectIgnoredColumns(entity.metadata, id);
   return (await guard.reads.read(entity, id, manager ?? guard.dataSource.manager)) as Entity | null;
 }
 

@@ -8,7 +8,14 @@ import {
   type RedisConnection,
 } from './connection.js';
 import { rejectMock } from './driver.js';
-import { isCluster, mastersOf, subscriberOf, subscriberOfCluster } from './ioredis-topology.js';
+import {
+  isCluster,
+  mastersOf,
+  newConnectionsOf,
+  pipelineOnNodeOf,
+  subscriberOf,
+  subscriberOfCluster,
+} from './ioredis-topology.js';
 import { adaptNodeRedis, isNodeRedis, type NodeRedisClient } from './node-redis.js';
 import { countBrokenConnections, rejectAmbiguousReply } from './resends.js';
 
@@ -35,6 +42,7 @@ export function borrowedConnection(
   };
   return {
     ...connection,
+    isBorrowed: true,
     address: connection.isCluster ? 'the given Redis Cluster client' : 'the given Redis client',
     send<T>(_timeoutMs: number, command: (given: RedisClient) => Promise<T>): Promise<T> {
       const resendsBefore = resends.count;
@@ -69,11 +77,17 @@ function adaptIoredis(client: RedisClient): ClientAdapter {
       if (options?.sentinels && !options.failoverDetector) warnOfMissedFailovers();
     },
   };
-  if (!isCluster(client)) return { ...common, openSubscriber: () => subscriberOf(client) };
+  if (!isCluster(client))
+    return {
+      ...common,
+      openSubscriber: () => subscriberOf(client),
+      sendOnNewConnection: newConnectionsOf(client),
+    };
   return {
     ...common,
     isCluster: true,
     masters: () => mastersOf(client),
+    pipelineOnNode: (request, asked) => pipelineOnNodeOf(client, request, asked),
     openSubscriber: () => subscriberOfCluster(client),
   };
 }

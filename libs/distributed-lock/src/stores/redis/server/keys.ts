@@ -41,7 +41,13 @@ let tried = 0;
 
 /** The smallest number that, as a hash tag, maps to the same cluster slot as `key`. The key must have a hash tag. */
 export function tagBeside(key: string): string {
-  return tagIn(slotOf(key.slice(key.indexOf('{') + 1, key.indexOf('}'))));
+  return tagIn(slotOfKey(key));
+}
+
+/** The key must have a hash tag. */
+export function slotOfKey(key: string): number {
+  const start = key.indexOf('{') + 1;
+  return slotOf(key.slice(start, key.indexOf('}', start)));
 }
 
 /** Hash tags whose slots are evenly spaced. */

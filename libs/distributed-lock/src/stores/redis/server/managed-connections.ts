@@ -7,6 +7,8 @@ import {
   jittered,
   sanitizedError,
   onResponseTimeout,
+  systemClock,
+  withinTime,
   type BackoffPolicy,
 } from '../../../core/index.js';
 import {
@@ -19,7 +21,13 @@ import {
   type RedisSubscriber,
 } from './connection.js';
 import { driver, rejectMock } from './driver.js';
-import { mastersOf, subscriberOf, subscriberOfCluster } from './ioredis-topology.js';
+import {
+  mastersOf,
+  newConnectionsOf,
+  pipelineOnNodeOf,
+  subscriberOf,
+  subscriberOfCluster,
+} from './ioredis-topology.js';
 
 export function listed(places: readonly RedisAddress[]): string {
   return places.map(({ host, port }) => `${host}:${port}`).join(', ');
@@ -31,6 +39,7 @@ const RECONNECTS: BackoffPolicy = { firstMs: 50, maxMs: 1_000 };
 const MIN_REPLY_TIMEOUT_MS = 1_000;
 /** The socket is destroyed this long after `disconnect()`, because an unresponsive server never closes its side. */
 const DISCONNECT_TIMEOUT_MS = 500;
+const CLOSED = 'the connection is closed';
 
 /**
  * Options for clients that we create. They queue nothing, and a command in flight fails when the connection breaks. It
@@ -60,8 +69,14 @@ export function reconnectDelayMs(attempt: number): number {
  * indefinitely, and never resends a command.
  */
 export class ManagedConnection implements RedisConnection {
+  readonly sendOnNewConnection: RedisConnection['sendOnNewConnection'];
   readonly #connecting: Connecting;
   #dropping = false;
+  #wasReady = false;
+  /** Set if the latest connection could not select its database. */
+  #selectFailure: Error | undefined;
+  /** Exists from a broken connection until the next server is known not to be a replica. Resolves with the reason if it is unusable. */
+  #roleCheck: Promise<string | undefined> | undefined;
   #cancelHandshakeTimeout: (() => void) | undefined;
 
   constructor(
@@ -69,24 +84,43 @@ export class ManagedConnection implements RedisConnection {
     readonly address: string,
   ) {
     this.#connecting = new Connecting(client, address);
+    this.sendOnNewConnection = newConnectionsOf(client);
     // The ready check needs INFO. Servers that have it keep the check, which waits while they load their data.
     client.on('error', (error) => {
       if (isInfoMissing(error)) client.options.enableReadyCheck = false;
+      if ((error as { readonly command?: { readonly name?: string } }).command?.name !== 'select') return;
+      // ioredis would go on in database 0, which has none of our locks and records.
+      this.#selectFailure = sanitizedError(error);
+      this.drop();
     });
+    client.on('connect', () => (this.#selectFailure = undefined));
     // Limit the time for the handshake, because a frozen server accepts connections but never completes the handshake.
     client.on(
       'connect',
       () => (this.#cancelHandshakeTimeout = onResponseTimeout(CONNECT_TIMEOUT_MS, () => this.drop())),
     );
-    client.on('ready', () => this.#cancelHandshakeTimeout?.());
+    client.on('ready', () => {
+      // The boot checks the first connection, and explains what is wrong with it.
+      if (this.#wasReady) this.#roleCheck = this.#checkRole();
+      else this.#cancelHandshakeTimeout?.();
+      this.#wasReady = true;
+    });
     client.on('close', () => {
       this.#cancelHandshakeTimeout?.();
       this.#dropping = false;
+      // The status is `ready` again a moment before the event that starts the next check.
+      if (this.#wasReady) this.#roleCheck = Promise.resolve(CLOSED);
     });
   }
 
   async send<T>(timeoutMs: number, command: (client: RedisClient) => Promise<T>): Promise<T> {
-    if (this.client.status !== 'ready') await this.#connecting.ready(timeoutMs);
+    if (this.client.status !== 'ready')
+      await this.#connecting.ready(timeoutMs).catch((error: unknown) => {
+        if (!this.#selectFailure) throw error;
+      });
+    if (this.#selectFailure)
+      throw new Error(`not connected to ${this.address}`, { cause: this.#selectFailure });
+    if (this.#roleCheck) await this.#requireUsable(this.#roleCheck, timeoutMs);
     const reply = command(this.client); // Sent first, so that creating the timer does not delay it.
     // Drop the connection if no reply arrives in time. It may be half-open, which TCP detects only minutes later.
     const cancelTimeout = onResponseTimeout(Math.max(timeoutMs, MIN_REPLY_TIMEOUT_MS), () => this.drop());
@@ -107,6 +141,26 @@ export class ManagedConnection implements RedisConnection {
     return this.#connecting.close();
   }
 
+  /**
+   * A writable replica would grant locks that its primary knows nothing of. No other check of the boot is repeated, or a
+   * failover to a server with other settings would stop running applications.
+   */
+  async #checkRole(): Promise<string | undefined> {
+    const info = await this.client.info('replication').catch(() => ''); // INFO may be forbidden
+    if (/^role:slave/m.test(info)) {
+      this.drop();
+      return 'it is a replica';
+    }
+    if (this.#dropping || this.client.status !== 'ready') return CLOSED;
+    this.#cancelHandshakeTimeout?.();
+    return (this.#roleCheck = undefined);
+  }
+
+  async #requireUsable(roleCheck: Promise<string | undefined>, timeoutMs: number): Promise<void> {
+    const problem = await withinTime(systemClock, timeoutMs, () => roleCheck);
+    if (problem) throw new Error(`not connected to ${this.address}: ${problem}`);
+  }
+
   /** Drops the connection and reconnects, only once even if many commands time out on it. */
   protected drop(): void {
     if (this.#dropping) return;
@@ -122,6 +176,8 @@ export class ManagedConnection implements RedisConnection {
 export class ManagedClusterConnection implements RedisConnection {
   readonly address: string;
   readonly isCluster = true;
+  readonly pipelineOnNode: RedisConnection['pipelineOnNode'] = (request, asked) =>
+    pipelineOnNodeOf(this.#cluster, request, asked);
   readonly #cluster: Cluster;
   readonly #connecting: Connecting;
 

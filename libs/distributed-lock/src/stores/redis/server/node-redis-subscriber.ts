@@ -24,33 +24,34 @@ interface Copy {
 /** It ends at its first error. The code that opened it picks the current server, and subscribes again. */
 export class NodeRedisSubscriber extends EventEmitter implements RedisSubscriber {
   readonly #ended = new AbortController();
-  readonly #connected: Promise<Copy>;
+  /** Until the first `subscribe()`, the copy takes any command. */
+  readonly connected: Promise<Copy>;
   readonly #onMessage = (message: string, channel: string): boolean => this.emit('message', channel, message);
   #copy: Copy | undefined;
 
   constructor(server: Promise<Duplicable>) {
     super();
-    this.#connected = server.then((client) => this.#connect(client));
-    this.#connected.catch(() => this.disconnect());
+    this.connected = server.then((client) => this.#connect(client));
+    this.connected.catch(() => this.disconnect());
   }
 
   async subscribe(...channels: string[]): Promise<unknown> {
-    return (await this.#connected).subscribe(channels, this.#onMessage);
+    return (await this.connected).subscribe(channels, this.#onMessage);
   }
 
   async unsubscribe(...channels: string[]): Promise<unknown> {
-    return (await this.#connected).unsubscribe(channels);
+    return (await this.connected).unsubscribe(channels);
   }
 
   async ping(): Promise<unknown> {
-    return (await this.#connected).ping();
+    return (await this.connected).ping();
   }
 
   disconnect(): void {
     if (this.#ended.signal.aborted) return;
     this.#ended.abort();
     const destroy = (): unknown => (this.#copy?.destroy ? this.#copy.destroy() : this.#copy?.disconnect());
-    this.#connected.then(destroy, destroy).catch(() => undefined); // It fails only if the copy is closed already.
+    this.connected.then(destroy, destroy).catch(() => undefined); // It fails only if the copy is closed already.
     this.emit('end');
   }
 

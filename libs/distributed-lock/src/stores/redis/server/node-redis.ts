@@ -1,6 +1,7 @@
 // Adapts an application's client of node-redis, for borrowed-connection.ts. It imports no driver.
 
-import { LockConfigInvalidError } from '../../../core/index.js';
+import { LockConfigInvalidError, systemClock, withinTime } from '../../../core/index.js';
+import { commandsOf } from './confirmed-scripts.js';
 import type { ClientAdapter, RedisClient, RedisPipeline, ResendCounter } from './connection.js';
 import { NodeRedisSubscriber, type Duplicable } from './node-redis-subscriber.js';
 
@@ -17,6 +18,7 @@ export interface NodeRedisClient {
 type ScriptCommands<Reply> = Record<'eval' | 'evalSha', (script: string, input: ScriptInput) => Reply>;
 
 interface Pipeline extends ScriptCommands<Pipeline> {
+  addCommand(command: string[]): Pipeline;
   wait(replicas: number, timeoutMs: number): Pipeline;
   execAsPipeline(): Promise<unknown[]>;
 }
@@ -41,6 +43,7 @@ interface ClusterNode {
 
 interface Cluster extends Client {
   readonly masters: readonly ClusterNode[];
+  readonly nodeByAddress: ReadonlyMap<string, ClusterNode>;
   nodeClient(node: ClusterNode): Promise<Client>;
 }
 
@@ -69,7 +72,22 @@ export function adaptNodeRedis(given: NodeRedisClient): ClientAdapter {
     return { ...common, commands: { ...commandsOn(() => countingResends(client, common.resends)), info } };
   }
   if (!('duplicate' in given)) return common;
-  return { ...common, openSubscriber: () => new NodeRedisSubscriber(Promise.resolve(given as Client)) };
+  const openCopy = (): NodeRedisSubscriber => new NodeRedisSubscriber(Promise.resolve(given as Client));
+  return {
+    ...common,
+    openSubscriber: openCopy,
+    async sendOnNewConnection(timeoutMs, command) {
+      const copy = openCopy();
+      try {
+        return await withinTime(systemClock, timeoutMs, async () => {
+          const connected = withTextReplies((await copy.connected) as unknown as Client);
+          return command(commandsOn(() => connected));
+        });
+      } finally {
+        copy.disconnect();
+      }
+    },
+  };
 }
 
 function isCluster(client: Client): client is Cluster {
@@ -95,6 +113,16 @@ function adaptCluster(cluster: Cluster, commands: RedisClient): Partial<ClientAd
         client: withInfoOf(() => cluster.nodeClient(node)),
       })),
     openSubscriber: () => new NodeRedisSubscriber(anyMaster()),
+    async pipelineOnNode(request, asked) {
+      // This pipeline goes to the node of its first key, and follows no redirection.
+      if (!asked) return pipelineOf(cluster, commandsOf(request));
+      const node = cluster.nodeByAddress.get(asked.address);
+      if (!node) return undefined;
+      const pipeline = withTextReplies(await cluster.nodeClient(node)).multi();
+      for (const command of [['asking'], ...commandsOf({ ...request, keys: asked.keys })])
+        pipeline.addCommand(command.map(String));
+      return withErrorSlots(pipeline);
+    },
   };
 }
 
@@ -147,6 +175,11 @@ function pipelineOf(client: Client, [script, wait]: unknown[][]): RedisPipeline 
   const [, replicas, timeoutMs] = wait as [string, number, number];
   const pipeline = client.multi();
   pipeline[name === 'eval' ? 'eval' : 'evalSha'](text, inputOf(keyCount, all)).wait(replicas, timeoutMs);
+  return withErrorSlots(pipeline);
+}
+
+/** ioredis pairs each reply with an error. node-redis rejects instead. */
+function withErrorSlots(pipeline: Pipeline): RedisPipeline {
   return {
     exec: async () => (await pipeline.execAsPipeline()).map((reply): [null, unknown] => [null, reply]),
   };

@@ -3,7 +3,8 @@
 import { createHash } from 'node:crypto';
 
 import { isError, markUnsent, nextTurn } from '../../../core/index.js';
-import { messageOf, type RedisClient, type RedisConnection } from './connection.js';
+import { type ConfirmedReply, sendConfirmed } from './confirmed-scripts.js';
+import { messageOf, type RedisConnection } from './connection.js';
 
 /** A Lua script with its SHA-1 digest, for EVALSHA. */
 export interface RedisScript {
@@ -21,12 +22,6 @@ export function script(text: string): RedisScript {
  */
 export function wholeMs(durationMs: number): string {
   return String(Math.ceil(durationMs));
-}
-
-/** A script's reply, and how many replicas have acknowledged its writes. */
-export interface ConfirmedReply {
-  readonly reply: unknown;
-  readonly replicas: number;
 }
 
 /** The longest timeout for the Redis command WAIT, which blocks the connection. */
@@ -73,7 +68,7 @@ export class ScriptRunner {
     const waitMs = Math.max(1, Math.min(Math.floor(timeoutMs / 2), LONGEST_WAIT_MS));
     return this.link.send(timeoutMs, (client) =>
       this.#evaluate(script, (command, text) =>
-        confirmed(client, [command, text, keys.length, ...keys, ...args], [minReplicas, waitMs]),
+        sendConfirmed(this.link, client, { command, text, keys, args, minReplicas, waitMs }),
       ),
     );
   }
@@ -93,23 +88,6 @@ export class ScriptRunner {
       throw error;
     });
   }
-}
-
-/**
- * Sends a script and then WAIT, in one pipeline so that both use the same connection. WAIT covers only the writes of
- * its own connection, and is not allowed inside a script.
- */
-async function confirmed(
-  client: RedisClient,
-  command: unknown[],
-  wait: [minReplicas: number, waitMs: number],
-): Promise<ConfirmedReply> {
-  const responses = await client.pipeline?.([command, ['wait', ...wait]]).exec();
-  const [scripted, waited] = responses ?? [];
-  if (!scripted || !waited) throw new Error('Redis did not respond to both commands of a pipeline.');
-  if (scripted[0]) throw scripted[0];
-  if (waited[0]) throw waited[0];
-  return { reply: scripted[1], replicas: Number(waited[1]) };
 }
 
 /**

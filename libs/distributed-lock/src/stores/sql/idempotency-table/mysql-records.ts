@@ -7,6 +7,7 @@ import {
   type RecordEnding,
   type RecordRenewal,
   sameRequest,
+  NAME_END,
   uncountedAttempts,
 } from '../../../idempotency/index.js';
 import {
@@ -36,6 +37,7 @@ const NOW = NOW_MICROS.mysql;
 const EXPIRED = `expires_at_us <= ${NOW}`;
 const LIVE = `expires_at_us > ${NOW}`;
 const RUNNING = `state = 'running' AND ${LIVE}`;
+const WITHOUT_NAME = `SUBSTRING_INDEX(label, '${NAME_END}', -1)`;
 const RUNNING_OWNER = `IF(${RUNNING}, CAST(owner_id AS BINARY), NULL) AS owner_id`;
 /**
  * How long an expired row stays before it is purged. Fencing tokens come from the clock, so this delay gives a
@@ -160,13 +162,15 @@ export function mysqlRecords(table: string, name: string): RecordStatements {
       const open = `id = ? AND ${LIVE} AND (state = 'abandoned' OR (state = 'running' AND leased_until_us <= ${NOW}))`;
       return change(session, [`owner_id = NULL, ${set}`, values], open, [Buffer.from(id)]);
     },
-    async forget(session, id) {
+    async forget(session, id, fence) {
       const set =
         "attempt = 0, owner_id = NULL, label = '', fingerprint = '', outcome = NULL, codec = NULL, body = NULL, " +
         `state = 'absent', leased_until_us = NULL, expires_at_us = ${NOW}`;
       const idle = `id = ? AND ${LIVE} AND NOT (state = 'running' AND leased_until_us > ${NOW})`;
-      if (await change(session, [set, []], idle, [Buffer.from(id)])) return 'forgotten';
-      return (await find(session, id)) ? 'running' : 'absent';
+      const [fenced, more] = fence === undefined ? ['', []] : [' AND fence = ?', [fence]];
+      if (await change(session, [set, []], idle + fenced, [Buffer.from(id), ...more])) return 'forgotten';
+      const record = recordOf(await find(session, id));
+      return record && (fence ?? record.fence) === record.fence ? 'running' : 'absent';
     },
     read: async (session, id) => recordOf(await find(session, id)),
     // Selects the expired ids, then deletes by primary key. A DELETE of a range would also lock the index gap after
@@ -252,7 +256,10 @@ function batchedRecords(table: string): BatchedRecords {
   const renew = renewOperation(table);
   const undo = undoOperation(table);
   const completions = {
-    done: completion('running', `state = 'done', leased_until_us = NULL, expires_at_us = ${NOW} + keep_us, `),
+    done: completion(
+      'running',
+      `state = 'done', label = ${WITHOUT_NAME}, leased_until_us = NULL, expires_at_us = ${NOW} + keep_us, `,
+    ),
     answered: completion('done', ''),
   };
   return {
@@ -299,7 +306,7 @@ function undoOperation(table: string): MysqlOperation<{ key: string; ownerId: st
   // No assignment here reads a column that another one sets, because a multi-table UPDATE applies them in any order.
   const set =
     `attempt = attempts_left, state = IF(taken_over, state, 'absent'), fingerprint = IF(taken_over, fingerprint, ''), ` +
-    `owner_id = NULL, leased_until_us = IF(taken_over, ${NOW}, NULL), ` +
+    `owner_id = NULL, leased_until_us = IF(taken_over, ${NOW}, NULL), label = IF(taken_over, label, ${WITHOUT_NAME}), ` +
     `expires_at_us = ${NOW} + IF(attempts_left > 0 OR taken_over, keep_us, 0)`;
   return {
     table,
@@ -379,7 +386,7 @@ function changesAt(ending: RecordEnding | FinalAnswer): Changes {
   switch (ending.kind) {
     case 'done': {
       const { outcome, codec, body } = ending.result;
-      const set = `state = 'done', leased_until_us = NULL, expires_at_us = ${NOW} + ?, outcome = ?, codec = ?, body = ?`;
+      const set = `state = 'done', label = ${WITHOUT_NAME}, leased_until_us = NULL, expires_at_us = ${NOW} + ?, outcome = ?, codec = ?, body = ?`;
       return [set, [keepUs, outcome, codec, Buffer.from(body)]];
     }
     case 'answered': {
@@ -389,7 +396,7 @@ function changesAt(ending: RecordEnding | FinalAnswer): Changes {
     case 'freed': {
       const set =
         `attempt = attempt - ?, state = IF(taken_over, state, 'absent'), fingerprint = IF(taken_over, fingerprint, ''), ` +
-        `owner_id = NULL, leased_until_us = IF(taken_over, ${NOW}, NULL), ` +
+        `owner_id = NULL, leased_until_us = IF(taken_over, ${NOW}, NULL), label = IF(taken_over, label, ${WITHOUT_NAME}), ` +
         // MySQL applies assignments from left to right, so `attempt` already has its new value here.
         `expires_at_us = IF(attempt > 0 OR taken_over, ${NOW} + ?, ${NOW})`;
       return [set, [uncounted, keepUs]];

@@ -47,7 +47,7 @@ export interface RecordStatements {
   /** Whether an earlier statement of this owner has completed the record. */
   wasCompleted(session: Session, id: string, ownerId: string): Promise<boolean>;
   resolve(session: Session, id: string, result: StoredResult, keepMs: number): Promise<boolean>;
-  forget(session: Session, id: string): Promise<'forgotten' | 'running' | 'absent'>;
+  forget(session: Session, id: string, fence?: number): Promise<'forgotten' | 'running' | 'absent'>;
   read(session: Session, id: string): Promise<StoredRecord | null>;
   purge(session: Session, limit: number): Promise<number>;
   readonly batched?: BatchedRecords;

@@ -14,6 +14,7 @@ import {
   inKeyList,
   isMissingOrDenied,
   type OwnConnections,
+  requireClosedTables,
   requireUsableTable,
   type SqlDatabase,
   type SqlSession,
@@ -46,7 +47,11 @@ export class SqlJournal implements JournalStore {
     await requireUsableTable(
       this.database,
       { name, keeps: 'journal', create, creator: this.creator },
-      (timeoutMs) => this.pool.run(timeoutMs, (session) => this.#table.check(session)),
+      (timeoutMs) =>
+        this.pool.run(timeoutMs, async (session) => {
+          await requireClosedTables(session, this.database, name);
+          return this.#table.check(session);
+        }),
     );
     this.#isOpen = true;
   }

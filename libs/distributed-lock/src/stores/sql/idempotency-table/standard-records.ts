@@ -1,14 +1,16 @@
 // The statements of the idempotency table on PostgreSQL and SQLite, which share most of their SQL. `RecordTableStore`
 // runs them.
 
-import { warn } from '../../../core/index.js';
 import {
+  asciiJson,
   type ClaimAnswer,
   claimedFrom,
   type FinalAnswer,
   type RecordClaim,
   type RecordEnding,
   type RecordRenewal,
+  type StoredResult,
+  NAME_END,
   uncountedAttempts,
 } from '../../../idempotency/index.js';
 import {
@@ -50,7 +52,12 @@ const POSTGRES: SqlSyntax = {
 
 /** The record statements for PostgreSQL. `table` is quoted, with its schema where there is one. */
 export function postgresRecords(table: string, name: string): RecordStatements {
-  const sql = new RecordSql(table, POSTGRES);
+  let storesAllText = true;
+  const syntax: SqlSyntax = {
+    ...POSTGRES,
+    bodyOf: ({ codec, body }) => (storesAllText || codec !== 'typed-json/1' ? body : asciiJson(body)),
+  };
+  const sql = new RecordSql(table, syntax);
   // Returns the inserted or updated row. If the upsert changes nothing, it returns the existing row instead, or no row
   // if that row was committed after the statement's snapshot.
   const claim = `
@@ -89,8 +96,7 @@ export function postgresRecords(table: string, name: string): RecordStatements {
       await session.query(`EXPLAIN ${claim}`, ['', '', '', 0, 0, '', 0, 0]);
       const encoding = String(found['encoding']);
       // SQL_ASCII stores any bytes unchanged.
-      if (encoding !== 'UTF8' && encoding !== 'SQL_ASCII')
-        warn('RECORDS_NOT_UTF8', { table: name, encoding });
+      storesAllText = encoding === 'UTF8' || encoding === 'SQL_ASCII';
       return null;
     },
     claim: claimed,
@@ -98,7 +104,7 @@ export function postgresRecords(table: string, name: string): RecordStatements {
       const statement = sql.settle(id, ownerId, ending);
       return session.requireRowAtCommit?.(statement.sql, statement.parameters);
     },
-    batched: batchedRecords(table),
+    batched: batchedRecords(table, syntax),
     async claimWithin(session, wanted) {
       const parameters = [...newRecordParameters(wanted), lockNumber(wanted.id)];
       const [row] = await rowsOf<LockedInsert>(session, lockAndInsert, parameters);
@@ -109,10 +115,10 @@ export function postgresRecords(table: string, name: string): RecordStatements {
 }
 
 /** The record statements for batches, which read their parameters from the batch's items: `$2` becomes `item.p2`. */
-function batchedRecords(table: string): BatchedRecords {
+function batchedRecords(table: string, syntax: SqlSyntax): BatchedRecords {
   const text = (number: number): string => (number === 1 ? 'item.key' : `item.p${number}`);
   const sqlFor = (items?: string): RecordSql =>
-    new RecordSql(table, { ...POSTGRES, text, number: (number) => `${text(number)}::bigint` }, items);
+    new RecordSql(table, { ...syntax, text, number: (number) => `${text(number)}::bigint` }, items);
   const itemOf = ([id, p2, p3, p4, p5, p6, p7, p8]: readonly unknown[]): BatchRow & { key: string } => ({
     key: id as string,
     p2,
@@ -253,12 +259,14 @@ function sharedStatements(sql: RecordSql, changed: (statement: string) => string
     async wasCompleted(session, id, ownerId) {
       return (await rowsOf(session, sql.completed, [id, ownerId])).length === 1;
     },
-    async resolve(session, id, { outcome, codec, body }, keepMs) {
-      return (await count(session, sql.resolve, [id, Math.ceil(keepMs), outcome, codec, body])) === 1;
+    async resolve(session, id, result, keepMs) {
+      return (await count(session, sql.resolve, [id, Math.ceil(keepMs), ...sql.valuesOf(result)])) === 1;
     },
-    async forget(session, id) {
-      if ((await count(session, sql.forget, [id])) === 1) return 'forgotten';
-      return (await read(session, id)) ? 'running' : 'absent';
+    async forget(session, id, fence) {
+      const parameters = fence === undefined ? [id] : [id, fence];
+      if ((await count(session, sql.forget(fence !== undefined), parameters)) === 1) return 'forgotten';
+      const record = recordOf(await read(session, id));
+      return record && (fence ?? record.fence) === record.fence ? 'running' : 'absent';
     },
     read: async (session, id) => recordOf(await read(session, id)),
     purge: (session, limit) => count(session, sql.purge(locking), [limit]),
@@ -290,6 +298,8 @@ interface SqlSyntax {
   /** The SQL for the time `ms` milliseconds from now, where `ms` is a SQL expression. */
   readonly after: (ms: string) => string;
   readonly msUntil: (time: string) => string;
+  /** The body of a result, if the database may not be able to store it as it is. */
+  readonly bodyOf?: (result: StoredResult) => string;
 }
 
 /** A statement and its parameters. */
@@ -371,6 +381,11 @@ class RecordSql {
     return this.#change(`leased_until = ${after(number(3))}, expires_at = ${after(number(4))}`, this.#owned);
   }
 
+  /** The values of the columns `outcome`, `codec` and `body`. */
+  valuesOf(result: StoredResult): unknown[] {
+    return [result.outcome, result.codec, this.syntax.bodyOf?.(result) ?? result.body];
+  }
+
   settle(id: string, ownerId: string, ending: RecordEnding | FinalAnswer): Sql {
     const { now, text, number, after } = this.syntax;
     const keepMs = 'keepMs' in ending ? Math.ceil(ending.keepMs) : 0;
@@ -383,22 +398,20 @@ class RecordSql {
     const unowned = 'owner_id = NULL, leased_until = NULL';
     switch (ending.kind) {
       case 'done': {
-        const { outcome, codec, body } = ending.result;
         const result = `outcome = ${text(4)}, codec = ${text(5)}, body = ${text(6)}`;
-        const set = `state = 'done', leased_until = NULL, expires_at = ${after(number(3))}, ${result}`;
-        return change(set, [keepMs, outcome, codec, body]);
+        const set = `state = 'done', label = ${this.#withoutName}, leased_until = NULL, expires_at = ${after(number(3))}, ${result}`;
+        return change(set, [keepMs, ...this.valuesOf(ending.result)]);
       }
       case 'answered': {
-        const { outcome, codec, body } = ending.result;
         const set = `outcome = ${text(3)}, codec = ${text(4)}, body = ${text(5)}`;
-        return change(set, [outcome, codec, body], this.#completed);
+        return change(set, this.valuesOf(ending.result), this.#completed);
       }
       case 'freed': {
         const afterCrash = (then: string, otherwise: string): string =>
           `CASE WHEN taken_over > 0 THEN ${then} ELSE ${otherwise} END`;
         const set =
           `state = ${afterCrash('state', "'absent'")}, fingerprint = ${afterCrash('fingerprint', "''")}, owner_id = NULL, ` +
-          `leased_until = ${afterCrash(now, 'NULL')}, attempt = ${left}, ` +
+          `leased_until = ${afterCrash(now, 'NULL')}, attempt = ${left}, label = ${afterCrash('label', this.#withoutName)}, ` +
           `expires_at = CASE WHEN ${left} > 0 OR taken_over > 0 THEN ${after(number(3))} ELSE ${now} END`;
         return change(set, [keepMs]);
       }
@@ -422,21 +435,22 @@ class RecordSql {
     const { now, text, number, after } = this.syntax;
     const result = `outcome = ${text(3)}, codec = ${text(4)}, body = ${text(5)}`;
     return this.#change(
-      `state = 'done', owner_id = NULL, leased_until = NULL, expires_at = ${after(number(2))}, ${result}`,
+      `state = 'done', label = ${this.#withoutName}, owner_id = NULL, leased_until = NULL, expires_at = ${after(number(2))}, ${result}`,
       `${this.#live} AND (state = 'abandoned' OR (state = 'running' AND leased_until <= ${now}))`,
     );
   }
 
   /**
    * Clears a record, unless its call is still running. The row stays until it is purged, only to preserve its fencing
-   * token. Parameter: id.
+   * token. Parameters: id, and the fence that the record must have.
    */
-  get forget(): string {
-    const { now } = this.syntax;
+  forget(hasFence: boolean): string {
+    const { now, number } = this.syntax;
+    const fenced = hasFence ? ` AND fence = ${number(2)}` : '';
     const nothing = `owner_id = NULL, leased_until = NULL, label = '', fingerprint = '', outcome = NULL, codec = NULL, body = NULL`;
     return this.#change(
       `state = 'absent', attempt = 0, ${nothing}, expires_at = ${now}`,
-      `${this.#live} AND NOT (state = 'running' AND leased_until > ${now})`,
+      `${this.#live} AND NOT (state = 'running' AND leased_until > ${now})${fenced}`,
     );
   }
 
@@ -452,6 +466,10 @@ class RecordSql {
     const batch = `WITH batch AS (${oldest} ${locking}) SELECT id FROM batch`;
     // IS TRUE keeps the DELETE from using the index of expiry, which would read all expired rows in each batch.
     return `DELETE FROM ${this.table} WHERE (${expired}) IS TRUE AND id ${inKeyQuery(this.syntax.dialect, batch)} RETURNING id`;
+  }
+
+  get #withoutName(): string {
+    return `substr(label, ${this.syntax.dialect === 'postgres' ? 'strpos' : 'instr'}(label, '${NAME_END}') + 1)`;
   }
 
   get #owned(): string {

@@ -31,6 +31,7 @@ import {
   OwnConnections,
   quoteName,
   RENEWALS_PER_BATCH,
+  requireClosedTables,
   requireUsableTable,
   storedKey,
   tableIn,
@@ -208,9 +209,10 @@ export function openLeaseTable(
       ? 'await createLockTables(runner)'
       : `await createLeaseTable(dataSource, '${name}')`;
   return requireUsableTable(database, { name, keeps: 'lease', create, creator }, async (timeoutMs) => {
-    const problem = await connections.run(timeoutMs, (session) =>
-      leaseStatements(place, name).check(session),
-    );
+    const problem = await connections.run(timeoutMs, async (session) => {
+      await requireClosedTables(session, place, name);
+      return leaseStatements(place, name).check(session);
+    });
     if (problem !== null || place.dialect === 'sqlite') return problem;
     // With a shared key, replicas that boot together would delete each other's lock.
     const key = `${BOOT_KEY}:${newOwnerId()}`;

@@ -20,10 +20,6 @@ const RULES = {
 /**
  * Makes the stores for the address of a database, as `storesAt()` and `forRoot({ store: 'postgres://…' })`
  * do. A SQLite file always gets its tables.
- *
- * @example
- * const address = parseStoreAddress('postgres://billing@localhost/billing');
- * if (address.kind === 'postgres') await storesInDatabase(address).locks.open?.();
  */
 export function storesInDatabase(place: DatabaseAddress, options: StoresAtOptions = {}): StoresAt {
   const { createTables, migrationMs, tls, poolSize } = applyRules(options, RULES);

@@ -3,7 +3,7 @@
 import { type Dialect, isMissingOrDenied, type SqlSession } from '../../../sql/index.js';
 import { type InstalledTrigger, installedTriggers } from '../../../sql/write-trigger/index.js';
 
-/** The trigger is optional, so this is never a finding. The text follows the address of the database. */
+/** `doctor` knows no keys, and TypeORM needs no trigger, so this is never a finding. The text follows the address of the database. */
 export async function triggerNote(session: SqlSession, dialect: Dialect): Promise<string> {
   try {
     const tables = (await installedTriggers(session, dialect)).map(describe).join(', ');

@@ -60,6 +60,28 @@ describe('The memory for reads', () => {
     await locks.close();
   });
 
+  it.each([1, 3, 20])(
+    'links a kept read to no chain of later ones, if each poll sees %i earlier polls',
+    async (seen) => {
+      const locks = new LockService({ stores: { default: memoryStore() } });
+      const now = jest.spyOn(performance, 'now');
+      const polls: RowSnapshot[] = [];
+      const lease = await locks.acquire('feed');
+      for (let poll = 1; poll <= 100; poll += 1) {
+        now.mockReturnValue((poll * 59_000) / seen);
+        const reading = { at: poll, loadedAt: poll, under: [lease], atWork: [lease], site: undefined };
+        polls.push({ reading, values: [] });
+        await trackQuery('Price', async () => rememberRead(`price ${seen}`, polls.at(-1)!));
+      }
+      now.mockRestore();
+
+      const rereads = polls.map((read) => rereadOf(read, lease)?.reading.loadedAt);
+      expect(rereads).toEqual([...Array<number>(99).fill(100), undefined]);
+      await lease.release();
+      await locks.close();
+    },
+  );
+
   it('is bounded for a job, and is dropped when the job ends', async () => {
     const locks = new LockService({ stores: { default: memoryStore() } });
     const ids = Array.from({ length: 1_500 }, (_, i) => `row ${i}`);

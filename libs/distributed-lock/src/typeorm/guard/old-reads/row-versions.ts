@@ -40,6 +40,9 @@ type Versions = Map<string | undefined, LoadedVersion>;
 /** Each operand of these must have the same columns. */
 const SET_OPERATOR = /\b(?:UNION|INTERSECT|EXCEPT)\b/i;
 
+/** PostgreSQL allows 1,664 columns. The rest is left for ids, and for those that ORDER BY and FOR UPDATE add. */
+const MOST_COLUMNS = 1_600;
+
 interface RunningQuery {
   /** A clone of its builder has the same object. The queries of subscribers and of relations have others. */
   readonly mainAlias: ReadBuilder['expressionMap']['mainAlias'];
@@ -56,13 +59,19 @@ const running = new ContextSlot<RunningQuery>();
 export class RowVersions implements SelectInterceptor {
   /** Keeps the equal rows of different DataSources apart. */
   readonly #source = nextSequenceNumber();
+  /** Each entity with the table that it had when it was guarded. The application may point it at one without tokens. */
+  readonly #guarded: ReadonlyMap<EntityMetadata, { entity: FencedEntity; tablePath: string }>;
 
   constructor(
     private readonly dataSource: DataSource,
     private readonly dialect: Exclude<Dialect, 'sqlite'>,
-    private readonly entityOf: (metadata: EntityMetadata) => FencedEntity | undefined,
+    entities: readonly FencedEntity[],
     private readonly tracker: ReadTracker,
-  ) {}
+  ) {
+    this.#guarded = new Map(
+      entities.map((entity) => [entity.metadata, { entity, tablePath: entity.metadata.tablePath }]),
+    );
+  }
 
   /** Runs a query that loads entities. While it runs under a lock, {@link of} knows their versions. */
   during(builder: ReadBuilder, load: () => Promise<LoadedRows>): Promise<LoadedRows> {
@@ -81,9 +90,11 @@ export class RowVersions implements SelectInterceptor {
     return version;
   }
 
+  /** Two entities may map one table by different keys, so the id names its columns. */
   idOf(entity: FencedEntity, row: object): string | undefined {
     const id = rowIdOf(entity, row);
-    return id && `${this.#source} ${id}`;
+    const columns = entity.metadata.primaryColumns.map(({ databaseName }) => databaseName);
+    return id && `${this.#source} ${columns.join()} ${id}`;
   }
 
   /** The rows keep no trace of the added columns. */
@@ -92,6 +103,7 @@ export class RowVersions implements SelectInterceptor {
     if (!query || query.mainAlias !== builder.expressionMap.mainAlias) return send();
     const sources = acceptsColumns(builder) ? this.#sourcesOf(builder) : [];
     if (sources.length === 0) return send();
+    if (this.dialect === 'postgres' && columnCountOf(builder) + sources.length > MOST_COLUMNS) return send();
     query.runner = runner;
     query.sending = { builder, sources };
     return send().then((rows) => {
@@ -133,10 +145,13 @@ export class RowVersions implements SelectInterceptor {
     // `mapAsEntity` gives a subquery the metadata of a table.
     const aliases = [mainAlias, ...joinAttributes.flatMap((join) => (join.mapAsEntity ? [] : join.alias))];
     return aliases.flatMap((alias, index) => {
-      const entity = alias?.hasMetadata && !alias.subQuery ? this.entityOf(alias.metadata) : undefined;
-      if (!alias || !entity || !contextLeases().some((lease) => mayProtect(lease, entity))) return [];
+      const guarded = alias?.hasMetadata && !alias.subQuery ? this.#guarded.get(alias.metadata) : undefined;
+      if (!alias || !guarded || !contextLeases().some((lease) => mayProtect(lease, guarded.entity)))
+        return [];
+      const { entity } = guarded;
       const { tablePath, columns } = entity.metadata;
-      if ((alias.tablePath ?? tablePath) !== tablePath || tokenStorageOf(entity)?.hidesVersions) return [];
+      if (tablePath !== guarded.tablePath || (alias.tablePath ?? tablePath) !== tablePath) return [];
+      if (tokenStorageOf(entity)?.hidesVersions) return [];
       const isLoaded = selects.some(
         ({ selection }) =>
           selection === alias.name ||
@@ -181,12 +196,23 @@ function mayProtect({ key, state }: Lease, { template }: FencedEntity): boolean 
   return state.kind !== 'released' && matchKey(template, key) !== null;
 }
 
+/** An estimate. Each comma in the application's own SQL counts as a further column. */
+function columnCountOf({ expressionMap: { selects, aliases } }: ReadBuilder): number {
+  let count = 0;
+  for (const { selection } of selects) {
+    const alias = aliases.find(({ name, hasMetadata }) => hasMetadata && name === selection);
+    count += alias ? alias.metadata.columns.length : selection.split(',').length;
+  }
+  return count;
+}
+
 /**
  * False if another column could change the result of the query, or make it invalid. A common table expression or a
  * replaced method that builds the SQL may also read another source than the entity's table.
  */
 function acceptsColumns(builder: ReadBuilder): boolean {
-  const { selectDistinct, groupBys, havings, commonTableExpressions, wheres } = builder.expressionMap;
+  // TypeORM 0.3.0 has no common table expressions.
+  const { selectDistinct, groupBys, havings, commonTableExpressions = [], wheres } = builder.expressionMap;
   return (
     !selectDistinct &&
     groupBys.length + havings.length + commonTableExpressions.length === 0 &&

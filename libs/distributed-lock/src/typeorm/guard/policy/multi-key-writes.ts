@@ -2,6 +2,7 @@
 // `WriteTokens`, `Transactions` and `GuardPolicy` call it, so that a rejection does not leave a transfer half done.
 
 import {
+  assertNotEnded,
   contextLeases,
   type Lease,
   type LocksTogether,
@@ -53,19 +54,19 @@ export const representativesOf = oncePerList((leases: readonly Lease[]): readonl
 });
 
 /**
- * As `lease.assertHeld()`. But once half a transfer has committed, the fence alone decides about the rest: a lease may be expired or
- * uncertain while no other owner has begun.
+ * As {@link assertNotEnded}. But once half a transfer has committed, the fence alone decides about the rest: a lease may be expired
+ * while no other owner has begun.
  */
 export function assertWritable(lease: Lease): void {
   const isBegun = isPartlyCommitted(lease) || hasCommitted(nestedWrites.get(lease.hold));
-  if (!isBegun || !mayBeNewestOwner(lease)) lease.assertHeld();
+  if (!isBegun || !mayBeNewestOwner(lease)) assertNotEnded(lease);
 }
 
 /** True if one key of a multi-key lock has a committed write, and this write may be the first to another. */
 export function completesTransfer({ template }: FencedEntity, key: string | null | undefined): boolean {
   return contextLeases().some(
     (lease) =>
-      (key ? key === lease.key : matchKey(template, lease.key)) &&
+      (key ? key === lease.key : !lease.hold.secondTo && matchKey(template, lease.key)) &&
       mayBeNewestOwner(lease) &&
       isPartlyCommitted(lease) &&
       !hasCommitted(ownWrites.get(lease.hold)),
@@ -101,15 +102,20 @@ export function noteMultiKeyWrite(
   for (const { lease } of tokens) {
     if (!lease || !unit) continue;
     const { hold, template } = lease;
-    if (hold.together) {
+    if (hold.together && !hold.together.isOneKey) {
       noteFirst(ownWrites, hold, unit);
       if (noteFirst(firstWrites, hold.together, unit) !== unit) isSplit = true;
     } else {
       for (const other of contextLeases())
-        if (other.key !== lease.key && other.template === template) noteFirst(nestedWrites, other.hold, unit);
+        if (other.key !== lease.key && other.template === template && !isSameKey(other, lease))
+          noteFirst(nestedWrites, other.hold, unit);
     }
   }
   return isSplit;
+}
+
+function isSameKey({ hold: { together } }: Lease, other: Lease): boolean {
+  return together !== undefined && together === other.hold.together;
 }
 
 function noteFirst<K extends object>(writes: WeakMap<K, AtomicUnit>, key: K, unit: AtomicUnit): AtomicUnit {

@@ -3,6 +3,7 @@
 
 import {
   contextLeases,
+  type Fences,
   FencedOutError,
   type HandedOverToken,
   receivedToken,
@@ -150,6 +151,7 @@ export class WriteTokens {
         assertWritable(needed);
       } catch (error) {
         this.onStale(entity, writeTokenOf(needed));
+        (needed.hold.fences as Fences).noteCounted(error as Error);
         throw error;
       }
     }
@@ -167,13 +169,15 @@ export class WriteTokens {
   }
 
   #agreeing(entity: FencedEntity, held: WriteToken, expected: number | undefined): WriteToken {
-    if (expected !== undefined && expected !== held.token)
-      this.#conflict(
-        entity,
-        held,
-        `expectedLockToken is ${expected}, but this code holds the lock "${held.key}" itself, with token ${held.token}`,
-        'Omit expectedLockToken, which is for code without the lock, and load the row again under this lock.',
-      );
+    if (expected === undefined || expected === held.token) return held;
+    const persist = currentPersistCall();
+    if (persist) persist.contradictsLock = true;
+    this.#conflict(
+      entity,
+      held,
+      `expectedLockToken is ${expected}, but this code holds the lock "${held.key}" itself, with token ${held.token}`,
+      'Omit expectedLockToken, which is for code without the lock, and load the row again under this lock.',
+    );
     return held;
   }
 

@@ -28,7 +28,7 @@ export class ReplicaReads {
     }
     const idOf = (entity: FencedEntity, row: object): string | undefined => replicaIdOf(entity, row, tenant);
     // The guard of the primary decides what it compares, so a snapshot has all that a guard can need.
-    this.#queries = new RowQueries({ dataSource, entities, idOf, areCompared: true, notesRelatedRows: true });
+    this.#queries = new RowQueries({ dataSource, entities, idOf, areCompared: true });
     const byTarget = new Map<unknown, FencedEntity>(entities.map((entity) => [entity.target, entity]));
     this.subscriber = {
       afterLoad: (row, event) => {

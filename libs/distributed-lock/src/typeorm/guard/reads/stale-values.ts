@@ -97,7 +97,7 @@ export class WrittenValues {
   }
 
   /** True if the criteria compare a written column, the version or the update date. */
-  get isCompareAndSet(): boolean {
+  get #isCompareAndSet(): boolean {
     return this.#comparesUpdateDate || this.#unchecked.length < this.#given.length;
   }
 
@@ -141,7 +141,7 @@ export class WrittenValues {
     ).length;
     const mayUseRead = isCopy || !read.isSuperseded || repeats >= VALUES_THAT_SHOW_A_COPY;
     const isUnprotected =
-      mayUseRead && exposed.length > 0 && !this.isCompareAndSet && (isCopy || rereads.length === 0);
+      mayUseRead && exposed.length > 0 && !this.#isCompareAndSet && (isCopy || rereads.length === 0);
     const isSuspect =
       !this.#comparesUpdateDate &&
       (isCopy || isUnprotected || (mayUseRead && repeats > 0) || this.reverts(read, rereads));

@@ -1,0 +1,96 @@
+// The commands `ticks`, `repeat` and `mark-handled`. They need the code of the jobs, so they boot the application as a script.
+
+import { isConfirmable, rootCauseMessage, shellCommand, warn } from '../core/index.js';
+import { JOBS_IN_SCRIPT, type JobsInScript, type ScheduledJobs } from '../nest/index.js';
+import { UsageError, type CliArgs } from './args.js';
+import { loadRootModule } from './audit.js';
+import type { CommandResult } from './commands.js';
+import { table } from './output.js';
+
+export const TICK_COMMANDS: readonly string[] = ['ticks', 'repeat', 'mark-handled'];
+
+type Command = (jobs: ScheduledJobs) => Promise<CommandResult>;
+
+export async function tickCommand(args: CliArgs): Promise<CommandResult> {
+  if (!args.app)
+    throw new UsageError('Which application? Name the compiled root module: --app dist/app.module.js');
+  const command = args.command === 'ticks' ? list(args) : change(args);
+  const root = await loadRootModule(args.app);
+  const { NestFactory } = await import('@nestjs/core');
+  const app = await NestFactory.create(root, {
+    logger: args.json ? false : ['error', 'warn'],
+    abortOnError: false,
+  });
+  try {
+    const jobs = app.get<JobsInScript>(JOBS_IN_SCRIPT, { strict: false })();
+    await app.init();
+    return await command(jobs);
+  } finally {
+    await app.close();
+  }
+}
+
+function list({ app }: CliArgs): Command {
+  return async (jobs) => {
+    const ticks = (await jobs.overview()).flatMap(({ name, unresolvedTicks, runs }) =>
+      unresolvedTicks.map(({ plannedAt, state }) => {
+        const run = runs.find((one) => one.plannedAt.getTime() === plannedAt.getTime());
+        return { name, plannedAt: plannedAt.toISOString(), state, error: run?.error ?? null };
+      }),
+    );
+    if (ticks.length === 0)
+      return { text: 'No tick has failed or was missed.', data: { ticks }, isFine: true };
+    const rows = ticks.map(({ name, plannedAt, state, error }) => [name, plannedAt, state, error ?? '-']);
+    const suggest = (command: string): string =>
+      shellCommand(command, 'JOB', { at: 'TIME', app, reason: 'TEXT' });
+    const text = [
+      table([['JOB', 'TIME', 'STATE', 'LAST ERROR'], ...rows]),
+      '',
+      `To run a tick again: ${suggest('repeat')}`,
+      `To close it without a run: ${suggest('mark-handled')}`,
+    ];
+    return { text: text.join('\n'), data: { ticks }, isFine: true };
+  };
+}
+
+/** Checks the arguments at once, so that a mistake costs no boot. */
+function change({ command, key: job, at = '', reason: given, confirm: confirmed }: CliArgs): Command {
+  const [time, reason] = [new Date(at), given?.trim()];
+  if (!job || Number.isNaN(time.getTime()) || !reason)
+    throw new UsageError(
+      `Nothing was changed. Write: ${command} JOB --at 2026-03-01T06:00:00Z --reason TEXT`,
+    );
+  const values = { job, plannedAt: time.toISOString(), reason };
+  const ended = (state: string, isFine = true): CommandResult => ({
+    text: `The tick of "${job}" planned for ${values.plannedAt} ${state}.`,
+    data: { ...values, changed: isFine },
+    isFine,
+  });
+  return async (jobs) => {
+    if (command === 'mark-handled') {
+      await jobs.markHandled(job, time);
+      warn('RUN_HANDLED', values);
+      return ended('is marked as handled');
+    }
+    let isAccepted = false;
+    const onAccepted = (): void => {
+      if (!isAccepted) warn('RUN_REPEAT_REQUESTED', values);
+      isAccepted = true;
+    };
+    try {
+      await jobs.repeatObserved(job, time, { confirmed, onAccepted });
+      return ended('has succeeded');
+    } catch (error) {
+      if (isConfirmable(error)) {
+        const text = error.message.replace(/ To accept the risk.*/, '');
+        return {
+          text: `${text}\nIf you are sure, repeat the command with --confirm.`,
+          data: { ...values, changed: false },
+          isFine: false,
+        };
+      }
+      if (!isAccepted) throw error;
+      return ended(`has failed again: ${rootCauseMessage(error)}`, false);
+    }
+  };
+}

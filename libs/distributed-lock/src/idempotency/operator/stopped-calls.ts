@@ -1,0 +1,321 @@
+// Logs and lists the stopped calls: those without steps whose crashed attempt may not be repeated. `IdempotencyService`
+// and `CallInspector` call it. ../records/stop-marks.ts says what the store keeps of them.
+//
+// No index has these records, because a call that ends normally must not pay for one. So a search scans the store, and its
+// result is reused for long enough that the scans cannot load the store.
+
+import {
+  hasCode,
+  newOwnerId,
+  readableKey,
+  runOutside,
+  TaskFailures,
+  warn,
+  withinTime,
+  type Clock,
+  type CommandFlags,
+  type Lifecycle,
+  type Timer,
+} from '../../core/index.js';
+import type { RunOnceCall } from '../claims/owned-record.js';
+import { BACKGROUND_TIMEOUT_MS, type Journals } from '../journal/journals.js';
+import { stopsAfterCrash } from '../options/idempotency-options.js';
+import { isRetryableBusyLock } from '../outcomes/busy-locks.js';
+import type { IdempotencyHappening } from '../outcomes/idempotency-events.js';
+import { hasStopMark, nameInLabel, noteIdOf, stopMarkOf, withoutStopMark } from '../records/stop-marks.js';
+import type { ResultEncryption } from '../serialization/encryption.js';
+import { PER_TICK_SUFFIX, type IdempotencyStore, type StoredRecord } from '../store/idempotency-store.js';
+import { callCommand, type CallName } from './call-view.js';
+
+/** A stopped call. If its claim has no name, its key is empty until a retry, or the process that ran it, has named it. */
+export interface StoppedCall {
+  readonly name: CallName;
+  readonly label: string;
+  readonly record: StoredRecord;
+  /** The time since its latest attempt began. */
+  readonly ageMs: number;
+}
+
+interface Dependencies {
+  readonly store: IdempotencyStore;
+  readonly journals: Journals;
+  readonly encryption: ResultEncryption | undefined;
+  readonly namespace: string | undefined;
+  readonly flags: CommandFlags;
+  readonly clock: Clock;
+  readonly lifecycle: Lifecycle;
+}
+
+/** The timeout of each request of a scan. It is long, because one request may read a whole table. */
+export const SCAN_TIMEOUT_MS = 60_000;
+const READS_AT_ONCE = 50;
+/** The result of a scan is reused for this many times its duration. */
+const SCAN_REUSE = 50;
+/** A caller that asks once gets a new scan, unless the last one took longer than this. */
+const SLOW_SCAN_MS = 1_000;
+const MIN_POLLED_REUSE_MS = 5_000;
+/** A polled list is reused for this many times its duration, because it takes some reads for each call. */
+const LIST_REUSE = 10;
+const WATCH_PERIOD_MS = 10 * 60_000;
+const MAX_NAMES = 10_000;
+const NOTE_LABEL = 'stopped call';
+const [PLAIN, ENCRYPTED] = ['stop-note/1', 'stop-note/1+encrypted'];
+
+export class StoppedCalls {
+  readonly mark: string;
+  /** The records that may be stopped, or may stop if their process has died. */
+  #candidates = new Set<string>();
+  /** The calls that this process has met, with the fence at which it has logged them. */
+  readonly #met = new Map<string, { readonly name: CallName; readonly fence: number | undefined }>();
+  readonly #pending = new Set<Promise<void>>();
+  #lastScan: { readonly endedAtMs: number; readonly tookMs: number } | undefined;
+  #polled: { readonly calls: Promise<StoppedCall[]>; untilMs: number } | undefined;
+  #scanning: Promise<void> | undefined;
+  readonly #failures: TaskFailures;
+  #timer: Timer | undefined;
+  #isClosed = false;
+
+  constructor(private readonly dependencies: Dependencies) {
+    const { namespace, clock, lifecycle } = dependencies;
+    this.mark = stopMarkOf(namespace);
+    const isStopping = (): boolean => this.#isClosed || lifecycle.closing.aborted;
+    this.#failures = new TaskFailures({ name: 'search for stopped calls', clock, isStopping });
+  }
+
+  /** @internal Call it with each event of a call. */
+  reportIfStopped({ identity, options, local, origin }: RunOnceCall, event: IdempotencyHappening): void {
+    if (event.type === 'outcome-unknown')
+      local.stopReport = this.report(identity, identity.label, origin?.requestKey);
+    if (event.type !== 'failed' || event.ending !== 'lapsed' || !stopsAfterCrash(options)) return;
+    // The caller does not wait for this report, because the store may be the reason for the failure.
+    if (!isRetryableBusyLock(event.cause) && !hasCode(event.cause, 'IDEMPOTENCY_UNFINISHED'))
+      void this.report(identity, identity.label, origin?.requestKey);
+  }
+
+  /** Stores the name of a call that has stopped, and logs it unless another process has. Never rejects. */
+  report(name: CallName, label: string, requestKey?: string): Promise<void> {
+    const untrack = this.dependencies.lifecycle.track();
+    const reporting = runOutside(() => this.#report(name, label, requestKey)).finally(() => {
+      this.#pending.delete(reporting);
+      untrack();
+    });
+    this.#pending.add(reporting);
+    return reporting;
+  }
+
+  /**
+   * The stopped calls of this namespace, oldest first.
+   *
+   * @param isPolled true for the dashboard and the metrics, which may see a call some seconds late
+   */
+  async list(isPolled = false): Promise<StoppedCall[]> {
+    await Promise.all(this.#pending);
+    if (this.#isScanDue(isPolled))
+      await (this.#scanning ??= this.#scan().finally(() => (this.#scanning = undefined)));
+    const ids = [...this.#candidates];
+    const found: (StoppedCall | undefined)[] = [];
+    for (let first = 0; first < ids.length; first += READS_AT_ONCE)
+      found.push(...(await Promise.all(ids.slice(first, first + READS_AT_ONCE).map((id) => this.#look(id)))));
+    return found.filter((call) => call !== undefined).sort((one, next) => next.ageMs - one.ageMs);
+  }
+
+  /** As {@link list}, for a page that asks each second. A long list may be some seconds old, so {@link confirm} what is shown. */
+  async recent(): Promise<StoppedCall[]> {
+    const { clock } = this.dependencies;
+    const startedAtMs = clock.monotonicMs();
+    if (this.#polled && startedAtMs < this.#polled.untilMs) {
+      const calls = await this.#polled.calls;
+      return calls.filter(({ name }) => this.#candidates.has(name.id));
+    }
+    const polled = (this.#polled = { calls: this.list(true), untilMs: Infinity });
+    let calls: StoppedCall[] = [];
+    try {
+      return (calls = await polled.calls);
+    } finally {
+      const nowMs = clock.monotonicMs();
+      polled.untilMs = calls.length > READS_AT_ONCE ? nowMs + LIST_REUSE * (nowMs - startedAtMs) : 0;
+    }
+  }
+
+  /** Reads these calls again, and returns those that are still stopped. */
+  async confirm(calls: readonly StoppedCall[]): Promise<StoppedCall[]> {
+    const found = await Promise.all(calls.map(({ name }) => this.#look(name.id)));
+    return found.filter((call) => call !== undefined);
+  }
+
+  /** What is known of the call that has this record. Undefined if nobody has named it. */
+  async nameOf(id: string): Promise<CallName | undefined> {
+    const { encryption } = this.dependencies;
+    const result = (await this.#read(noteIdOf(id)))?.result;
+    if (!result) return undefined;
+    const decrypt = async (): Promise<string | undefined> => encryption?.decrypt(result.body, noteIdOf(id));
+    // Without the right key, the call is still listed, by its id.
+    const text = result.codec === PLAIN ? result.body : await decrypt().catch(() => undefined);
+    return { key: '', ...(JSON.parse(text ?? '{}') as object), id };
+  }
+
+  /** Deletes the name of a call that an operator has settled. Never rejects, because the note also expires by itself. */
+  async forgetName(id: string): Promise<void> {
+    this.#met.delete(id);
+    await this.#send((store, timeoutMs) => store.forget(noteIdOf(id), timeoutMs)).catch(() => undefined);
+  }
+
+  /**
+   * From now on, logs the stopped calls that nobody retries. The first search comes soon after the boot, which usually
+   * follows a crash. The timer does not keep the process alive.
+   */
+  watch(leaseMs: number): void {
+    const { clock } = this.dependencies;
+    let seen = new Set<string>();
+    const search = async (): Promise<void> => {
+      const calls = (await this.list(true)).filter(({ name }) => !this.#met.has(name.id));
+      // Log a call only when it is seen a second time, because its owner may be alive, and about to renew it.
+      const isNew = calls.some(({ name }) => !seen.has(name.id));
+      for (const call of calls) if (seen.has(call.name.id)) await this.#logUnmet(call);
+      seen = new Set(calls.map(({ name }) => name.id));
+      plan(isNew ? leaseMs : WATCH_PERIOD_MS);
+    };
+    const plan = (delayMs: number): void => {
+      if (this.#isClosed) return;
+      const onFailure = (cause: unknown): void => {
+        this.#failures.noteFailure(cause);
+        plan(WATCH_PERIOD_MS);
+      };
+      this.#timer = runOutside(() => clock.schedule(delayMs, () => void search().catch(onFailure)));
+      this.#timer.unref?.();
+    };
+    if (!this.#timer) plan(leaseMs);
+  }
+
+  close(): void {
+    this.#isClosed = true;
+    this.#timer?.cancel();
+  }
+
+  async #report(
+    { id, key, operation, caller, tenant }: CallName,
+    label: string,
+    requestKey?: string,
+  ): Promise<void> {
+    const name = { id, key, operation, caller, tenant, requestKey };
+    const earlier = this.#met.get(id);
+    let fence: number | undefined;
+    let isFirst = earlier === undefined;
+    try {
+      const record = await this.#read(id);
+      if (record?.state === 'done' || (await this.#hasOpenJournal(id))) return;
+      fence = record?.fence;
+      if (earlier && earlier.fence === fence) return;
+      isFirst = await this.#writeNote(noteIdOf(id), name, record?.expiresInMs);
+    } catch {
+      fence = undefined; // The log then has the only copy of the key, until a retry meets the call.
+    }
+    this.#met.set(id, { name, fence });
+    if (this.#met.size > MAX_NAMES) this.#met.delete(this.#met.keys().next().value as string);
+    this.#candidates.add(id);
+    if (isFirst && (!earlier || earlier.fence !== undefined)) this.#log(name, label);
+  }
+
+  /** A note without the key has an id of its own, so that the first retry still logs and stores that key. */
+  async #logUnmet({ name, label, record }: StoppedCall): Promise<void> {
+    if (await this.#read(noteIdOf(name.id))) return;
+    const noteId = noteIdOf(name.key ? name.id : `${name.id} ${record.fence}`);
+    if (await this.#writeNote(noteId, name, record.expiresInMs)) this.#log(name, label);
+  }
+
+  #log(name: CallName, label: string): void {
+    const { requestKey } = name;
+    const command = callCommand('show', name, this.dependencies.flags);
+    const request =
+      requestKey === undefined ? '' : ` Its request has the Idempotency-Key ${JSON.stringify(requestKey)}.`;
+    warn('CALL_STOPPED', { key: readableKey(name.key || name.id), label, request, command });
+  }
+
+  /** Returns false if the note exists. Only one process can write it, so a call is logged once. */
+  async #writeNote(id: string, name: CallName, lifetimeMs = WATCH_PERIOD_MS): Promise<boolean> {
+    const { encryption } = this.dependencies;
+    const text = JSON.stringify(name);
+    const body = encryption ? await encryption.encrypt(text, id) : text;
+    const keepMs = Math.max(1, Math.ceil(lifetimeMs));
+    const ownerId = newOwnerId();
+    const terms = { fingerprint: '', label: NOTE_LABEL + this.mark, leaseMs: BACKGROUND_TIMEOUT_MS, keepMs };
+    const claim = { id, ownerId, ...terms, takeOver: true, maxAttempts: MAX_NAMES };
+    if ((await this.#send((store, timeoutMs) => store.claim(claim, timeoutMs))).kind !== 'claimed')
+      return false;
+    const result = { outcome: 'value', codec: encryption ? ENCRYPTED : PLAIN, body } as const;
+    await this.#send((store, timeoutMs) =>
+      store.settle(id, ownerId, { kind: 'done', result, keepMs }, timeoutMs),
+    );
+    return true;
+  }
+
+  #isScanDue(isPolled: boolean): boolean {
+    if (!this.#lastScan) return true;
+    const { endedAtMs, tookMs } = this.#lastScan;
+    if (!isPolled && tookMs < SLOW_SCAN_MS) return true;
+    const reuseMs = Math.max(tookMs * SCAN_REUSE, MIN_POLLED_REUSE_MS);
+    return this.dependencies.clock.monotonicMs() - endedAtMs >= reuseMs;
+  }
+
+  /** If the store's user may not scan, the calls that this process has met are still listed. */
+  async #scan(): Promise<void> {
+    const { store, clock } = this.dependencies;
+    const startedAtMs = clock.monotonicMs();
+    try {
+      for await (const ids of store.scan?.(SCAN_TIMEOUT_MS) ?? []) {
+        if (this.#isClosed) return;
+        for (const id of ids) this.#candidates.add(id);
+      }
+    } catch (cause) {
+      await this.#read(noteIdOf('')); // In an outage, the list fails as a whole.
+      this.#failures.noteFailure(cause);
+    }
+    this.#lastScan = { endedAtMs: clock.monotonicMs(), tookMs: clock.monotonicMs() - startedAtMs };
+  }
+
+  async #look(id: string): Promise<StoppedCall | undefined> {
+    const record = await this.#read(id);
+    const isOpen = record?.state === 'lapsed' || record?.state === 'abandoned';
+    const isMarked = record !== null && hasStopMark(record.label, this.mark);
+    if (!isOpen) {
+      if (record?.state !== 'running') this.#met.delete(id);
+      if (record?.state !== 'running' || !isMarked) this.#candidates.delete(id);
+      return undefined;
+    }
+    // A record without our mark has stopped only if a retry has said so: it is of 1.7, or has used up its attempts.
+    const isStoppedByMark = isMarked && (record.state === 'abandoned' || record.attempt > 0);
+    const name =
+      (isStoppedByMark ? nameInLabel(id, record.label) : undefined) ??
+      (isMarked || record.state === 'abandoned' ? await this.#ownNameOf(id, isMarked) : undefined);
+    const isStopped = isStoppedByMark || name !== undefined;
+    if (!isStopped || (await this.#hasOpenJournal(id))) return void this.#candidates.delete(id);
+    return {
+      name: name ?? { id, key: '' },
+      label: withoutStopMark(record.label).replace(PER_TICK_SUFFIX, ''),
+      record,
+      // A fence is the store's time in microseconds.
+      ageMs: Math.max(0, this.dependencies.clock.wallMs() - record.fence / 1_000),
+    };
+  }
+
+  /** Applications can share a store, so the note of an unmarked record says whose it is. */
+  async #ownNameOf(id: string, isMarked: boolean): Promise<CallName | undefined> {
+    const note = isMarked ? undefined : await this.#read(noteIdOf(id));
+    const isOwn = isMarked || (note != null && hasStopMark(note.label, this.mark));
+    return this.#met.get(id)?.name ?? (isOwn ? this.nameOf(id) : undefined);
+  }
+
+  /** Such a call is listed with its steps. An application without steps may lack the permission to read the journal. */
+  async #hasOpenJournal(id: string): Promise<boolean> {
+    return (await this.dependencies.journals.get(id).catch(() => null))?.isOpen === true;
+  }
+
+  #read(id: string): Promise<StoredRecord | null> {
+    return this.#send((store, timeoutMs) => store.read(id, timeoutMs));
+  }
+
+  #send<T>(command: (store: IdempotencyStore, timeoutMs: number) => Promise<T>): Promise<T> {
+    const { store, clock } = this.dependencies;
+    return withinTime(clock, BACKGROUND_TIMEOUT_MS, () => command(store, BACKGROUND_TIMEOUT_MS));
+  }
+}

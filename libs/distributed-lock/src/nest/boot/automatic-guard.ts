@@ -1,0 +1,46 @@
+// Guards the only DataSource of an application, so that `@FencedBy` needs no second module. It imports no TypeORM:
+// the TypeORM entry point, from which `@FencedBy` comes, supplies the function.
+
+import { Inject, Injectable, type OnApplicationShutdown, type OnModuleInit } from '@nestjs/common';
+import { ModulesContainer } from '@nestjs/core';
+
+import { globalSlot, LockService } from '../../core/index.js';
+import { callsGuardDataSource, onlyUnguardedDataSource } from '../diagnostics/unguarded-entities.js';
+
+interface InstalledGuard {
+  proveAtBoot(): Promise<unknown>;
+  closeWhenDrained(): Promise<unknown>;
+}
+
+interface GuardInstaller {
+  guard(dataSource: object, locks: LockService): InstalledGuard | undefined;
+}
+
+/** typeorm/typeorm-module.ts sets it. */
+const installer = globalSlot<GuardInstaller>('guardByDefault');
+
+@Injectable()
+export class AutomaticGuard implements OnModuleInit, OnApplicationShutdown {
+  #guard: InstalledGuard | undefined;
+
+  constructor(
+    @Inject(ModulesContainer) private readonly modules: ModulesContainer,
+    @Inject(LockService) private readonly locks: LockService,
+  ) {}
+
+  /** Call it once all providers exist, and before any check that needs the guard. It is safe to call twice. */
+  install(): void {
+    const dataSource = onlyUnguardedDataSource(this.modules);
+    if (dataSource && !callsGuardDataSource(this.modules))
+      this.#guard = installer.value?.guard(dataSource, this.locks);
+  }
+
+  async onModuleInit(): Promise<void> {
+    this.install();
+    await this.#guard?.proveAtBoot();
+  }
+
+  async onApplicationShutdown(): Promise<void> {
+    await this.#guard?.closeWhenDrained();
+  }
+}

@@ -1,0 +1,256 @@
+// A job or an event that nobody retries waits for its lock. The queues and brokers are real. The locks are in memory, on
+// a manual clock, so that a wait of a minute takes no time.
+
+import * as Bull from '@nestjs/bull';
+import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq';
+import { Controller, Inject, Injectable, type INestApplicationContext } from '@nestjs/common';
+import { ClientProxyFactory, EventPattern, type MicroserviceOptions } from '@nestjs/microservices';
+import { Test } from '@nestjs/testing';
+import { Queue, type Job, type JobsOptions } from 'bullmq';
+import BullQueue from 'bull';
+import {
+  DistributedLockModule,
+  IdempotencyService,
+  Idempotent,
+  Locked,
+  LockService,
+  memoryIdempotencyStore,
+  memoryStore,
+} from 'nestjs-distributed-lock';
+import { ManualClock } from 'nestjs-distributed-lock/testing';
+
+import { until } from '../../support/eventually.js';
+import { Opened } from '../../support/opened.js';
+import { freePort } from '../../support/servers/free-port.js';
+import { describeWithServers, startRedis, type TestServer } from '../../support/servers/index.js';
+import { TRANSPORTS, type MessageTransport } from '../deploys/editor-deploy.js';
+
+const opened = new Opened();
+let effects: string[];
+beforeEach(() => void (effects = []));
+
+@Injectable()
+class Accounts {
+  @Inject(IdempotencyService) calls!: IdempotencyService;
+
+  depositOnce(id: string) {
+    return this.calls.runOnce(`deposit:${id}`, { onCrash: 'rerun' }, () => void effects.push(`booked ${id}`));
+  }
+
+  @Idempotent('deposit:<id>', { onCrash: 'rerun' })
+  @Locked('account:<id>')
+  async deposit(id: string) {
+    effects.push(`booked ${id}`);
+  }
+
+  @Locked('account:<id>', { onBusy: () => void effects.push('busy') })
+  async depositOrElse(id: string) {
+    effects.push(`booked ${id}`);
+  }
+}
+
+/** The stores of an application, and a replica on them whose clock stands still, so that it renews nothing. */
+function stores() {
+  const clock = new ManualClock();
+  const [store, records] = [memoryStore({ clock }), memoryIdempotencyStore({ clock })];
+  const dead = new LockService({ stores: { default: store }, clock: new ManualClock() });
+  const deadCalls = new IdempotencyService({ store: records, clock: new ManualClock() });
+  const options = { store, clock, idempotency: { store: records }, shutdownGraceMs: 400 };
+  /** Lets this much time pass, once a call waits for its lock. */
+  async function wait(app: INestApplicationContext, forMs: number) {
+    await until('a call waits', () => app.get(LockService).overview().waiting.length > 0);
+    await clock.advance(forMs);
+  }
+  return { module: DistributedLockModule.forRoot(options), clock, dead, deadCalls, wait };
+}
+
+describeWithServers(['redis'], 'a queue job', () => {
+  let redis: TestServer;
+  let queues = 0;
+  beforeAll(async () => (redis = await startRedis()));
+  afterAll(() => redis.stop());
+
+  describe.each(['BullMQ', 'Bull'])('of %s', (library) => {
+    type Kind = 'decorated' | 'deposit' | 'depositOnce' | 'depositOrElse';
+
+    /** @param kind a processor with our decorators, or one that has an effect and then calls this method */
+    async function boot(kind: Kind) {
+      const name = `deposits-${(queues += 1)}`;
+      class Plain extends WorkerHost {
+        @Inject(Accounts) accounts!: Accounts;
+        @Bull.Process()
+        async process(job: Job) {
+          effects.push('began');
+          await this.accounts[kind as Exclude<Kind, 'decorated'>](job.data.id);
+        }
+      }
+      class Decorated extends WorkerHost {
+        @Bull.Process()
+        @Idempotent('job:<job.data.id>', { onCrash: 'rerun' })
+        @Locked('account:<job.data.id>')
+        async process(job: Job) {
+          effects.push(`booked ${job.data.id}`);
+        }
+      }
+      const processor = kind === 'decorated' ? Decorated : Plain;
+      (library === 'Bull' ? Bull.Processor : Processor)(name)(processor);
+      if (library === 'Bull') processor.prototype.onApplicationShutdown = () => undefined as never;
+      const parts = stores();
+      const app = await Test.createTestingModule({
+        imports: [
+          parts.module,
+          library === 'Bull'
+            ? Bull.BullModule.registerQueue({ name, url: redis.url })
+            : BullModule.registerQueue({ name, connection: { url: redis.url } }),
+        ],
+        providers: [processor, Accounts],
+      }).compile();
+      app.useLogger(false);
+      await app.init();
+      await app.get(getQueueToken(name)).getJobCounts();
+      let closed: Promise<void> | undefined;
+      const close = () => (closed ??= app.close());
+      opened.atEnd(close);
+      const queue = (
+        library === 'Bull'
+          ? new BullQueue(name, redis.url)
+          : new Queue(name, { connection: { url: redis.url } })
+      ) as Queue;
+      opened.atEnd(() => queue.close());
+      async function add(options: JobsOptions & { timeout?: number } = {}) {
+        const data = { id: '1' };
+        const args = library === 'Bull' ? [data, options] : ['deposit', data, options];
+        const { id } = await Reflect.apply(queue.add, queue, args);
+        const state = async () => (await queue.getJob(id))!.getState();
+        return async () => {
+          await until(
+            'the job has left its worker',
+            async () => !['active', 'stuck'].includes(await state()),
+          );
+          return { state: await state(), attempts: (await queue.getJob(id))!.attemptsMade };
+        };
+      }
+      return { ...parts, app, add, close };
+    }
+
+    it.each(['decorated', 'deposit'] as const)('outlasts the lock of a killed replica (%s)', async (kind) => {
+      const { app, add, dead, wait } = await boot(kind);
+      await dead.acquire('account:1');
+      const ending = await add();
+      await wait(app, 16_000);
+      expect(await ending()).toMatchObject({ state: 'completed' });
+      expect(effects).toEqual(kind === 'decorated' ? ['booked 1'] : ['began', 'booked 1']);
+    });
+
+    it('outlasts the record of a killed replica', async () => {
+      const { add, deadCalls, clock } = await boot('depositOnce');
+      void deadCalls.runOnce(
+        'deposit:1',
+        { onCrash: 'rerun' },
+        () => (effects.push('died'), new Promise(() => {})),
+      );
+      await until('the replica has died', () => effects.includes('died'));
+      const ending = await add();
+      await until('the job has begun', () => effects.includes('began'));
+      await clock.advance(35_000);
+      expect(await ending()).toMatchObject({ state: 'completed' });
+      expect(effects).toEqual(['died', 'began', 'booked 1']);
+    });
+
+    it('leaves the wait to its next attempt, and waits in the last one', async () => {
+      const { app, add, dead, wait } = await boot('deposit');
+      await dead.acquire('account:1');
+      const ending = await add({ attempts: 2 });
+      await wait(app, 5_500);
+      await until('the second attempt has begun', () => effects.length === 2);
+      await wait(app, 10_500);
+      expect(await ending()).toMatchObject({ state: 'completed' });
+      expect(effects).toEqual(['began', 'began', 'booked 1']);
+    });
+
+    it('fails behind a hung holder after a minute', async () => {
+      const { app, add, dead, wait } = await boot('deposit');
+      await dead.acquire('account:1', { ttlMs: 600_000 });
+      const ending = await add();
+      await wait(app, 61_000);
+      expect(await ending()).toEqual({ state: 'failed', attempts: 1 });
+    });
+
+    it('asks onBusy after 5 seconds', async () => {
+      const { app, add, dead, wait } = await boot('depositOrElse');
+      await dead.acquire('account:1');
+      const ending = await add();
+      await wait(app, 16_000);
+      await ending();
+      expect(effects).toEqual(['began', 'busy']);
+    });
+
+    it('does not begin after its timeout, which only Bull has', async () => {
+      const { app, add, dead, wait } = await boot('deposit');
+      await dead.acquire('account:1');
+      const ending = await add(library === 'Bull' ? { timeout: 600_000 } : {});
+      await wait(app, 16_000);
+      expect(await ending()).toMatchObject({ state: library === 'Bull' ? 'failed' : 'completed' });
+    });
+
+    it.each([
+      ['goes back to its queue if it has run nothing', 'decorated', /waiting|delayed/, 0],
+      ['fails if it may have had an effect', 'deposit', /failed/, 1],
+    ] as const)('that a shutdown rejects %s', async (_, kind, state, attempts) => {
+      const { app, add, dead, wait, close } = await boot(kind);
+      await dead.acquire('account:1', { ttlMs: 600_000 });
+      const ending = await add();
+      await wait(app, 10_000);
+      await close();
+      expect(await ending()).toEqual({ state: expect.stringMatching(state), attempts });
+      expect(effects).not.toContain('booked 1');
+    });
+  });
+});
+
+describeWithServers(['redis', 'nats', 'rabbitmq'], 'an event behind the lock of a killed replica', () => {
+  @Controller()
+  class Events {
+    @Inject(Accounts) accounts!: Accounts;
+
+    @EventPattern('deposited')
+    async deposited(id: string) {
+      await this.accounts.deposit(id).catch(({ code }) => effects.push(code));
+    }
+
+    @EventPattern('forgotten')
+    forgotten(id: string) {
+      this.accounts.deposit(id).catch(({ code }) => effects.push(code));
+    }
+  }
+
+  it.each([
+    ['TCP', 'deposited', {}, 'booked 1'],
+    ['Redis', 'deposited', {}, 'booked 1'],
+    ['Redis', 'forgotten', {}, 'booked 1'],
+    ['NATS', 'deposited', {}, 'booked 1'],
+    ['RabbitMQ', 'deposited', {}, 'booked 1'],
+    ['RabbitMQ', 'deposited', { noAck: false }, 'LOCK_TIMEOUT'],
+  ] as const)('on %s, "%s" with %j ends as "%s"', async (name, pattern, more, effect) => {
+    const { startBroker, options }: MessageTransport = TRANSPORTS[name];
+    const port = startBroker ? opened.server(await startBroker()).port : await freePort();
+    const given = options(port, '')!;
+    const { module, dead, wait } = stores();
+    const built = Test.createTestingModule({
+      imports: [module],
+      controllers: [Events],
+      providers: [Accounts],
+    });
+    const transport = { ...given, options: { ...given.options, ...more } } as MicroserviceOptions;
+    const app = (await built.compile()).createNestMicroservice({ ...transport, logger: false });
+    await app.listen();
+    opened.atEnd(() => app.close());
+    const client = ClientProxyFactory.create(given as never);
+    opened.atEnd(async () => client.close());
+    await dead.acquire('account:1');
+    client.emit(pattern, '1');
+    await wait(app, 16_000);
+    await until('the handler has ended', () => effects.length > 0);
+    expect(effects).toEqual([effect]);
+  });
+});
