@@ -137,7 +137,7 @@ describe('a placeholder whose parameter has a default value', () => {
     await expect(call).rejects.toMatchObject({ code: 'LOCK_KEY_INVALID' });
   });
 
-  it('is reported at boot if the default is computed', async () => {
+  it('must be passed if the default is computed', async () => {
     const CURRENCY = 'EUR';
     class Computed {
       @Locked('report:<id>:<currency>')
@@ -151,11 +151,19 @@ describe('a placeholder whose parameter has a default value', () => {
       }
     }
     const service = await serviceOf(Computed);
-    expect(log).toEqual([
-      expect.stringMatching(/KEY_DEFAULT_UNKNOWN.*Computed.locked: <currency>/),
-      expect.stringMatching(/KEY_DEFAULT_UNKNOWN.*Computed.idempotent: <0.day>/),
+    const rejection = (place: string) => ({
+      code: 'LOCK_KEY_INVALID',
+      message: expect.stringMatching(
+        `${place} is omitted.* Write the default as a literal, always pass the value`,
+      ),
+    });
+    await expect(service.locked('1')).rejects.toMatchObject(rejection('Computed.locked: <currency>'));
+    await expect(service.idempotent({})).rejects.toMatchObject(rejection('Computed.idempotent: <0.day>'));
+    expect([await service.locked('1', 'USD'), await service.idempotent({ day: 3 }), log]).toEqual([
+      '1USD',
+      3,
+      [],
     ]);
-    await expect(service.locked('1')).rejects.toMatchObject({ code: 'LOCK_KEY_INVALID' });
   });
 });
 

@@ -98,7 +98,7 @@ describeWithServers(['redis'], 'The hooks in queue libraries', () => {
       const booting = boot(application(member));
       await expect(booting).rejects.toMatchObject({
         code: 'LOCK_CONFIG_INVALID',
-        message: expect.stringContaining(`[QUEUE_HOOK_MISSING] ${text}`),
+        message: expect.stringContaining(`[PACKAGE_UNSUPPORTED] ${text}`),
       });
       await expect(booting).rejects.toThrow(
         `Install ${library} ${TESTED_VERSIONS[library as keyof typeof TESTED_VERSIONS]}.`,

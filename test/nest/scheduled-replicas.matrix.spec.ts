@@ -307,9 +307,7 @@ describe('a job that calls a locked method', () => {
       app.get(SchedulerRegistry).addCronJob(name, new CronJob(EACH_MINUTE, callback, null, true));
     await advance(2_000);
     expect(log).toEqual(
-      Array(2).fill(
-        expect.stringMatching(/^\[DYNAMIC_JOB_NOT_LOCKED\].*Writer\.write.*ScheduledJobs\.oncePerTick/),
-      ),
+      Array(2).fill(expect.stringMatching(/^\[JOB_NOT_LOCKED\].*Writer\.write.*ScheduledJobs\.oncePerTick/)),
     );
   });
 

@@ -63,20 +63,13 @@ describe('a key that names a property of a destructured parameter', () => {
 
   it('gets that advice if it is written as a route parameter', async () => {
     await expect(boot(invoicesWith('invoices/:invoiceId'))).rejects.toThrow(
-      /^\[KEY_PLACEHOLDER_MISSED\] .* Write 'invoices\/<1\.invoiceId>'\.$/,
+      /looks like a placeholder.* Write 'invoices\/<1\.invoiceId>'\.$/,
     );
   });
 });
 
 describe('a Date in a key', () => {
-  /** Any decorator makes the compiler emit the type of a property. */
-  const Validated: PropertyDecorator = () => undefined;
-  class Order {
-    @Validated id: string = '7';
-    @Validated day: Date = new Date(0);
-  }
-
-  it('is reported at boot, and named at the call', async () => {
+  it('rejects the call, and advises a key function', async () => {
     @Injectable()
     class Reports {
       @Locked('report:<shop>:<day>')
@@ -85,14 +78,15 @@ describe('a Date in a key', () => {
       }
 
       @Idempotent('order:<0.id>:<0.day>')
-      async order(_order: Order, _at: Date) {}
+      async order(_order: { id: string; day: Date }) {}
     }
     const reports = await boot(Reports);
-    expect(warnings).toEqual([
-      expect.stringMatching(/^\[KEY_VALUE_IS_DATE\] @Locked on Reports\.build: <day>/),
-      expect.stringMatching(/^\[KEY_VALUE_IS_DATE\] @Idempotent on Reports\.order: <0\.day>/),
-    ]);
-    await expect(reports.build('a', new Date())).rejects.toThrow('needs a value for <day>, and got a Date');
+    await expect(reports.build('a', new Date())).rejects.toThrow(
+      /Reports\.build: <day> is a Date.* Use a key function/,
+    );
+    await expect(reports.order({ id: '7', day: new Date() })).rejects.toThrow(
+      /Reports\.order: <0\.day> is a Date/,
+    );
   });
 
   it('gives one lock per day with the advised function', async () => {

@@ -98,6 +98,6 @@ describe('the boot', () => {
     await expect(errorsOfBoot({ ...scheduler, providers })).rejects.toThrow(
       'Jobs.yearly is scheduled, but will not run once per tick',
     );
-    expect(warningsIn(errors, 'SCHEDULER_UNKNOWN')).toHaveLength(1);
+    expect(warningsIn(errors, 'PACKAGE_UNSUPPORTED')).toHaveLength(1);
   });
 });

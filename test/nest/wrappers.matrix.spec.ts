@@ -333,7 +333,7 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
       ({ message }) => [message],
     );
     const report = [expect.stringMatching(/Deadlock\.settle holds.*wait for itself.*Pass the lease on/)];
-    const warnings = log.filter((line) => line.includes('NESTED_CALL_BLOCKED'));
+    const warnings = log.filter((line) => line.includes('NESTED_CALL_WAITS'));
     expect([rejections, warnings]).toEqual(placement.above ? [[], report] : [report, []]);
   });
 });

@@ -109,12 +109,14 @@ export function describeExistingProjects(packed: () => PackedLibrary): void {
     writeFileSync(join(folder, 'index.js'), 'exports.Column = () => () => {};'); // `/typeorm` calls it at load.
     const { output } = project.run(`
       import { storesAt } from '${NAME}';
-      process.on('warning', ({ code, message }) => code === 'PACKAGE_TOO_OLD' && console.log(message));
+      process.on('warning', ({ code, message }) => code === 'PACKAGE_UNSUPPORTED' && console.log(message));
       await new Promise(setImmediate);
       console.log('unused');
       try { ${use}; } catch {}
     `);
-    expect(output).toMatch(new RegExp(`^unused\n${name} ${version} is installed.*npm install`));
+    expect(output).toMatch(
+      new RegExp(`^unused\nThis version of ${name} \\(${version}\\) is too old.* Install ${name} `),
+    );
   });
 
   describeWithServers(['redis'], 'with an iovalkey client', () => {

@@ -106,7 +106,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
     remove();
     const logged = await warningsOfFirstLock();
     expect(logged).toEqual([expect.stringContaining(`did not call ${hook}. `)]);
-    expect(warningsIn(warnings, 'TYPEORM_HOOK_MISSING')).toEqual([expect.stringContaining(guarantee)]);
+    expect(warningsIn(warnings, 'PACKAGE_UNSUPPORTED')).toEqual([expect.stringContaining(guarantee)]);
   });
 
   it('fails the first lock if TypeORM sends its SELECTs in another way', async () => {
@@ -174,7 +174,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
     expect(await warningsOfFirstLock({ locks } as Owner)).toEqual([
       expect.stringContaining('is recorded as done'),
     ]);
-    expect(warningsIn(warnings, 'COMMIT_UNCHECKED')).toHaveLength(1);
+    expect(warningsIn(warnings, 'PACKAGE_UNSUPPORTED')).toHaveLength(1);
   });
 
   it.each(['COMMIT', '/* done */ commit;', 'END; SELECT 1'])(
@@ -199,7 +199,7 @@ describeOnEachDatabase('The hooks of the guard', (start, dialect) => {
   // These tests come last, because booting a Nest application redirects the process's warnings to that application's
   // logger.
   it.each<[GuardOptions['mode'], RegExp]>([
-    ['enforce', /^\[TYPEORM_HOOK_MISSING\] .* did not call afterInsert\. /],
+    ['enforce', /^\[PACKAGE_UNSUPPORTED\] .* did not call afterInsert\. /],
     ['observe', /^booted$/],
   ])('decide the boot in mode %s, if one is missing', async (mode, expected) => {
     silence('broadcastAfterInsertEvent');

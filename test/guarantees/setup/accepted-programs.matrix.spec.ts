@@ -138,7 +138,7 @@ describe('the audit', () => {
     const { text, isFine } = await reportOn(application());
 
     expect(failuresIn(text)).toEqual(
-      naming('[BUSINESS_KEY_SHARED]', 'Nothing names the caller', '[KEY_PLACEHOLDER_MISSED]'),
+      naming('have the same business key', 'Nothing names the caller', 'looks like a placeholder'),
     );
     expect(failuresIn(text)).toHaveLength(3);
     expect(isFine).toBe(false);
@@ -176,7 +176,7 @@ describe('the audit', () => {
     class Root {}
 
     expect(failuresIn((await reportOn(Root)).text)).toEqual(
-      naming('[ARGUMENT_UNSTORABLE]', 'has steps and no namespace', '[STEPS_STORE_VOLATILE]'),
+      naming('which recover cannot store', 'has steps and no namespace', '[STEPS_STORE_VOLATILE]'),
     );
   });
 });
@@ -293,7 +293,7 @@ describeOnDatabases(['sqlite', 'postgres', 'mariadb'], 'with the guard', (start)
     await locks.withLock('account:042', nothing);
     expect(apps.logged).toEqual([
       expect.stringContaining('[READ_BEFORE_LOCK]'),
-      expect.stringContaining('[KEY_NOT_CANONICAL]'),
+      expect.stringContaining('[KEY_REWRITTEN]'),
     ]);
   });
 

@@ -32,7 +32,7 @@ describeOnEachDatabase('A lock on an id that its column rewrites', (start, _, ki
 
       for (const n of [7, 8]) expect(await locked(typed(String(stored(n))))).toBe('ran');
       expect(warn).toHaveBeenCalledTimes(1);
-      expect(warningsIn(warn, isRejected ? 'KEY_NOT_CANONICAL' : 'KEY_REWRITTEN')).toEqual([
+      expect(warningsIn(warn, 'KEY_REWRITTEN')).toEqual([
         expect.stringMatching(`Loan.id.* as "${stored(7)}"`),
       ]);
     },

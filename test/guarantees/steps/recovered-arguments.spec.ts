@@ -156,7 +156,7 @@ describe('a parameter whose type cannot be stored', () => {
 
   it.each([Function, Symbol, Promise, Observable, Money, URL])('fails the boot: %p', (type) =>
     expect(deployment().start([serviceWith(type)])).rejects.toThrow(
-      new RegExp(`ARGUMENT_UNSTORABLE.*extra of Refunds.refund is a ${type.name}`),
+      new RegExp(`extra of Refunds.refund is a ${type.name}, which recover cannot store`),
     ),
   );
 
@@ -169,6 +169,6 @@ describe('a parameter whose type cannot be stored', () => {
     [Function, { recover: false }],
   ])('is not seen in %p with %j', async (type, options) => {
     await deployment().start([serviceWith(type, options)]);
-    expect(logged.join()).not.toContain('ARGUMENT_UNSTORABLE');
+    expect(logged.join()).not.toContain('cannot store');
   });
 });

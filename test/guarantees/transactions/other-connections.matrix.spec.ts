@@ -90,6 +90,6 @@ describeOnDatabases(['postgres'], 'A write', (start) => {
       dataSource.transaction((manager) => manager.update(Invoice, { id }, { paid: 1 })),
     );
 
-    expect(warningsIn(warn, 'COMMIT_UNCHECKED')).toHaveLength(1);
+    expect(warningsIn(warn, 'PACKAGE_UNSUPPORTED')).toHaveLength(1);
   });
 });

@@ -264,7 +264,7 @@ describeWithServers(['prometheus'], 'A job', () => {
     ['JOB_INTERVAL_LONG', () => boot(interval(7 * 24 * HOUR))],
     ['JOB_RUNS_ON_INIT', () => boot(report(MONTHLY, { cron: { runOnInit: true } }))],
     [
-      'CRON_JOB_UNREADABLE',
+      'PACKAGE_UNSUPPORTED',
       async () => {
         const { scheduler } = await cluster.boot(report(DAILY));
         Reflect.deleteProperty(scheduler.getCronJob('report'), '_callbacks');

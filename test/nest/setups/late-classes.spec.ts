@@ -44,15 +44,15 @@ describe.each<[string, Create]>([
   const boot = () => loggedApp(opened, { store: 'memory:' }, { providers: [Payments, newSender()] });
 
   it.each([
-    ['order:<id>', 'BUSINESS_KEY_SHARED'],
-    ['refund/:id', 'KEY_PLACEHOLDER_MISSED'],
-  ])('with the key %s rejects each call with %s, and no other method', async (template, code) => {
+    ['order:<id>', 'the same business key'],
+    ['refund/:id', 'looks like a placeholder'],
+  ])('with the key %s rejects each call with "%s", and no other method', async (template, text) => {
     const { app } = await boot();
     const Refunds = refundsWith(template);
     const rejected = {
       code: 'LOCK_CONFIG_INVALID',
       outcome: 'not-started',
-      message: expect.stringContaining(`[${code}]`),
+      message: expect.stringContaining(text),
     };
     for (const refunds of [await create(app, Refunds), await create(app, Refunds)])
       await expect(refunds.refund('7')).rejects.toMatchObject(rejected);
@@ -101,10 +101,9 @@ describe.each<[string, Create]>([
   });
 
   it('gets its own result with the advised key of its own', async () => {
-    const { app, logged } = await boot();
+    const { app } = await boot();
     const refunds = await create(app, refundsWith('refund:<id>'));
     expect([await app.get(Payments).pay('7'), await refunds.refund('7')]).toEqual(['paid 7', 'refunded 7']);
-    expect(logged('BUSINESS_KEY_SHARED')).toEqual([]);
   });
 });
 
@@ -115,6 +114,6 @@ describe('a class of a request-scoped factory', () => {
     const Refunds = refundsWith('order:<id>');
     const providers = [Payments, { provide: Refunds, scope: Scope.REQUEST, useFactory: () => new Refunds() }];
     const { app } = await loggedApp(opened, { store: 'memory:' }, { providers });
-    await expect((await app.resolve(Refunds)).refund('7')).rejects.toThrow('BUSINESS_KEY_SHARED');
+    await expect((await app.resolve(Refunds)).refund('7')).rejects.toThrow('the same business key');
   });
 });

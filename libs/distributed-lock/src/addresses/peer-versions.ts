@@ -28,7 +28,11 @@ export function warnOfOldPeer(name: keyof typeof OLDEST_PEERS): void {
   if (!checked.isFirst(name)) return;
   const [installed, oldest] = [installedVersion(name), OLDEST_PEERS[name]];
   if (installed && sortable(installed) < sortable(oldest))
-    warn('PACKAGE_TOO_OLD', { name, installed, oldest });
+    warn('PACKAGE_UNSUPPORTED', {
+      name,
+      problem: `(${installed}) is too old for a feature that this application uses`,
+      versions: `${oldest} or newer`,
+    });
 }
 
 function sortable(version: string): string {

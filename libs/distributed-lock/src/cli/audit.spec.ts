@@ -148,13 +148,7 @@ describe('the audit of an application', () => {
   });
 
   it('is in the log of an application that starts while you develop', async () => {
-    class Crowded {
-      @Locked('invoice:<id>', { permits: 2 })
-      async print(id: string): Promise<string> {
-        return id;
-      }
-    }
-    @Module({ imports: [locking()], controllers: [Orders], providers: [Careless, Crowded, fencing] })
+    @Module({ imports: [locking()], controllers: [Orders], providers: [Careless, fencing] })
     class Root {}
     const warned: string[] = [];
     const logger = { log: () => 0, error: () => 0, warn: (message: string) => void warned.push(message) };
@@ -167,7 +161,6 @@ describe('the audit of an application', () => {
           '[LOCKED_ROUTE_NOT_IDEMPOTENT] Orders.pay',
           '[METHOD_UNFENCED] Careless.save',
           '[ONE_LOCK_FOR_ALL] Careless.payOne',
-          '[PERMITS_FOR_ROWS] Crowded.print',
         ],
       ],
       ['production', []],

@@ -3,17 +3,6 @@
 import type { Values, WarningEntries } from './entry.js';
 
 export const SCHEDULING_WARNINGS = {
-  CRON_JOB_UNREADABLE: {
-    message:
-      'This version of the package "cron" stores its callbacks in an unknown way. Its jobs are not listed, recovered or caught up, and raise no alert.',
-    fix: 'Use version 2 to 4.',
-    level: 'error',
-  },
-  DYNAMIC_JOB_NOT_LOCKED: {
-    message: ({ callee }: Values<'callee'>) =>
-      `A dynamic cron job seems to only call ${callee}, so it runs on every replica, one after another.`,
-    fix: 'To run it once per tick, create its callback with ScheduledJobs.oncePerTick().',
-  },
   JOB_ARGUMENTS_DROPPED: {
     message: ({ method }: Values<'method'>) =>
       `The decorators above @Locked on ${method} returned before they had called it with all arguments. If they drop an ` +
@@ -34,9 +23,9 @@ export const SCHEDULING_WARNINGS = {
     fix: "Use a cron expression, such as @Cron('0 */6 * * *'), with catchUpMs.",
   },
   JOB_NOT_LOCKED: {
-    message: ({ method, callee }: Values<'method' | 'callee'>) =>
-      `${method} is scheduled and only calls ${callee}, so it runs on every replica, one after another.`,
-    fix: 'To run it once per tick, add @Locked with a key of its own to the scheduled method.',
+    message: ({ job, callee }: Values<'job' | 'callee'>) =>
+      `${job} only calls ${callee}, so it runs on every replica, one after another.`,
+    fix: ({ advice }: Values<'advice'>) => `To run it once per tick, ${advice}.`,
   },
   JOB_PAUSED: {
     message: ({ name, reason }: Values<'name' | 'reason'>) => `The job "${name}" was paused: ${reason}`,
@@ -133,11 +122,5 @@ export const SCHEDULING_WARNINGS = {
       `The run of "${job}" planned for ${plannedAt} was done by a method of another name. That is expected while a rename is ` +
       'deployed.',
     fix: 'If these are two jobs, name them: @Cron(time, { name }).',
-  },
-  SCHEDULER_UNKNOWN: {
-    message:
-      'This version of @nestjs/schedule is not known, so each process runs all @Cron() methods, one after the other.',
-    fix: 'Use version 3 to 12.',
-    level: 'error',
   },
 } satisfies WarningEntries;

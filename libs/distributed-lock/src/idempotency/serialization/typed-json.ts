@@ -1,7 +1,7 @@
 // Serializes values as JSON that preserves their types, such as Date, bigint, Map and registered classes. results.ts
 // uses it for stored results, and record-identity.ts for fingerprints.
 
-import { warnOnce, types } from '../../core/index.js';
+import { types } from '../../core/index.js';
 import { adviceFor, classNameOf, consistsOfProperties } from '../result-classes/advice.js';
 import { hasPrivateFields, mayHideState } from '../result-classes/hidden-state.js';
 import type { ClassFinder } from '../result-classes/known-class.js';
@@ -85,7 +85,6 @@ export function fromTypedJson(text: string, classes: ResultClasses = {}, known?:
   return text.includes(MARK) && text.includes(MARKED) ? new Reader(classes, known).read(json) : json;
 }
 
-const WARNING_DEPTH = 1_000;
 /**
  * The nesting limit. It stops the serialization of an endless value, such as an object whose `toJSON()` returns a new
  * instance of its own class.
@@ -302,7 +301,6 @@ class Writer {
   #open(value: object, parts: unknown[], form: Form, tag?: string): Written {
     const parent = this.#current;
     const depth = (parent?.depth ?? 0) + 1;
-    if (depth === WARNING_DEPTH + 1) warnOnce('VALUE_TOO_DEEP', { depth: WARNING_DEPTH, limit: MAX_DEPTH });
     if (depth > MAX_DEPTH) throw new TooDeepError(`it is nested deeper than ${MAX_DEPTH} levels.`);
     if (depth > SEARCHED_DEPTH && parent?.form instanceof ArrayText) parent.form.compact();
     const workBefore = this.#work;

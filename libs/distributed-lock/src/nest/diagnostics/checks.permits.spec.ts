@@ -4,7 +4,6 @@ import { Test } from '@nestjs/testing';
 import { ScriptedStore } from '../../../test/scripted-store.js';
 import { LockService, systemClock, type LockStore } from '../../core/index.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { DecoratedProviders } from '../boot/providers.js';
 import { DistributedLockModule, Locked } from '../index.js';
 
 class Jobs {
@@ -30,18 +29,13 @@ async function boot(providers: readonly Type[], store: LockStore = memoryStore()
 }
 
 describe('methods with permits', () => {
-  it('run, and the audit warns if their key protects rows', async () => {
+  it('run, and raise no fence', async () => {
     const app = await boot([Jobs]);
     expect(await app.get(Jobs).run('7')).toBe('7');
-    const warnings = (): unknown => app.get(DecoratedProviders).audit.flatMap((method) => method.warnings);
-    expect(warnings()).toEqual([]);
     app
       .get(LockService)
       .fences.add({ raise: () => Promise.reject(new Error('told')), guards: () => ['Tenant'] });
-    expect(warnings()).toEqual([
-      expect.stringMatching(/^Jobs\.run: it has permits, and the key "tenant:<id>" protects Tenant/),
-    ]);
-    expect(await app.get(Jobs).run('7')).toBe('7'); // no fence is raised
+    expect(await app.get(Jobs).run('7')).toBe('7');
     await app.close();
   });
 

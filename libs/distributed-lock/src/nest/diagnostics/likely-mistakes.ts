@@ -1,12 +1,11 @@
 // Warns of settings that are valid but probably not what was meant. module.ts and checks.ts call it at boot, in
 // production too.
 
-import { type KeyTemplate, warn, type Warning, warningOf } from '../../core/index.js';
-import { parameterTypesOf } from '../idempotent/argument-classes.js';
+import { type KeyTemplate, warn } from '../../core/index.js';
 import { isAccepting } from '../locked/accept-fencing-token.js';
 import { isLocked } from '../locked/locked-call.js';
-import { destructuredPlaceholder, placeholdersOf, withComputedDefaults } from '../methods/method-key.js';
-import { readMethodSource, type DecoratedMethod, type Parameter } from '../methods/method-source.js';
+import { destructuredPlaceholder, placeholdersOf } from '../methods/method-key.js';
+import { readMethodSource, type DecoratedMethod } from '../methods/method-source.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
 
 /** Below this, a duration was probably meant as seconds. */
@@ -25,43 +24,19 @@ export function warnOfDefaults({ defaults, idempotency }: ModuleDefaults): void 
 
 export function warnOfMethod(method: DecoratedMethod): void {
   const place = placeOf(method);
-  for (const template of templatesOf(method)) {
-    const parameters = readMethodSource(method)?.parameters;
-    for (const { source } of withComputedDefaults(template, { ...method, parameters }))
-      warn('KEY_DEFAULT_UNKNOWN', { place, placeholder: source });
-    for (const { source, path } of template.placeholders)
-      if (declaredTypeOf(path, method, parameters) === Date)
-        warn('KEY_VALUE_IS_DATE', { place, placeholder: source });
-  }
   if (isLocked(method)) warnOfSeconds(place, 'ttlMs', method.options.ttlMs);
   if (isIdempotent(method)) warnOfSeconds(place, 'leaseMs', method.options.leaseMs);
 }
 
-export function missedPlaceholdersOf(method: DecoratedMethod): readonly Warning[] {
+export function missedPlaceholdersOf(method: DecoratedMethod): readonly string[] {
   return templatesOf(method).flatMap((template) => {
     const meant = missedPlaceholder(template, method);
-    return meant
-      ? warningOf('KEY_PLACEHOLDER_MISSED', { place: placeOf(method), template: template.text, meant })
-      : [];
+    if (!meant) return [];
+    return (
+      `${placeOf(method)}: the key '${template.text}' contains fixed text that looks like a placeholder, so calls with ` +
+      `different values share one key. Write '${meant}'.`
+    );
   });
-}
-
-/**
- * The type of a placeholder's value, from TypeScript's decorator metadata. The compiler emits the type of a property
- * only if the property has a decorator.
- */
-function declaredTypeOf(
-  [head, ...properties]: readonly string[],
-  method: DecoratedMethod,
-  parameters: readonly Parameter[] = [],
-): unknown {
-  const types = parameterTypesOf(method);
-  let type = types.find((_, index) => head === String(index) || head === parameters[index]?.name);
-  for (const name of properties) {
-    const { prototype } = Object(type) as { readonly prototype?: object };
-    type = prototype && Reflect.getMetadata('design:type', prototype, name);
-  }
-  return type;
 }
 
 function placeOf({ decorator, label }: DecoratedMethod): string {

@@ -239,5 +239,6 @@ function reportSelfDeadlock(call: OwnCall, callee: LockedMethod): void {
     `Pass the lease on: ${method}(${withLease.join(', ')}).` +
     (labels && ` Add the parameter "@CurrentLease() lease?: Lease" to ${labels}.`);
   if (!isWrapped(caller) && !isWrapped(callee)) throw new LockConfigInvalidError(`${problem} ${advice}`);
-  warn('NESTED_CALL_BLOCKED', { call: problem, advice });
+  const doubt = 'That is so unless the other decorator on one of these methods defers or skips the call.';
+  warn('NESTED_CALL_WAITS', { key: keys, advice: `${problem} ${doubt} ${advice}` });
 }

@@ -1,12 +1,6 @@
 // Converts the arguments of a method with `recover` to text and back, and checks its parameter types at boot.
 
-import {
-  isObjectId,
-  LockConfigInvalidError,
-  warningOf,
-  type LockService,
-  type Warning,
-} from '../../core/index.js';
+import { isObjectId, LockConfigInvalidError, type LockService } from '../../core/index.js';
 import {
   blameOversizedData,
   fromTypedJson,
@@ -61,7 +55,7 @@ function classesOf(method: IdempotentMethod, locks: LockService): ClassFinder {
 }
 
 /** The parameters of methods with `recover` whose declared type shows that no argument could be stored. */
-export function unstorableParameters(methods: readonly IdempotentMethod[]): Warning[] {
+export function unstorableParameters(methods: readonly IdempotentMethod[]): string[] {
   return methods
     .filter(({ options }) => options.recover)
     .flatMap((method) =>
@@ -69,7 +63,10 @@ export function unstorableParameters(methods: readonly IdempotentMethod[]): Warn
         if (typeof type !== 'function' || method.filledParameters.includes(index)) return [];
         if (!isUnstorable(type) || isRegistered(type, method)) return [];
         const parameter = method.parameterNames[index] || String(index);
-        return warningOf('ARGUMENT_UNSTORABLE', { method: method.label, parameter, type: type.name });
+        return (
+          `The parameter ${parameter} of ${method.label} is a ${type.name}, which recover cannot store. Each call that passes one ` +
+          'fails. Pass ids, plain data or DTOs. Register a class with private fields in classes, with store and revive functions.'
+        );
       }),
     );
 }

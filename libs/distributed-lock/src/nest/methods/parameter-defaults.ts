@@ -1,15 +1,15 @@
 // Reads the default values and the destructuring of a method's parameters from its source. A key is computed before the
-// method runs, so JavaScript has not applied the defaults yet. method-key.ts applies those that are literals, and the boot
-// warns of the others.
+// method runs, so JavaScript has not applied the defaults yet. method-key.ts applies those that are literals, and
+// rejects a call that needs another.
 
 import type { AnyNode, AssignmentProperty, Pattern, Property } from 'acorn';
 
 import { property } from '../../core/index.js';
 
 /** Stands for a default value that is no literal, so it cannot be read from the source. */
-const COMPUTED = Symbol('computed');
+export const COMPUTED = Symbol('computed');
 
-/** The value at `path` in an argument, after the literal defaults of its parameter. */
+/** The value at `path` in an argument, after the literal defaults of its parameter. `COMPUTED` for any other default. */
 export function valueWithDefaults(
   pattern: Pattern | undefined,
   argument: unknown,
@@ -17,19 +17,11 @@ export function valueWithDefaults(
 ): unknown {
   if (pattern?.type === 'AssignmentPattern') {
     const value = argument === undefined ? literalOf(pattern.right) : argument;
-    return value === COMPUTED ? undefined : valueWithDefaults(pattern.left, value, path);
+    return value === COMPUTED ? COMPUTED : valueWithDefaults(pattern.left, value, path);
   }
   const [name, ...rest] = path;
   if (name === undefined) return argument;
   return valueWithDefaults(partOf(pattern, name), property(argument, name), rest);
-}
-
-/** Whether the value at `path` may come from a default that is no literal. */
-export function hasComputedDefault(pattern: Pattern | undefined, path: readonly string[]): boolean {
-  if (pattern?.type === 'AssignmentPattern')
-    return literalOf(pattern.right) === COMPUTED || hasComputedDefault(pattern.left, path);
-  const [name, ...rest] = path;
-  return pattern !== undefined && name !== undefined && hasComputedDefault(partOf(pattern, name), rest);
 }
 
 /** A property that a destructured parameter takes: `{ shop: { id: shopId } }` has the path `shop.id` and the variable `shopId`. */
