@@ -1,4 +1,4 @@
-// npm run simulate [-- --minutes N --seed S]: lets faults strike the library's core in a simulated world. See docs/internals/simulation.md.
+// npm run simulate [-- --minutes N --seed S]: lets faults strike the library's core in a simulated world. See simulation/README.md.
 import { join } from 'node:path';
 import { becomeNode } from './pass-through.mjs';
 import { REPOSITORY, requireNode } from './clone.mjs';

@@ -16,9 +16,18 @@ const MAIN_OBJECTS = {
     'One run of an idempotent call, with its [steps](../payments/steps.md). The work of `runOnce()` or a `@CurrentAttempt()` parameter gets it.',
 };
 
-/** What most programs use, in the order of the page. The other members follow under a heading of their own. */
+/** What most programs use, in the order of the page. The other members are only named. */
 const COMMON_MEMBERS: Readonly<Record<string, readonly string[]>> = {
-  LockService: ['withLock', 'acquire', 'tryAcquire', 'acceptToken', 'show', 'list', 'forceRelease'],
+  LockService: [
+    'withLock',
+    'acquire',
+    'tryAcquire',
+    'acceptToken',
+    'show',
+    'list',
+    'forceRelease',
+    'shutdownSignal',
+  ],
   Lease: ['key', 'token', 'signal', 'assertHeld', 'run', 'extend', 'release'],
   IdempotencyService: ['runOnce', 'inspect', 'unfinished', 'resolveStep', 'resolve', 'forget'],
   Attempt: ['step', 'transaction', 'manager', 'idempotencyKey', 'signal', 'assertOwned'],
@@ -29,7 +38,7 @@ const LIBRARY_MEMBERS = ['[BRAND]', 'self', 'fences', 'storeId', 'lose', 'lossEr
 
 const HEAD = `# API
 
-This page lists the members of the five main objects, and then [each exported value](#exports). Your editor shows their details and examples. [Options](options.md), [events](events.md) and [errors](errors.md) have their own pages.
+This page lists the members of the five main objects, and then [names each exported value](#exports). Your editor shows their details and examples. [Options](options.md), [events](events.md) and [errors](errors.md) have their own pages.
 `;
 
 export function apiPage(): string {
@@ -37,11 +46,11 @@ export function apiPage(): string {
     ([name, introduction]) => `## ${name}\n\n${introduction}\n\n${membersOf(name).join('\n')}`,
   );
   const entryPoints = publicNames().flatMap(({ entryPoint, names }) => {
-    const lines = names
+    const values = names
       .filter(isPublicValue)
       .sort((a, b) => a.name.localeCompare(b.name, 'en'))
-      .map(exportLine);
-    return lines.length > 0 ? [`### \`${entryPoint}\`\n\n${lines.join('')}`] : [];
+      .map(describedName);
+    return values.length > 0 ? [`### \`${entryPoint}\`\n\n${values.join(', ')}\n`] : [];
   });
   return [HEAD, ...objects, '## Exports\n', ...entryPoints].join('\n');
 }
@@ -50,13 +59,14 @@ function isPublicValue({ kind, declarations }: PublicName): boolean {
   return kind === 'value' && declarations.some(isPublic);
 }
 
-function exportLine({ name, declarations }: PublicName): string {
+/** The page leaves the description to the editor, so there must be one. */
+function describedName({ name, declarations }: PublicName): string {
   const values = declarations.filter(
     (node) => !ts.isInterfaceDeclaration(node) && !ts.isTypeAliasDeclaration(node),
   );
-  const summary = summaryOf(name, values.filter(isPublic));
-  const [firstSentence] = summary.replace(/:\n.*/s, '.').split(/(?<=\.)(?<!e\.g\.)\s/);
-  return `- **\`${name}\`**: ${firstSentence}\n`;
+  if (values.filter(isPublic).flatMap(paragraphsOf).length === 0)
+    throw new Error(`${name} has no description.`);
+  return `\`${name}\``;
 }
 
 function membersOf(owner: string): string[] {
@@ -67,8 +77,10 @@ function membersOf(owner: string): string[] {
     return member;
   });
   if (!common) return entriesOf(owner, members);
-  const others = members.filter((member) => !common.includes(member));
-  return [...entriesOf(owner, common), `### Other members of ${owner}\n`, ...entriesOf(owner, others)];
+  const others = members
+    .filter((member) => !common.includes(member) && entriesOf(owner, [member]).length > 0)
+    .map(({ declarations = [] }) => `\`${nameOf(declarations[0]!)}\``);
+  return [...entriesOf(owner, common), `Other members: ${others.join(', ')}.\n`];
 }
 
 function entriesOf(owner: string, members: readonly ts.Symbol[]): string[] {

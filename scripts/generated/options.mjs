@@ -93,7 +93,7 @@ const INTRODUCTIONS = new Map([
 ]);
 
 /** Options whose details warn of a silent loss of data, or define the default. The page shows their whole docstring. */
-const SHOWN_WHOLE = ['caller', 'name', 'onCrash', 'required'];
+const SHOWN_WHOLE = ['caller', 'name', 'required'];
 
 /** Options whose details are on another page. This page shows their first paragraph and default value, and links there. */
 const DETAILS_AT = new Map([
@@ -104,6 +104,7 @@ const DETAILS_AT = new Map([
   ['idleLimitMs', 'docs/fencing/transactions.md#idle-transactions'],
   ['onlyDelegates', 'docs/reference/errors.md#a-busy-lock-inside-another-call'],
   ['onUnknown', 'docs/payments/steps.md#when-the-outcome-is-unknown'],
+  ['readBeforeLock', 'docs/fencing/early-reads.md#the-rule'],
   ['transactional', 'docs/fencing/transactions.md#exactly-once-processing'],
 ]);
 

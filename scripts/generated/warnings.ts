@@ -11,7 +11,7 @@ In Nest, a warning is logged as \`[CODE] message\`, and \`LockEvents\` emits it 
 
 Without Nest, and before the module exists, it is a process warning of Node with the type \`LockWarning\`. \`node --disable-warning=CODE\` hides it.
 
-The log level is \`warn\`, unless another follows the code. Alert on those with \`error\`. Some of these mistakes are [rejected](limits.md#rejected-mistakes) wherever the library can prove them, and only warn elsewhere.
+The log level is \`warn\`, unless another follows the code. Alert on those with \`error\`. Some of these mistakes are rejected wherever the library can prove them, and only warn elsewhere.
 `;
 
 /** Good news, which `inform()` logs below the level of a warning. */

@@ -24,7 +24,7 @@ const DRIVER_TIMEOUT_MS = 4_000;
 
 /**
  * The database. It knows the newest token of each key, and rejects the writes of all others: the same three conditions as in the SQL of the
- * real guard, see docs/internals/how-it-works.md.
+ * real guard, see libs/distributed-lock/README.md.
  */
 export class Bank implements Server {
   readonly name = 'the database';

@@ -22,6 +22,10 @@ export const documents: readonly string[] = [
   'CONTRIBUTING.md',
   'SECURITY.md',
   'CHANGELOG.md',
+  'bench/README.md',
+  'libs/distributed-lock/README.md',
+  'libs/distributed-lock/HOOKS.md',
+  'simulation/README.md',
   ...readdirSync(join(REPOSITORY, 'apps')).map((app) => `apps/${app}/README.md`),
   ...pathsBelow('docs').filter((path) => path.endsWith('.md')),
 ].filter((path) => existsSync(join(REPOSITORY, path)));

@@ -18,7 +18,7 @@ export function installVendure(): string {
   const quietly = ['--ignore-scripts', '--no-audit', '--no-fund', '--loglevel=error'];
   run(folder, 'npm', 'install', ...quietly, VENDURE, 'pg@8', 'ioredis@5', `./${name}-${version}.tgz`);
 
-  const recipe = readFileSync(join(ROOT, 'docs/fencing/vendure.md'), 'utf8');
+  const recipe = readFileSync(join(ROOT, 'docs/reference/vendure.md'), 'utf8');
   writeFileSync(join(folder, 'plugin.ts'), /```typescript\n([^]*?)```/.exec(recipe)![1]!);
   copyFileSync(join(__dirname, 'replica.cjs'), join(folder, 'replica.cjs'));
   const flags =

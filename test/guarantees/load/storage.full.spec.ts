@@ -1,4 +1,4 @@
-// Checks the section "Storage" of docs/production/capacity.md on real servers.
+// Checks the section "Storage" of docs/reference/capacity.md on real servers.
 import { randomUUID } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -18,7 +18,7 @@ import { boot, outcomeOf } from './application.js';
 
 const CALLS = 3_000;
 const TABLES = ['idempotency_record', 'lock_lease'];
-const page = readFileSync(join(REPOSITORY, 'docs/production/capacity.md'), 'utf8');
+const page = readFileSync(join(REPOSITORY, 'docs/reference/capacity.md'), 'utf8');
 
 @Injectable()
 class LoansService {

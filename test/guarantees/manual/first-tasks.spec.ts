@@ -89,14 +89,11 @@ it('erases the response to a client key', async () => {
   expect(await calls.forget({ key: 'a', operation: 'POST /orders', caller: 'alice' })).toBe('forgotten');
 });
 
-it.each(['docs/locks/locking.md', 'docs/reference/events.md'])(
-  'subscribes to a lost lock, as in %s',
-  async (page) => {
-    const { LostLockLogger } = await exportsOf(page);
-    const { locks } = await boot({ providers: [LostLockLogger] });
-    const warn = jest.spyOn(Logger, 'warn').mockImplementation();
-    afterTest(() => warn.mockRestore());
-    await told(locks.withLock('report', () => LockTesting.lose('report')));
-    expect(warn.mock.calls).toEqual([[expect.stringMatching(/^Lost report: (expired|taken-over)$/)]]);
-  },
-);
+it('subscribes to a lost lock, as in the page of events', async () => {
+  const { LostLockLogger } = await exportsOf('docs/reference/events.md');
+  const { locks } = await boot({ providers: [LostLockLogger] });
+  const warn = jest.spyOn(Logger, 'warn').mockImplementation();
+  afterTest(() => warn.mockRestore());
+  await told(locks.withLock('report', () => LockTesting.lose('report')));
+  expect(warn.mock.calls).toEqual([[expect.stringMatching(/^Lost report: (expired|taken-over)$/)]]);
+});

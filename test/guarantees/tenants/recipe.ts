@@ -1,4 +1,4 @@
-// Loads the files of the recipe in docs/locks/tenants.md, as the page shows them.
+// Loads the files of the recipe in docs/reference/tenant-databases.md, as the page shows them.
 import type { Type } from '@nestjs/common';
 import ts from 'typescript';
 
@@ -32,7 +32,7 @@ const compilerOptions = {
 /** Each call makes new classes, as a replica has. @param folder its files replace those of `src` */
 export function loadRecipe(folder: string): Recipe {
   const files = new Map(
-    stepsOf('docs/locks/tenants.md')
+    stepsOf('docs/reference/tenant-databases.md')
       .flat()
       .map(({ name, code }) => [name, code]),
   );

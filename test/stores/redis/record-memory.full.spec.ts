@@ -1,4 +1,4 @@
-// The memory of a completed record with the README's keys and result. docs/production/capacity.md gives the figures.
+// The memory of a completed record with the README's keys and result. docs/reference/capacity.md gives the figures.
 import { randomUUID } from 'node:crypto';
 
 import { Injectable } from '@nestjs/common';

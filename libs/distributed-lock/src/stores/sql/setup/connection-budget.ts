@@ -1,5 +1,5 @@
 // Compares the connections of all replicas with the limit of a database server. inspect-database.ts calls it for
-// `doctor`. docs/production/capacity.md has the same sums.
+// `doctor`. docs/reference/capacity.md has the same sums.
 
 import type { ConnectionTerms, InspectionTerms } from '../../../addresses/index.js';
 import { FENCE_POOL_SIZE_RULE } from '../../../sql/fence/index.js';
