@@ -95,7 +95,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
     'probe outerTransaction resetForTest observedBy beforeClaim requireOutside isInTransaction warnIfLate',
   Hold: 'resume',
   KeySpace: 'withinVerbatim qualify owns hasTenants tenantOf',
-  Lease: 'extend storeId join resume tokenOf isOfSecondKey isInside release run toJSON',
+  Lease: 'extend storeId join addUser resume tokenOf isOfSecondKey isInside release run toJSON',
   LeaseMonitor: 'extend stopRenewing',
   Lifecycle:
     'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime holdBack policyFor noteEffects notePending ' +

@@ -66,6 +66,22 @@ describeOnEachDatabase('The second key of a fenced child', (start, _, kind) => {
     expect(await fees()).toBe(2);
   });
 
+  it.each([
+    ['a reentrant call', ['LN-1'], 'LN-1'],
+    ['a call for the shared spelling', ['LN-1'], 'ln-1'],
+    ['such a call under a list', ['LN-1', 'ln-2'], 'ln-1'],
+  ])('lets %s write after its caller has returned', async (_, ids, id) => {
+    const { ann, addFee, fees } = await bank(start, ignoringCase(kind));
+    let inner: Promise<unknown> | undefined;
+    const outer: Promise<void> = ann.locks.withLock(ids.map(loanKey), (lease) => {
+      const options = ids.includes(id) ? { lease } : {};
+      inner = ann.locks.withLock(loanKey(id), options, () => outer.then(() => addFee(ann, id)));
+    });
+    await outer;
+    await inner;
+    expect(await fees()).toBe(1);
+  });
+
   it('is not taken for an id in the shared spelling', async () => {
     const { ann, locked, heldBy } = await bank(start, ignoringCase(kind));
     expect(await locked(ann, 'ln-1', () => heldBy(ann))).toEqual(['loan:ln-1']);

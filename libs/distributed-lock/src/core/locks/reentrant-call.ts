@@ -5,6 +5,7 @@ import { turnTookTooLong } from '../errors/errors.js';
 import type { ChainWarnings } from '../leases/context.js';
 import type { Lease } from '../leases/lease.js';
 import { whyEnded } from '../leases/passed-leases.js';
+import { keepWithSecondKeys } from './second-keys.js';
 
 /**
  * The longest that a reentrant call waits for the other calls that share its lease. Without a limit, a call that was
@@ -21,7 +22,12 @@ interface ReentrantCall {
   readonly warnings: ChainWarnings;
 }
 
-export async function runReentrant<T>(
+export function runReentrant<T>(call: ReentrantCall, work: (lease: Lease) => Promise<T> | T): Promise<T> {
+  const letGo = keepWithSecondKeys(call.lease);
+  return runInTurn(call, work).finally(letGo);
+}
+
+async function runInTurn<T>(
   { lease, request, givenWaitMs, warnings }: ReentrantCall,
   work: (lease: Lease) => Promise<T> | T,
 ): Promise<T> {

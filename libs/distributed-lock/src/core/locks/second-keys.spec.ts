@@ -90,6 +90,27 @@ describe('a hand-written key that a template would escape', () => {
     await call;
     expect(log).toEqual([RENDERED, 'end', RENDERED, 'end']);
   });
+
+  it.each([
+    ['a reentrant call', BY_HAND, (lease: Lease) => ({ lease })],
+    ['a call for the rendered key', RENDERED, () => ({})],
+    ['a call that waits for the same key', BY_HAND, () => ({})],
+  ])('holds both spellings for %s that is not awaited', async (_, key, optionsOf) => {
+    jest.spyOn(process, 'emitWarning').mockImplementation();
+    const { locks, clock, freeKeys } = replicas();
+    const ends = gate();
+    let inner: Promise<unknown> | undefined;
+    await locks.withLock(BY_HAND, (lease) => {
+      inner = locks.withLock(key, optionsOf(lease), () => ends.passed);
+    });
+    await clock.advance(100);
+    expect(await freeKeys()).toEqual([false, false]);
+    ends.open();
+    await inner;
+    await clock.advance(1);
+    expect(await freeKeys()).toEqual([true, true]);
+    jest.restoreAllMocks();
+  });
 });
 
 describe('generated programs with two spellings', () => {

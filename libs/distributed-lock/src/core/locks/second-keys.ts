@@ -47,7 +47,9 @@ export function withSecondKeys(requests: readonly LockRequest[]): readonly LockR
   for (const request of requests) {
     for (const spelling of request.secondKeys) {
       const second = given.get(spelling.qualifiedKey) ?? { ...request, ...spelling, secondTo: request.key };
-      if (!heldAround(second)) ordered.set(second.qualifiedKey, second);
+      const around = heldAround(second);
+      // If that call has the same key, this one starts only after it, and so needs the second key itself.
+      if (!around || around.hold.secondTo === request.key) ordered.set(second.qualifiedKey, second);
     }
     ordered.set(request.qualifiedKey, request);
   }
@@ -61,6 +63,17 @@ export function withSecondKeys(requests: readonly LockRequest[]): readonly LockR
 export function heldAsSecondKey(request: LockRequest): Lease | undefined {
   const lease = heldAround(request);
   return lease?.hold.secondTo === undefined ? undefined : lease;
+}
+
+/**
+ * Keeps the locks that were taken together with a second key for a call that joins one of them, because its writes check
+ * them all, and it may outlive its caller. Returns the function that ends this.
+ */
+export function keepWithSecondKeys({ hold }: Lease): () => void {
+  const together = hold.together?.leases ?? [];
+  const kept = together.some((one) => one.isOfSecondKey) ? together.filter(({ inUse }) => inUse) : [];
+  for (const lease of kept) lease.addUser();
+  return () => kept.forEach((lease) => lease.userEnded());
 }
 
 function heldAround({ key, qualifiedKey, store }: LockRequest): Lease | undefined {
