@@ -121,4 +121,11 @@ describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'the printed trigger', (_s
     });
   it('runs as one query', () => expectApplied(asOneQuery));
   it("runs through Drizzle's migrator", () => expectApplied(throughDrizzle));
+  it("and the printed tables run through Drizzle's migrator, after the comment of its empty migration", async () => {
+    const { client } = await bank.replica();
+    for (const flags of [['--down'], []])
+      await throughDrizzle(`-- Custom SQL${(await cli('schema', dialect, ...flags)).text}`, client.main);
+    for (const table of ['lock_lease', 'idempotency_record_journal'])
+      expect(await bank.admin.query(`SELECT 1 FROM ${table}`)).toEqual([]);
+  });
 });

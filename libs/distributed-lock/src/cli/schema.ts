@@ -6,7 +6,7 @@ import { installWriteTriggerSql, removeWriteTriggerSql } from '../sql/write-trig
 import { createLockTablesSql, dropLockTablesSql } from '../stores/sql/setup/index.js';
 import { type CliArgs, UsageError } from './args.js';
 import type { CommandResult } from './commands.js';
-import { triggerScript } from './trigger-script.js';
+import { sqlScript } from './sql-script.js';
 
 const DIALECTS = new Map<string, Dialect>([
   ['postgres', 'postgres'],
@@ -36,15 +36,11 @@ export function schemaSql({ key = '', schema, down, trigger }: CliArgs): Command
       );
     const sqlOf = down ? removeWriteTriggerSql : installWriteTriggerSql;
     const statements = sqlOf(dialect, schema ? `${schema}.${table}` : table, options);
-    return { text: triggerScript(dialect, statements), data: statements, isFine: true };
+    return { text: sqlScript('write trigger', dialect, statements), data: statements, isFine: true };
   }
   const sqlOf = down ? dropLockTablesSql : createLockTablesSql;
   const statements = [...sqlOf(dialect, { schema }), ...sqlOf(dialect, { schema, only: 'journal' })];
-  return {
-    text: statements.map((sql) => `${unindented(sql)};`).join('\n\n'),
-    data: statements,
-    isFine: true,
-  };
+  return { text: sqlScript('tables', dialect, statements.map(unindented)), data: statements, isFine: true };
 }
 
 function namesOtherColumn(key = ''): boolean {

@@ -1,9 +1,7 @@
-// Joins the statements of the write trigger into one script, which clients and migration tools all run unchanged.
+// Joins the statements of the `schema` command into one script, which clients and migration tools all run unchanged.
 
 import type { Dialect } from '../sql/index.js';
 
-/** The empty migrations of Prisma and drizzle-kit end in a comment, which swallows the first line that is appended. */
-const TITLE = '-- The write trigger of nestjs-distributed-lock\n';
 /** drizzle-kit sends the text between two of these as one statement. To all others it is a comment. */
 const BREAKPOINT = '-- --> statement-breakpoint';
 /**
@@ -12,8 +10,10 @@ const BREAKPOINT = '-- --> statement-breakpoint';
  */
 const QUOTE = '/*!999999 " */';
 
-export function triggerScript(dialect: Dialect, statements: readonly string[]): string {
-  if (dialect !== 'mysql') return TITLE + statements.map((sql) => `${sql};`).join('\n\n');
+export function sqlScript(subject: string, dialect: Dialect, statements: readonly string[]): string {
+  // The empty migrations of Prisma and drizzle-kit end in a comment, which swallows the first line that is appended.
+  const title = `-- The ${subject} of nestjs-distributed-lock\n`;
+  if (dialect !== 'mysql') return title + statements.map((sql) => `${sql};`).join('\n\n');
   const whole = statements.map((sql) => (sql.includes(';') ? `${QUOTE} ${sql} ${QUOTE};` : `${sql};`));
-  return TITLE + whole.join(`\n${BREAKPOINT}\n`);
+  return title + whole.join(`\n${BREAKPOINT}\n`);
 }
