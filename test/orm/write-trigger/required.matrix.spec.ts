@@ -66,6 +66,28 @@ describeOnDatabases(
       },
     );
 
+    it.each([
+      ['row:account:<id>', 'row:<table>:<id>'],
+      ['account:<balance>:<id>', 'account:0:<id>'],
+    ])('counts the trigger of %s for %s, whose locks it accepts', async (key, listed) => {
+      await install(bank, 'account', { key, inserts: false });
+      const { locks, db, client } = await boot({ keys: [listed] });
+      const { id, balance } = await bank.account();
+      const lock = key.replace('<id>', String(id)).replace('<balance>', '0');
+      await locks.withLock(lock, () => db.transaction((tx) => client.write(tx, id, 10)));
+      expect(await balance()).toBe(10);
+    });
+
+    it.each([
+      ['account-<id>', 'account-card-<id>'],
+      ['account-<id>', '<id>account-'],
+      [KEY, 'account:card-<id>'],
+      [KEY, 'account:<id>:<card>'],
+    ])('does not count the trigger of %s for %s', async (key, listed) => {
+      await install(bank, 'account', { key });
+      await expect(boot({ keys: [listed] })).rejects.toThrow('write trigger for');
+    });
+
     it('does not count a trigger without a key, which would reject each fenced transaction', async () => {
       await runAll(guardTriggerSql(dialect, 'account'));
       await expect(boot()).rejects.toMatchObject(MISSING);

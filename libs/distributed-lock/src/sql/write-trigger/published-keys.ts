@@ -42,7 +42,7 @@ function markSeparators(literal: string): string {
 }
 
 /** The literals of a template, as the trigger's condition has them. */
-export function hexLiteralsOf({ literals }: KeyTemplate): readonly string[] {
+function hexLiteralsOf({ literals }: KeyTemplate): readonly string[] {
   return literals.map((literal) => Buffer.from(markSeparators(literal)).toString('hex'));
 }
 

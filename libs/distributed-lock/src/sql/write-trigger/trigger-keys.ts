@@ -2,10 +2,10 @@
 
 import { type KeyTemplate, parseKeyTemplate } from '../../core/index.js';
 import type { SqlSession } from '../connections/connection.js';
-import { hexLiteralsOf, type ServerDialect } from './published-keys.js';
+import type { ServerDialect } from './published-keys.js';
 
 export interface TriggerKeys {
-  /** Whether some table has a trigger with the literals of `template`. One that observes or is disabled counts. */
+  /** Whether some table has a trigger for locks of `template`. One that observes or is disabled counts. */
   has(template: KeyTemplate): boolean;
   /** False if the user may not see all triggers. */
   readonly isComplete: boolean;
@@ -30,44 +30,53 @@ const BODIES: Readonly<Record<ServerDialect, string>> = {
     )`,
 };
 
-interface KeyReader {
-  readonly ofTemplate: (template: KeyTemplate) => string;
-  /** Undefined for a trigger without a key. */
-  readonly ofBody: (body: string) => string | undefined;
-}
+/** Stands for each placeholder in the shape of a template, such as `account:<>`. */
+const ANY = '<>';
 
-const literalsOf = ({ literals }: KeyTemplate): string => JSON.stringify(literals);
+const shapeOf = ({ literals }: KeyTemplate): string => literals.join(ANY);
 
-const READERS: Readonly<Record<ServerDialect, KeyReader>> = {
+/** Reads the shape of a trigger's key from its body. Undefined for a trigger without a key. */
+const SHAPE_IN: Readonly<Record<ServerDialect, (body: string) => string | undefined>> = {
   // The message has the key, in one of the three forms of `textLiteral()`.
-  postgres: {
-    ofTemplate: literalsOf,
-    ofBody(body) {
-      const [, escaped, hex] =
-        /under the lock ' \|\| (?:E?'([^']*)'|convert_from\(decode\('(\w+)')/.exec(body) ?? [];
-      const key = hex ? fromHex(hex) : escaped?.replace(/\\x(\w\w)/g, (_, byte: string) => fromHex(byte));
-      return key === undefined ? undefined : literalsOf(parseKeyTemplate(key));
-    },
+  postgres(body) {
+    const [, escaped, hex] =
+      /under the lock ' \|\| (?:E?'([^']*)'|convert_from\(decode\('(\w+)')/.exec(body) ?? [];
+    const key = hex ? fromHex(hex) : escaped?.replace(/\\x(\w\w)/g, (_, byte: string) => fromHex(byte));
+    return key === undefined ? undefined : shapeOf(parseKeyTemplate(key));
   },
-  // The message may be cut, so the literals are taken from the first digest of the condition.
-  mysql: {
-    ofTemplate: (template) => hexLiteralsOf(template).filter(Boolean).join(),
-    ofBody(body) {
-      const [, digest] = body.split('SHA2(');
-      return digest && [...digest.matchAll(/X'(\w+)'/g)].map(([, hex]) => hex).join();
-    },
+  // The message may be cut, so the key is taken from the first digest of the condition. Its separators have a NUL.
+  mysql(body) {
+    const [, digest] = body.split('SHA2(');
+    if (digest === undefined) return undefined;
+    const parts = [...digest.matchAll(/X'(\w+)'|\bOLD\./g)].map(([, hex]) => (hex ? fromHex(hex) : ANY));
+    return parts.join('').replaceAll('\0', '');
   },
 };
 
+/**
+ * Whether two shapes name the same locks, as `row:<>:<>` and `row:account:<>` do. A placeholder stands only for a whole
+ * word between colons, because `user-<>` and `user-card-<>` are meant for different tables.
+ */
+function overlap(one: string, other: string): boolean {
+  const [ours, theirs] = [one.split(':'), other.split(':')];
+  const covers = (part: string, word: string): boolean => part === ANY && /^[\w.-]+$/.test(word);
+  return (
+    ours.length === theirs.length &&
+    theirs.every((part, i) => part === ours[i] || covers(part, ours[i]!) || covers(ours[i]!, part))
+  );
+}
+
 /** Never rejects. On PostgreSQL, a failure ends the session's transaction. */
 export async function triggerKeys(session: SqlSession, dialect: ServerDialect): Promise<TriggerKeys> {
-  const { ofBody, ofTemplate } = READERS[dialect];
   try {
     const rows = (await session.query(BODIES[dialect])) as readonly {
       readonly body: string | Buffer | null;
     }[];
-    const found = new Set(rows.map(({ body }) => ofBody(String(body ?? ''))));
-    return { has: (template) => found.has(ofTemplate(template)), isComplete: rows.every(({ body }) => body) };
+    const found = rows.flatMap(({ body }) => SHAPE_IN[dialect](String(body ?? '')) ?? []);
+    return {
+      has: (template) => found.some((shape) => overlap(shape, shapeOf(template))),
+      isComplete: rows.every(({ body }) => body),
+    };
   } catch {
     return { has: () => false, isComplete: false }; // a host may hide its catalog
   }
