@@ -34,6 +34,11 @@ describeWithServers(['postgres'], 'an unfinished purge of fences', () => {
         ]);
       for (const token of [5, 15, 25]) await insert(`account:${token}`, token, 'gone');
       await insert(`\\=${storeId}`, 20, `30 ${nowMicros} 10`);
+      const claim = { key: '\\@claim table account', token: '-1' };
+      await sql.query(
+        "INSERT INTO lock_fence VALUES ($1, 'namespace', $2, '|account:<>')",
+        Object.values(claim),
+      );
 
       const replicas = { '1.7': start('1.7'), present: start('present') };
       for (const replica of Object.values(replicas)) await replica.do('open', places);
@@ -49,6 +54,7 @@ describeWithServers(['postgres'], 'an unfinished purge of fences', () => {
           'account:25',
         ]);
       });
+      expect(await sql.query('SELECT key, token FROM lock_fence WHERE token < 0')).toEqual([claim]);
       for (const [id, stale, next] of [
         ['a', replicas['1.7'], replicas.present],
         ['b', replicas.present, replicas['1.7']],

@@ -1,4 +1,4 @@
-/* The replicas and the command line of the last release work on a `lock_fence` that has our signatures. */
+/* The replicas and the command line of the last release work on a `lock_fence` that has our signatures and claims. */
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
@@ -14,7 +14,7 @@ const runOldCommand = (...args: string[]) =>
     ...args,
   ]);
 
-describeWithServers(['postgres'], 'the signatures of a namespace', () => {
+describeWithServers(['postgres'], 'the signatures and claims of a namespace', () => {
   const cleanups: (() => unknown)[] = [];
   afterEach(async () => {
     for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
@@ -39,6 +39,12 @@ describeWithServers(['postgres'], 'the signatures of a namespace', () => {
       await replica.do('resume', '1');
     }
 
+    // A replica restarts beside the last release.
+    await present.do('close');
+    await present.do('open', places);
+    await present.do('hold', '1', { writer: 'owner' });
+    await present.do('resume', '1');
+
     const token = await old.do('hold', '1', { writer: 'stale' });
     const flags = ['--store', places.locks, '--namespace', 'shop', '--fence', places.database];
     await runOldCommand('doctor', ...flags);
@@ -57,6 +63,8 @@ describeWithServers(['postgres'], 'the signatures of a namespace', () => {
 
     expect(await sql.query('SELECT writer FROM account')).toEqual([{ writer: 'owner' }]);
     expect(await signatures()).toEqual([
+      { key: '\\@claim guarded keys account:<>', owner_id: 'shop|account:<>' },
+      { key: '\\@claim table public.account', owner_id: 'shop|account:<>' },
       { key: '\\@keys account:<>', owner_id: 'shop' },
       { key: '\\@lock of public.account', owner_id: 'account:<id>' },
       { key: expect.stringMatching(/^\\@passed reads /), owner_id: '' },

@@ -2,7 +2,6 @@
 
 export { OLDEST_PEERS, withoutPassword } from '../src/addresses/index.js';
 export { logWarningsWith, TESTED_VERSIONS } from '../src/core/index.js';
-export { SignatureRows } from '../src/sql/fence/signature-rows.js';
 export { isServerAway } from '../src/core/store/connection-errors.js';
 export { WARNINGS } from '../src/core/warnings/catalogue.js';
 export { bindLocks } from '../src/nest/methods/app-services.js';

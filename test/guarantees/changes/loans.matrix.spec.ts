@@ -6,9 +6,7 @@ import { DistributedLockModule, type DistributedLockOptions } from 'nestjs-distr
 import { createLockTables, DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 import type { DataSource } from 'typeorm';
 
-import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
-import { eventually } from '../../support/eventually.js';
 import { exportsOf } from '../payments/recipe-files.js';
 
 type Edit = (code: string) => string;
@@ -26,7 +24,6 @@ const plainResults: Edit = (code) => code.replace(/return (row|booked);/g, 'retu
 
 describeOnDatabases(['postgres'], "A change of the README's service", (start) => {
   const apps: INestApplicationContext[] = [];
-  const warn = jest.fn();
   let database: TestDatabase;
   let admin: DataSource;
 
@@ -46,8 +43,7 @@ describeOnDatabases(['postgres'], "A change of the README's service", (start) =>
       providers: [LoansService],
     })
     class AppModule {}
-    const logger = { log: () => undefined, warn, error: warn };
-    const app = await NestFactory.createApplicationContext(AppModule, { logger, abortOnError: false });
+    const app = await NestFactory.createApplicationContext(AppModule, { logger: false, abortOnError: false });
     apps.push(app);
     return app.get(LoansService);
   }
@@ -58,7 +54,6 @@ describeOnDatabases(['postgres'], "A change of the README's service", (start) =>
 
   beforeEach(async () => {
     jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'development' });
-    warn.mockClear();
     const { Loan, Instalment } = await exportsOf('README.md');
     database = await start();
     admin = await database.connect({ entities: [Loan, Instalment], synchronize: true });
@@ -71,15 +66,13 @@ describeOnDatabases(['postgres'], "A change of the README's service", (start) =>
     jest.restoreAllMocks();
   });
 
-  it('warns of a new lock key in a rolling deploy', async () => {
+  it('fails the boot of a new lock key in a rolling deploy', async () => {
     const old = await boot(unchanged);
-    await boot(newLockKey);
-    await eventually(async () => {
-      await expect(old.correct('1', 0, 0)).rejects.toMatchObject({ status: 409 }); // a lock starts the check
-      expect(warningsIn(warn, 'FENCE_KEYS_DIFFER')).toEqual([
-        expect.stringMatching(/public\.loan by "loan:<id>".* by "credit:<id>".*changes\.md/),
-      ]);
-    });
+    await expect(boot(newLockKey)).rejects.toThrow(
+      /public\.loan, with .*"loan:<>".*"credit:<>".*changes\.md/,
+    );
+    await old.book('1', 'a', 50);
+    expect(await admin.query('SELECT paid FROM loan')).toEqual([{ paid: 50 }]);
   });
 
   it.each<[string, Edit, DistributedLockOptions]>([
@@ -96,10 +89,9 @@ describeOnDatabases(['postgres'], "A change of the README's service", (start) =>
         // The payments of the earlier versions are retried.
         await Promise.all(payments.map((id, index) => replicas[index % 2]!.book('1', id, 1)));
         await stopAll();
+        await admin.query('UPDATE lock_fence SET token = -1 WHERE token < 0'); // the claims expire, which saves the wait
       }
       expect(await admin.query('SELECT paid FROM loan')).toEqual([{ paid: 12 }]);
-      expect(warningsIn(warn, 'FENCE_KEYS_DIFFER')).toEqual([]);
-      expect(warningsIn(warn, 'NAMESPACES_DIFFER')).toEqual([]);
     },
   );
 

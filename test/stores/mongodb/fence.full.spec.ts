@@ -27,7 +27,6 @@ import {
 } from '../../support/servers/index.js';
 import { type Bank, commandsOf, LAYERS, openBank } from './bank.js';
 import type { Order } from './frozen-process.js';
-import { watchWarnings } from './warnings.js';
 
 const failureOf = (call: Promise<unknown>) =>
   call.then(
@@ -393,20 +392,6 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
     await expect(call).rejects.toMatchObject({ code: 'FENCED_OUT' });
     await other.deposit(id, 2);
     expect(await other.balanceOf(id)).toBe(2);
-  });
-
-  it('warns of a program with another namespace', async () => {
-    jest.replaceProperty(process, 'env', { ...process.env, NODE_ENV: 'development' });
-    const warnings = watchWarnings(opened);
-    const programs = ['api', 'worker'].map(
-      (namespace) => new LockService({ stores: { default: memoryStore() }, namespace }),
-    );
-    for (const locks of programs) {
-      opened.atEnd(() => locks.close(0));
-      await new FencedMongoDatabase({ database: other.client.db(), keys: ['account:<id>'], locks }).open();
-    }
-    await programs[0]!.withLock(key, () => undefined);
-    await eventually(() => expect(warnings()).toContain('NAMESPACES_DIFFER'), 20_000);
   });
 
   it('does not run without a matching lock, or with an option of SQL', async () => {

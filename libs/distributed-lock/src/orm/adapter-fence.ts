@@ -172,6 +172,10 @@ export class AdapterFence extends DatabaseFence {
   }
 
   async setupMistakes(): Promise<readonly string[]> {
+    return [...(await this.#missingTriggers()), ...(await this.claims.mistakes())];
+  }
+
+  async #missingTriggers(): Promise<readonly string[]> {
     const { guardedTemplates } = this.options;
     if (guardedTemplates.length === 0) return [];
     // `audit` may never close this fence, so its own pool stays closed.

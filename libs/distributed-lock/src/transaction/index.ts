@@ -14,6 +14,8 @@ export {
 } from './errors.js';
 export { driverCode } from './driver-code.js';
 export {
+  type ClaimStore,
+  type ClaimWrite,
   type FenceRow,
   isNewestToken,
   ownerRejection,
@@ -22,6 +24,8 @@ export {
   requireFromThePast,
   staleTokenError,
   staleWriteEvent,
+  type StoredClaim,
+  TableClaims,
   TenantKeys,
   voidTransaction,
 } from './fence/index.js';

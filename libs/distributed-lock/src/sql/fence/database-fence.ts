@@ -13,7 +13,6 @@ import {
   LockConfigInvalidError,
   type LockService,
   matchKey,
-  NamespaceWatch,
   nextSequenceNumber,
   type TokenCheck,
   NumberRule,
@@ -25,6 +24,7 @@ import {
   ownerRejection,
   type PinOwner,
   staleWriteEvent,
+  TableClaims,
   type TenantKeys,
   voidTransaction,
 } from '../../transaction/index.js';
@@ -32,12 +32,12 @@ import type { OwnSession, SqlDatabase, SqlSession } from '../connections/connect
 import { OwnConnections } from '../connections/own-connections.js';
 import { isMissingTable, resetTable } from '../connections/test-resets.js';
 import { countdown } from '../connections/transient.js';
+import { ClaimRows } from './claim-rows.js';
 import { evictHolder } from './eviction.js';
 import { FenceRaises } from './fence-raises.js';
 import { FenceRows } from './fence-rows.js';
 import { fenceTable, fenceTableSql } from './fence-table.js';
 import type { ReadPoolLoad } from './raise-gathering.js';
-import { SignatureRows } from './signature-rows.js';
 import { STALE_GRACE_MS, type StaleSessions } from './stale-sessions.js';
 import { TokenAcceptance } from './token-acceptance.js';
 
@@ -92,6 +92,7 @@ interface DatabaseFenceOptions<Entity> {
    * first statement.
    */
   readonly onAcquire: boolean;
+  readonly isObserving?: boolean;
   readonly onConcern?: (lease: Lease) => void;
 }
 
@@ -105,7 +106,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   readonly raisesAtOnce: number;
   readonly database: SqlDatabase;
   readonly own: OwnConnections;
-  readonly namespaces: NamespaceWatch;
+  readonly claims: TableClaims;
   protected readonly rows: FenceRows;
   protected readonly raisedAt = new WeakMap<Lease, number>();
   /** For each lease, the write of its token to the fence that `ensureRaised()` has started and that has not finished yet. */
@@ -123,11 +124,13 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     this.#raises = new FenceRaises(this.database, this.own, this.rows, options.poolLoad);
     this.raisesAtOnce = this.#raises.atOnce;
     this.#acceptance = new TokenAcceptance(this.database.dialect, this.rows);
-    this.namespaces = new NamespaceWatch(
-      options.locks,
-      options.entities,
-      new SignatureRows(this.database, this.own),
-    );
+    this.claims = new TableClaims({
+      ...options,
+      isTenant: options.tenantKeys.tenant !== undefined,
+      concerns: (lease) => this.raisedAt.has(lease),
+      openStore: (isLocking) =>
+        new ClaimRows(this.database, isLocking || this.database.dialect === 'sqlite' ? this.own : undefined),
+    });
   }
 
   /** Rejects if this database is not set up to reject stale writes. It is called often, so it must cache a success. */
@@ -137,11 +140,12 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   protected abstract reportStale(entity: Entity, token: TokenCheck): Promise<unknown>;
 
   prepare(lease: Lease): Promise<void> | undefined {
-    if (this.#isPrepared) return undefined;
+    const { onAcquire } = this.#options;
+    if (this.#isPrepared) return onAcquire ? this.claims.require('lock') : undefined;
     return this.requireVerified(lease).then(async () => {
-      if (this.#options.onAcquire) await this.own.open();
-      await this.namespaces.sign();
+      if (onAcquire) await this.own.open();
       this.#isPrepared = true;
+      await this.prepare(lease);
     });
   }
 
@@ -214,6 +218,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 
   async accept(token: TokenCheck, timeoutMs: number): Promise<void> {
+    if (this.concerns(token)) await this.requireVerified(token).then(() => this.claims.require('lock'));
     try {
       await this.#accept(token, timeoutMs, STALE_GRACE_MS);
     } catch (error) {
@@ -287,6 +292,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
 
   /** Closes our own connections. A second call does nothing. */
   async close(): Promise<void> {
+    this.claims.close();
     await this.own.close();
     await this.#options.staleSessions.close();
   }
@@ -332,15 +338,17 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     token,
   }: Pick<Lease, 'key' | 'template' | 'store' | 'token'>): void {
     this.#options.locks.events.emit({ type: 'fence-raised', key, template, store, token });
-    this.namespaces.onRaise();
   }
 
   #raiseAtUse(lease: Lease): Promise<void> {
     let pending = this.#pendingRaises.get(lease);
     if (!pending) {
-      pending = this.#options.locks.fences
-        .raiseAtUse(this, lease, (timeoutMs) => this.raiseNow(lease, timeoutMs))
-        .finally(() => this.#pendingRaises.delete(lease));
+      const { fences } = this.#options.locks;
+      const raise = (): Promise<void> =>
+        fences.raiseAtUse(this, lease, (timeoutMs) => this.raiseNow(lease, timeoutMs));
+      pending = (this.claims.require('lock')?.then(raise) ?? raise()).finally(() =>
+        this.#pendingRaises.delete(lease),
+      );
       this.#pendingRaises.set(lease, pending);
     }
     return pending;

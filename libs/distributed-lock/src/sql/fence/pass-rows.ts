@@ -3,8 +3,8 @@
 import type { PassMarker } from '../../core/index.js';
 import type { SqlDatabase, SqlSession } from '../connections/connection.js';
 import { quoteName, textLiteral } from '../text/dialect.js';
+import { NO_STORE, subjectKey } from './claim-rows.js';
 import { fenceTable } from './fence-table.js';
-import { NO_STORE, subjectKey } from './signature-rows.js';
 
 /** One marker for all `subjects`, so that one statement writes them. */
 export function passRows(

@@ -2,10 +2,11 @@
 
 import { setTimeout as pause } from 'node:timers/promises';
 
-import { countdown, type Lease, LockConfigInvalidError, type SignatureStore } from '../../core/index.js';
+import { countdown, type Lease, LockConfigInvalidError } from '../../core/index.js';
+import type { ClaimStore } from '../../transaction/index.js';
 import type { DriverSession } from './driver.js';
 import { isServerTimeout, isTimeout, isTransient } from './errors.js';
-import { all, any, firstOf, is, literal, not } from './expressions.js';
+import { all, any, firstOf, is, literal, not, NOW } from './expressions.js';
 import { BOOT_TIMEOUT_MS, type MongoServer } from './server.js';
 import { SessionList } from './session-list.js';
 
@@ -13,6 +14,8 @@ const FENCES = 'lock_fence';
 const NEWEST = { _id: 0, storeId: 1, token: 1, ownerId: 1 };
 /** The longest time for which a successor lets a transaction end by itself. */
 const GRACE_MS = 250;
+const CLAIM_TIMEOUT_MS = 2_000;
+const NOW_MS = { $toDouble: NOW };
 /** How long a write that is known to be blocked may occupy a connection. */
 const BLOCKED_LIMIT_MS = 25;
 
@@ -26,15 +29,23 @@ type Delay =
   | { readonly kind: 'stale-owner'; readonly token: number };
 
 export class FenceDocuments {
-  /** The id of a signature is an object, so it cannot be the key of a lock. */
-  readonly signatures: SignatureStore = {
-    write: async (signatures) => {
-      const updates = signatures.map((u) => ({ q: { _id: { subject: u.subject } }, u, upsert: true }));
-      await this.server.write({ update: FENCES, updates }, BOOT_TIMEOUT_MS);
-    },
+  /** The id of a claim or a signature is an object, so it cannot be the key of a lock. */
+  readonly claims: ClaimStore = {
     read: (subjects) => {
       const filter = { _id: { $in: subjects.map((subject) => ({ subject })) } };
-      return this.server.find(FENCES, { filter }, BOOT_TIMEOUT_MS);
+      const leftMs = { $subtract: ['$expiresAtMs', NOW_MS] };
+      const projection = { subject: '$_id.subject', name: 1, expiresAtMs: 1, leftMs };
+      return this.server.find(FENCES, { filter, projection }, CLAIM_TIMEOUT_MS);
+    },
+    write: ({ names, ttlMs, replaced, signatures }) => {
+      const upsert = (subject: string, u: object): object => ({ q: { _id: { subject } }, u, upsert: true });
+      const claims = [...names].sort().map(([subject, name]) => {
+        const isFree = any(not('$name'), is('$name', name), { $in: ['$expiresAtMs', replaced] });
+        const claim = { name: literal(name), expiresAtMs: { $add: [NOW_MS, ttlMs] } };
+        return upsert(subject, firstOf([isFree, claim]));
+      });
+      const updates = [...claims, ...signatures.map((signature) => upsert(signature.subject, signature))];
+      return this.server.write({ update: FENCES, updates }, CLAIM_TIMEOUT_MS);
     },
   };
 

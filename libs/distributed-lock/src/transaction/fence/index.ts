@@ -7,5 +7,7 @@ export {
   staleTokenError,
   voidTransaction,
 } from './rejections.js';
+export type { StoredClaim } from './rival-claims.js';
 export { staleWriteEvent } from './stale-write-event.js';
+export { type ClaimStore, type ClaimWrite, TableClaims } from './table-claims.js';
 export { TenantKeys } from './tenant-keys.js';

@@ -1,0 +1,135 @@
+// What the claim of a table does with each data layer.
+import { reportOn } from '../../../../libs/distributed-lock/src/cli/audit.js';
+import { deferred } from '../../../support/deferred.js';
+import type { Bank, Programs } from './programs.js';
+
+export const [API, WORKER] = [{ namespace: 'api' }, { namespace: 'worker' }];
+export const REJECTED = {
+  code: 'LOCK_CONFIG_INVALID',
+  message: expect.stringContaining('A running program has claimed') as string,
+};
+const LONG = '請求'.repeat(20);
+
+export function testClaims(programs: Programs, bank: () => Bank): void {
+  it('fails the boot of another namespace, and loses no deposit after the printed fix', async () => {
+    const api = await programs.boot(API);
+    const error = (await programs.boot(WORKER).catch((cause: unknown) => cause)) as Error;
+    expect(error).toMatchObject(REJECTED);
+    expect(error.message).toMatch(/with the namespace "api".*This one has the namespace "worker"/);
+
+    const [, namespace] = /write forRoot\(\{ namespace: "(.*?)" \}\)/.exec(error.message)!;
+    const worker = await programs.boot({ namespace });
+    await Promise.all([api, worker, api, worker, api, worker].map(({ deposit }) => deposit()));
+    expect([await bank().balance(), worker.waitedMs]).toEqual([6, 0]);
+  });
+
+  it.each([
+    ['shop', undefined, /This one has no namespace/],
+    [undefined, "o'$shop", /with no namespace.*remove the namespace/],
+    [`${LONG}a`, `${LONG}b`, /account/],
+  ])('tells the namespace %s from %s', async (first, second, message) => {
+    await programs.boot(first ? { namespace: first } : {});
+    await expect(programs.boot(second ? { namespace: second } : {})).rejects.toThrow(message);
+  });
+
+  it('admits at most one of two namespaces that boot together', async () => {
+    const boots = await Promise.allSettled([API, WORKER].map((setup) => programs.boot(setup)));
+    expect(boots.filter(({ status }) => status === 'rejected')).not.toEqual([]);
+  });
+
+  it('keeps production running, and its replicas booting, beside a canary that restarts', async () => {
+    const production = await programs.boot(API);
+    for (let restart = 0; restart < 3; restart++) {
+      await expect(programs.boot(WORKER)).rejects.toMatchObject(REJECTED);
+      await production.deposit();
+    }
+    expect((await programs.boot(API)).waitedMs).toBe(0);
+    expect([await bank().balance(), await bank().claimants()]).toEqual([3, ['api|account:<>']]);
+  });
+
+  it('lets production renew first if its claim has expired in an outage', async () => {
+    const production = await programs.boot(API);
+    await bank().age(60_000);
+    await expect(programs.boot(WORKER)).rejects.toMatchObject(REJECTED);
+    await production.deposit();
+  });
+
+  it.each([
+    ['has just stopped', 0, 12_000],
+    ['has stopped an hour ago', 3_600_000, 0],
+    ['has stopped before the clock of the database went back', -3_600_000, 12_000],
+  ])('takes over from a program that %s', async (_, ageMs, mostMs) => {
+    await (await programs.boot(API)).deposit();
+    await programs.stopAll();
+    await bank().age(ageMs);
+    const replicas = await Promise.all([programs.boot(WORKER), programs.boot(WORKER)]);
+    await Promise.all(replicas.map(({ deposit }) => deposit()));
+    expect(Math.min(...replicas.map(({ waitedMs }) => waitedMs))).toBeLessThanOrEqual(mostMs);
+    expect([await bank().balance(), await bank().claimants()]).toEqual([3, ['worker|account:<>']]);
+  });
+
+  it('gives no lock to a program that was idle, until the one that took over has stopped', async () => {
+    const idle = await programs.boot(API);
+    await programs.pass(660_000, 60_000);
+    const worker = await programs.boot(WORKER);
+    await expect(idle.deposit()).rejects.toMatchObject(REJECTED);
+    await worker.deposit();
+    await worker.stop();
+    await programs.pass(12_000);
+    await idle.deposit();
+    expect(await bank().balance()).toBe(2);
+  });
+
+  it('checks its claim again after the machine was suspended', async () => {
+    const sleeper = await programs.boot(API);
+    await bank().age(3_600_000);
+    programs.clock.stepWall(3_600_000);
+    await programs.boot(WORKER);
+    await expect(sleeper.deposit()).rejects.toMatchObject(REJECTED);
+  });
+
+  it('keeps its claim while it holds a lock for longer than it may be idle', async () => {
+    const api = await programs.boot({ ...API, defaults: { ttlMs: 3_600_000 } });
+    const [begun, end] = [deferred(), deferred()];
+    const holding = api.hold(() => (begun.resolve(), end.promise));
+    await begun.promise;
+    await programs.pass(660_000, 60_000);
+    await expect(programs.boot(WORKER)).rejects.toMatchObject(REJECTED);
+    end.resolve();
+    await holding;
+  });
+
+  it('renews once for all replicas, and sends nothing after ten idle minutes', async () => {
+    await programs.boot(API);
+    await programs.pass(100);
+    await programs.boot(API);
+    programs.statements = [];
+    await programs.pass(3_900, 3_900);
+    await programs.pass(100);
+    expect(programs.statements).toEqual(['read', 'write', 'read']); // the second replica only reads
+    await programs.pass(660_000, 60_000);
+    programs.statements = [];
+    await programs.pass(60_000, 20_000);
+    expect(programs.statements).toEqual([]);
+  });
+
+  it('is reported by audit, which claims nothing', async () => {
+    const audit = (setup: typeof API) => programs.waitFor(reportOn(programs.rootOf(setup)));
+    expect((await audit(WORKER)).text).not.toContain('The boot fails');
+    expect(await bank().claimants()).toEqual([]);
+    const api = await programs.boot(API);
+    expect((await audit(WORKER)).text).toMatch(/The boot fails: A running program has claimed.*"api"/);
+    expect((await audit(API)).text).not.toContain('The boot fails');
+    await api.stop();
+    expect((await audit(WORKER)).text).not.toContain('The boot fails');
+    expect(await bank().claimants()).toEqual(['api|account:<>']);
+  });
+
+  it("is off with otherNamespaces: 'ignore', and in tests", async () => {
+    await programs.boot(API);
+    await (await programs.boot({ ...WORKER, otherNamespaces: 'ignore' })).deposit();
+    process.env['NODE_ENV'] = 'test';
+    await (await programs.boot(WORKER)).deposit();
+    expect([await bank().balance(), await bank().claimants()]).toEqual([2, ['api|account:<>']]);
+  });
+}
