@@ -138,4 +138,14 @@ describeWithServers(['galera'], 'On Galera with a lagging node', () => {
       expect(await doctor(url)).toEqual({ code: 0, notes: texts });
     },
   );
+
+  // The last test, because the writes of its boot are not replicated.
+  it('warns even while wsrep_on is off', async () => {
+    await first.query('SET GLOBAL wsrep_on = OFF');
+    try {
+      expect(await bootWarnings(opened, cluster.nodes[0].url)).toEqual([ONE_NODE, SYNC_WAIT]);
+    } finally {
+      await first.query('SET GLOBAL wsrep_on = ON');
+    }
+  });
 });

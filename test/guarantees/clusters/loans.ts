@@ -99,7 +99,7 @@ function applicationAt(url: string, { store = url, dataSource, guard }: BootOpti
   return AppModule;
 }
 
-export const audit = (url: string) => reportOn(applicationAt(url));
+export const audit = (url: string, options?: BootOptions) => reportOn(applicationAt(url, options));
 
 export async function boot(opened: Opened, url: string, options?: BootOptions) {
   const app = await NestFactory.create(applicationAt(url, options), { logger: false, abortOnError: false });

@@ -10,6 +10,7 @@ export function startPgBouncer(
   behind: Pick<TestServer, 'port'>,
   poolSize = 20,
   mode: 'transaction' | 'statement' = 'transaction',
+  more: Record<string, string | number> = {},
 ): Promise<TestServer> {
   const identity = unprivileged('postgres');
   return startServer({
@@ -23,6 +24,7 @@ export function startPgBouncer(
         ...settings,
         pool_mode: mode,
         default_pool_size: poolSize,
+        ...more,
       }).map((each) => each.join(' = '));
       const database = `* = host=127.0.0.1 port=${behind.port} user=postgres`;
       writeFileSync(config, ['[databases]', database, '[pgbouncer]', ...lines, ''].join('\n'));
