@@ -1,6 +1,7 @@
 /* The rules for libraries that have after-commit hooks. */
 import { IdempotencyService, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 
+import { warningsIn } from '../../libs/distributed-lock/test/spied-warnings.js';
 import { type Bank, deposit } from './bank.js';
 
 export function countWarnings(bank: Bank, text: string): () => number {
@@ -20,7 +21,8 @@ export function afterCommitRules(
         await bank.replica(),
         await bank.account(),
       ];
-      const warnings = countWarnings(bank, 'mail is down');
+      const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
+      bank.afterTest(async () => warn.mockRestore());
       const work = async (tx: unknown) => {
         addHook(tx, () => Promise.reject(new Error('mail is down')));
         await deposit(client, tx, id, 1);
@@ -33,7 +35,8 @@ export function afterCommitRules(
               transaction('book', work),
             )
           : idempotency.runOnce(key, { transactional: { claim } }, ({ manager }) => work(manager));
-      expect([await pay(), await pay(), await balance(), warnings()]).toEqual(['booked', 'booked', 1, 1]);
+      expect([await pay(), await pay(), await balance()]).toEqual(['booked', 'booked', 1]);
+      expect(warningsIn(warn, 'AFTER_COMMIT_HOOK_FAILED')).toEqual([expect.stringContaining('mail is down')]);
     },
   );
 }

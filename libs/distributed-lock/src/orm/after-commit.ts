@@ -1,6 +1,6 @@
 // Runs the application's after-commit hooks for `AdapterTransactions`.
 
-import { emitProcessWarning } from '../core/index.js';
+import { warn } from '../core/index.js';
 import { errorLine } from '../idempotency/index.js';
 
 /**
@@ -15,10 +15,6 @@ export async function runAfterCommit(
     for (const hook of hooks) await hook();
   } catch (error) {
     if (!hasRecord) throw error;
-    emitProcessWarning(
-      `An after-commit hook of an idempotent call has failed: ${errorLine(error)}. The transaction is committed, and returns ` +
-        'its result. Later hooks did not run, and a retry runs none. Handle the error in the hook.',
-      { type: 'LockWarning' },
-    );
+    warn('AFTER_COMMIT_HOOK_FAILED', { reason: errorLine(error) });
   }
 }
