@@ -380,11 +380,7 @@ export function mergeActivity(reported: readonly RecentActivity[]): RecentActivi
     taken: newest(reported.flatMap(({ taken }) => taken)),
     refused: mergeSums(reported.map(({ refused }) => refused)),
     repeats: mergeSums(reported.map(({ repeats }) => repeats)),
-    // Drop the waits for the locks of scheduled ticks. They are not contention, but replicas of earlier versions still
-    // report them.
-    waits: mergeSums(
-      reported.map(({ waits }) => ({ ...waits, sums: waits.sums.filter(([key]) => !isTick(key)) })),
-    ),
+    waits: mergeSums(reported.map(({ waits }) => waits)),
     timeouts: mergeSums(reported.map(({ timeouts }) => timeouts)),
     unguarded: mergeSums(reported.map(({ unguarded }) => unguarded)),
     violations: mergeSums(reported.flatMap(({ violations }) => violations ?? [])),
