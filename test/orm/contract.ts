@@ -1,6 +1,7 @@
 import { ManualClock, transactionAdapterConformance } from 'nestjs-distributed-lock/testing';
 
 import { type DatabaseKind, databases, describeOnDatabases } from '../support/databases.js';
+import { eventually } from '../support/eventually.js';
 import { startProxy } from '../support/servers/tcp-proxy.js';
 import { untilSessionsWait } from '../support/waiting-sessions.js';
 import { acquireShort, Bank, deposit, gate, urlOf } from './bank.js';
@@ -187,6 +188,22 @@ export function transactions(bank: Bank): void {
       expect(events.filter(({ type }) => type === 'stale-write-refused')).toMatchObject([{ key }]);
     },
   );
+
+  it('counts the transaction of a holder once, if a forced release has terminated it', async () => {
+    const [{ locks, db, client, events }, next] = [await bank.replica(), await bank.replica()];
+    const { id, key, balance } = await bank.account();
+    const lease = await acquireShort(locks, key, bank.kind === 'postgres' ? 120_000 : 3_000);
+    const [written, released] = [gate(), gate()];
+    const hang = (tx: unknown) => client.write(tx, id, 1).then(() => (written.open(), released.opened));
+    const outcome = rejectionOf(db.transaction(hang, { leases: [lease] }));
+    await written.opened;
+    await next.locks.forceRelease(key, { token: lease.token, reason: 'hangs' }).finally(released.open);
+    await outcome;
+    await lease.release();
+    expect(await balance()).toBe(0);
+    const counted = () => [...events, ...next.events].filter(({ type }) => type === 'stale-write-refused');
+    await eventually(() => expect(counted()).toMatchObject([{ key }]));
+  });
 
   it('rolls back all branches of failed work, and restores the session', async () => {
     const { locks, db, client } = await bank.replica({ poolSize: 1 });

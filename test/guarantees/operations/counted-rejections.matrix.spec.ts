@@ -99,3 +99,59 @@ describeOnDatabases(['sqlite', 'postgres', 'mariadb'], 'A stale owner', (start) 
     },
   );
 });
+
+describeOnDatabases(['postgres'], 'A transaction whose session is terminated', (start) => {
+  let owners: Owners;
+  let ids = 0;
+  beforeAll(async () => void (owners = await Owners.on(await start())));
+  afterAll(() => owners.stop());
+
+  const ENDINGS: Record<string, (pay: () => Promise<unknown>) => unknown> = {
+    commits: () => undefined,
+    'writes again': (pay) => pay(),
+    hangs: () => new Promise(() => undefined),
+  };
+  const CAUSES = [
+    ['a forced release', 1],
+    ['a successor', 1],
+    ['a successor, after the lease has expired', 1],
+    ['an administrator, while the lock is held', 0],
+  ] as const;
+
+  describe.each(CAUSES)('by %s', (cause, count) => {
+    it.each(Object.keys(ENDINGS))(`counts as ${count} stale write if its work then %s`, async (ending) => {
+      const clock = new ManualClock(Date.now());
+      const [owner, other] = [await owners.add({ clock }), await owners.add()];
+      const id = String((ids += 1));
+      await other.repository(Invoice).insert({ id });
+      async function terminate(lease: Lease, pid: number) {
+        if (cause === 'a forced release')
+          await other.locks.forceRelease(lease.key, { token: lease.token, reason: 'hangs' });
+        else if (count === 0) await other.dataSource.query('SELECT pg_terminate_backend($1)', [pid]);
+        else {
+          if (cause !== 'a successor') clock.block(TTL_MS);
+          await (await owners.takeOver(lease, other)).release();
+        }
+        const find = () => other.dataSource.query('SELECT 1 FROM pg_stat_activity WHERE pid = $1', [pid]);
+        await eventually(async () => expect(await find()).toEqual([]));
+      }
+      let terminated: Promise<void> | undefined;
+      const call = owner.locks.withLock(`invoice:${id}`, { ttlMs: TTL_MS }, (lease) =>
+        owner.dataSource.transaction(async (manager) => {
+          const pay = () => manager.update(Invoice, { id }, { paid: 1 });
+          await pay();
+          const [{ pid }] = await manager.query('SELECT pg_backend_pid() AS pid');
+          await (terminated = elsewhere(() => terminate(lease, pid)));
+          await ENDINGS[ending]!(pay);
+        }),
+      );
+      await expect(call).rejects.toThrow(count === 0 ? /session/ : /was lost/);
+      await terminated;
+      expect(await other.repository(Invoice).findOneByOrFail({ id })).toMatchObject({ paid: 0 });
+      await Promise.all([owner.stop(), other.stop()]);
+      const types = [...owner.events, ...other.events].map(({ type }) => type);
+      expect(types.filter((type) => type === 'session-terminated')).toHaveLength(count);
+      expect(types.filter((type) => type === 'stale-write-refused')).toHaveLength(count);
+    });
+  });
+});

@@ -3,7 +3,7 @@
 
 import type { EventEmitter } from 'node:events';
 
-import type { LockEventHub } from '../core/index.js';
+import { isLive, type Fences, type Lease, type LockEventHub } from '../core/index.js';
 import { driverCode } from './driver-code.js';
 import { SessionEndedError } from './errors.js';
 import { closeCursorsWithSession } from './pg-cursors.js';
@@ -67,10 +67,31 @@ export class SessionWatch {
     const idleLimitMs = isIdle && activity ? Math.round(activity.limitMs) : undefined;
     const [owner] = owners;
     transaction.sessionEnded(new SessionEndedError({ cause, idleLimitMs }));
+    if (transaction.sessionError) for (const lease of owners) void countIfStale(lease, transaction);
     if (idleLimitMs === undefined || !owner) return;
     const { key, template, store, token } = owner;
     this.events.emit({ type: 'session-terminated', key, template, store, token, pid, idleLimitMs });
   }
+}
+
+/**
+ * Counts the rollback as a stale write, if the owner had lost its lock. The process that terminates a session does not count
+ * it, because the owner may reject the same transaction. An owner that knows of no loss waits for the store's next response.
+ */
+async function countIfStale(lease: Lease, transaction: Transaction): Promise<void> {
+  const { hold } = lease;
+  const wasLive = isLive(hold.state);
+  if (wasLive)
+    await new Promise<void>((resolve) => {
+      const stop = hold.onStateChange((state) => {
+        if (state.kind !== 'acquired' && isLive(state)) return;
+        stop();
+        resolve();
+      });
+    });
+  const loss = await hold.knownLoss();
+  const wasStale = wasLive ? loss?.reason === 'taken-over' : loss?.reason !== 'session-ended';
+  if (wasStale) (hold.fences as Fences).countIfLost(loss, [lease], transaction);
 }
 
 /** MariaDB gives no reason. A session counts as idle if it is lost after a pause of that length. */
