@@ -2,7 +2,7 @@ import type { ForcedReleaseAnswer, LockStatus } from '../src/core/activity/lock-
 import type { LockRow, DashboardQuery, DashboardView } from '../src/dashboard/view.js';
 import type { CallChange, CallView, ChangeReport } from '../src/idempotency/index.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
-import { callHash, callInLogLine, hashOfCall, keyIn, lockHash } from './format.js';
+import { callHash, callInLogLine, hashOfCall, isAboutCall, keyIn, lockHash } from './format.js';
 import { jobsInLogLine } from './job-search.js';
 import { PAGE_SIZE, state, update, type CallQuery } from './state.js';
 
@@ -60,9 +60,10 @@ async function openMatch(view: DashboardView): Promise<void> {
     [id, key, readableKey(key)].includes(text);
   const [[call, ...namesakes], lock] = [calls.filter(isExact), rows.find(isExact)];
   // Several tenants or callers may use one key. The panel of that key then shows them all.
-  if (call && (call.unfinished || !lock))
+  const isOfCall = isLogLine && view.calls && isAboutCall(find);
+  if (call && (isOfCall || call.unfinished || !lock))
     location.hash = namesakes.length > 0 ? callHash({ key: text }) : hashOfCall(call);
-  else if (isLogLine) location.hash = lockHash(text);
+  else if (isLogLine) location.hash = isOfCall ? callHash({ key: text }) : lockHash(text);
   else if (rows[0]) location.hash = lockHash((lock ?? rows[0]).id);
   else if (calls[0]) location.hash = hashOfCall(calls[0]);
 }

@@ -7,31 +7,43 @@ import { printable } from '../src/core/errors/printable.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { describeAction, factsOf } from '../src/idempotency/operator/call-texts.js';
 import { findCalls } from './api.js';
+import { Row } from './calls.js';
 import { callName, classes, duration, lockHash, plural } from './format.js';
 import { usePolled } from './polling.js';
 import { update, type CallQuery } from './state.js';
 import { Time } from './widgets.js';
 
 /** The other facts are names and keys, which are set as code. */
-const IN_WORDS = ['Began', 'Age', 'Steps', 'Expected result', 'Last error', 'Attempts'];
+const IN_WORDS = [
+  'Key',
+  'Began',
+  'Latest attempt',
+  'Age',
+  'Steps',
+  'Expected result',
+  'Last error',
+  'Attempts',
+];
 
 /** The panel of one call. Render it with a `key`, so that each address gets a new one. */
 export function CallDetail({ view, address }: { view: DashboardView; address: CallQuery }): JSX.Element {
-  const shownIds = useRef(new Set<string>());
+  // A search by a part of the identity finds only open calls, so the panel remembers whom it has shown.
+  const shown = useRef(new Map<string, CallView>()).current;
   const found = usePolled('call', async () => {
     const calls = await findCalls(address);
-    const [id, other] = shownIds.current;
+    const [id, other] = shown.keys();
     return id && !other && !(calls instanceof Error) && calls.length === 0 ? findCalls({ key: id }) : calls;
   });
   const heading = useRef<HTMLHeadingElement>(null);
   useLayoutEffect(() => heading.current?.focus({ preventScroll: true }), []);
 
-  const calls = found instanceof Error ? [] : (found ?? []);
+  const calls = (found instanceof Error ? [] : (found ?? [])).map((call) =>
+    withName(call, shown.get(call.id)),
+  );
+  for (const call of calls) shown.set(call.id, call);
   const name = useRef(readableKey(address.key));
-  if (calls[0]?.key) name.current = callName(calls[0]); // A finished call has only its id.
-  // A search by a part of the identity finds only open calls, so the panel remembers whom it has shown.
-  for (const { id } of calls) shownIds.current.add(id);
-  const changes = (view.settled ?? []).filter(({ id }) => id === address.key || shownIds.current.has(id));
+  if (calls[0]?.key) name.current = callName(calls[0]);
+  const changes = (view.settled ?? []).filter(({ id }) => id === address.key || shown.has(id));
   return (
     <section id="detail" aria-labelledby="detail-key">
       <header>
@@ -42,7 +54,7 @@ export function CallDetail({ view, address }: { view: DashboardView; address: Ca
           Close
         </a>
       </header>
-      {calls.length === 0 && <p class="status-line">{describeNone(found, shownIds.current.size > 0)}</p>}
+      {calls.length === 0 && <p class="status-line">{describeNone(found, shown.size > 0)}</p>}
       {calls.length > 1 && (
         <p class="advice look">{calls.length} calls have this key. Check the caller and the tenant.</p>
       )}
@@ -59,6 +71,35 @@ export function CallDetail({ view, address }: { view: DashboardView; address: Ca
         ))}
       </ol>
     </section>
+  );
+}
+
+/** A done record has only its id. Its request is the one that was shown only if no attempt has begun since. */
+function withName(call: CallView, earlier: CallView | undefined): CallView {
+  if (!earlier?.key || call.record?.state !== 'done') return call;
+  const { key, operation, caller, tenant, requestKey } = earlier;
+  return { ...call, key, operation, caller, tenant, ...(earlier.begunAt === call.begunAt && { requestKey }) };
+}
+
+/** No record knows the calls above and below it. But they have the same request's key. */
+function SameRequest({ call, requestKey }: { call: CallView; requestKey: string }): JSX.Element | null {
+  const found = usePolled(requestKey, () => findCalls({ key: requestKey }));
+  if (!found || found instanceof Error) return null;
+  const others = found.filter(({ id }) => id !== call.id);
+  return (
+    <div id="same-request">
+      <h3>Other calls with this request's key</h3>
+      <ul>
+        {others.map((other) => (
+          <Row key={other.id} call={other} />
+        ))}
+      </ul>
+      <p class="small soft">
+        {others.length === 0 && 'None is listed. '}A call that is done, such as a payment that a recovery has
+        booked, is not listed. It does not run again while its record lasts, but it proves nothing about the
+        rest of this call's work.
+      </p>
+    </div>
   );
 }
 
@@ -88,6 +129,7 @@ function Call({ call, view }: { call: CallView; view: DashboardView }): JSX.Elem
       </a>
     ),
   });
+  const requestKey = call.requestKey ?? (/^[A-Z]+ \//.test(call.operation ?? '') ? call.key : '');
   const isSettled = record?.state === 'done' || record?.state === 'absent';
   return (
     <>
@@ -107,6 +149,7 @@ function Call({ call, view }: { call: CallView; view: DashboardView }): JSX.Elem
       )}
       <h3>Facts</h3>
       <dl class="facts">{facts.map(([name, value]) => value && [<dt>{name}</dt>, <dd>{value}</dd>])}</dl>
+      {requestKey && actions.includes('resolve') && <SameRequest call={call} requestKey={requestKey} />}
       {!view.mayRelease && actions.length > 0 && (
         <>
           <h3>Settle it</h3>

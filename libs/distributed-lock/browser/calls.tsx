@@ -88,12 +88,13 @@ const NO_MATCH = `No call matches. ${MAY_MISS}`;
 const FULL_SEARCH = 20;
 const MAY_BE_MORE = 'More calls may match. Enter more of the key.';
 
-function Row({ call }: { call: CallView }): JSX.Element {
-  const { id, method, caller, tenant, status, ageMs, unfinished, failedRetries = 0 } = call;
+export function Row({ call }: { call: CallView }): JSX.Element {
+  const { id, method, caller, tenant, requestKey, status, ageMs, unfinished, failedRetries = 0 } = call;
   const facts = [
     printable(method),
     caller && `caller ${printable(caller)}`,
     tenant && `tenant ${printable(tenant)}`,
+    requestKey && `request ${printable(requestKey)}`,
     unfinished?.step && `step ${printable(unfinished.step)}`,
     failedRetries > 0 && `${plural(failedRetries, 'retry', 'retries')} failed`,
   ];

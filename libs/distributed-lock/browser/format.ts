@@ -75,9 +75,9 @@ export function callHash({
 export const hashOfCall = ({ id, key, record }: CallView): string =>
   callHash({ key: (record?.state === 'done' && key) || id });
 
-/** The key may be unknown. That of a call with a `requestKey` is a digest, which tells an operator nothing. */
+/** The key may be unknown, or a digest of the arguments, which tells an operator nothing. */
 export const callName = ({ requestKey, key, id }: Pick<CallView, 'requestKey' | 'key' | 'id'>): string =>
-  readableKey(requestKey ?? (key || id));
+  requestKey && /^\w:[\w-]{43}$/.test(key) ? printable(requestKey) : readableKey(key || id);
 
 export function resumeAdvice(guards: readonly string[]): string {
   return guards.length > 0
@@ -87,6 +87,8 @@ export function resumeAdvice(guards: readonly string[]): string {
 
 /** The key in a pasted log line, or else the text. */
 export const keyIn = (text: string): string => keyInLogLine(text) ?? text.trim();
+
+export const isAboutCall = (line: string): boolean => /\b(?:CALL|RECOVERY|IDEMPOTENCY)_[A-Z]/.test(line);
 
 /**
  * The call in a pasted log line, if the line's command names more than its key. Another tenant or caller may use the same
@@ -104,9 +106,7 @@ export function callInLogLine(text: string): (Record<string, string> & { key: st
     return value === undefined ? [] : [[name, value] as const];
   });
   const [key] = words;
-  return key && parts.length > 0 && /\b(?:CALL|RECOVERY)_[A-Z]/.test(line)
-    ? { ...Object.fromEntries(parts), key }
-    : undefined;
+  return key && parts.length > 0 && isAboutCall(line) ? { ...Object.fromEntries(parts), key } : undefined;
 }
 
 /** The class names whose condition holds. */

@@ -4,6 +4,7 @@ import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { LockDetails, DashboardView } from '../src/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { printable } from '../src/core/errors/printable.js';
+import { shownState } from '../src/nest/jobs/shown-state.js';
 import { changeQuery } from './api.js';
 import { callCount } from './calls.js';
 import {
@@ -18,7 +19,7 @@ import {
   storeName,
   usualTime,
 } from './format.js';
-import { byUrgency, needsAction, shownState } from './jobs.js';
+import { byUrgency, needsAction } from './jobs.js';
 import { remainingSeconds, state } from './state.js';
 import { PAUSE_LIMITS } from './tick-dialog.js';
 import { Time } from './widgets.js';

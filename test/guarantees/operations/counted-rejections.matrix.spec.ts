@@ -77,6 +77,9 @@ describeOnDatabases(['sqlite', 'postgres', 'mariadb'], 'A stale owner', (start) 
       owner.locks.withLock(key, { ttlMs: TTL_MS }, (lease) => path(owner, pay, loseOf(lease), attempt)),
     );
     await expect(call).rejects.toMatchObject({ code: expect.stringMatching(/LEASE_LOST|FENCED_OUT/) });
+    await expect(call).rejects.not.toMatchObject({
+      cause: { message: expect.stringMatching(/^(?!.*force-released).*newer owner/) },
+    });
     const rejections = () =>
       [...owner.events, ...operator.events].filter(({ type }) => type === 'stale-write-refused');
     await eventually(() => expect(rejections()).not.toEqual([]));

@@ -219,6 +219,9 @@ describeOn(SHARED, 'A stopped call on the command line', (start) => {
         expect(table).toContain(calls[0].key || calls[0].id);
         expect(table).toMatch(/^AGE.*\n\d+ m?s /);
         const { said } = await cli('show', calls[0].id, '--namespace', replicas.namespace);
+        expect(said.includes('A look-up of its key must show this id')).toBe(flags.length > 0);
+        const byKey = await cli('show', 'payment:1', '--namespace', replicas.namespace);
+        expect(byKey.said).toContain(calls[0].id);
         expect(await settle(said)).toBe(result);
       });
     });

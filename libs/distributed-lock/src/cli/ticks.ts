@@ -1,7 +1,7 @@
 // The commands `ticks`, `repeat` and `mark-handled`. They need the code of the jobs, so they boot the application as a script.
 
 import { isConfirmable, rootCauseMessage, shellCommand, warn } from '../core/index.js';
-import { JOBS_IN_SCRIPT, type JobsInScript, type ScheduledJobs } from '../nest/index.js';
+import { JOBS_IN_SCRIPT, runsOf, shownState, type JobsInScript, type ScheduledJobs } from '../nest/index.js';
 import { UsageError, type CliArgs } from './args.js';
 import { loadRootModule } from './audit.js';
 import type { CommandResult } from './commands.js';
@@ -32,11 +32,13 @@ export async function tickCommand(args: CliArgs): Promise<CommandResult> {
 
 function list({ app }: CliArgs): Command {
   return async (jobs) => {
-    const ticks = (await jobs.overview()).flatMap(({ name, unresolvedTicks, runs }) =>
-      unresolvedTicks.map(({ plannedAt, state }) => {
-        const run = runs.find((one) => one.plannedAt.getTime() === plannedAt.getTime());
-        return { name, plannedAt: plannedAt.toISOString(), state, error: run?.error ?? null };
-      }),
+    const ticks = (await jobs.overview()).flatMap((job) =>
+      job.unresolvedTicks.map((tick) => ({
+        name: job.name,
+        plannedAt: tick.plannedAt.toISOString(),
+        state: shownState(job, tick),
+        error: runsOf(job, tick)[0]?.error ?? null,
+      })),
     );
     if (ticks.length === 0)
       return { text: 'No tick has failed or was missed.', data: { ticks }, isFine: true };

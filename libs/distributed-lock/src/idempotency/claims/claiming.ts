@@ -208,8 +208,10 @@ export function claimBy(ownerId: string, call: RunOnceCall): RecordClaim {
   const plain = options.perTick ? marked + PER_TICK_SUFFIX : marked;
   // Encrypting the name might cost each call a request. A crashed transaction has left nothing to trace.
   const isNamed = store.scan && !encryption && !options.transactional;
-  const label = isNamed ? withName(plain, identity, origin?.requestKey) : plain;
   const { fingerprint, leaseMs, keepMs, onCrash, steps } = options;
+  // Such a claim may take a crashed record over, and then be rejected. The record must not name its request.
+  const decidesLater = options.allowsSteps || typeof onCrash === 'function';
+  const label = isNamed ? withName(plain, identity, decidesLater ? undefined : origin?.requestKey) : plain;
   // For a method with steps, always ask to take over a crashed attempt's record, and set no attempt limit. Only the
   // journal shows whether such a method may be repeated, so `ClaimedWork` decides that after the claim.
   const takeOver = onCrash !== 'reject' || Boolean(steps);

@@ -108,6 +108,8 @@ export interface SavedCall {
   readonly tenant: string | null | undefined;
   readonly operation: string | undefined;
   readonly caller: string | undefined;
+  /** The `Idempotency-Key` of the request that began the first step. */
+  readonly requestKey?: string | undefined;
   readonly fingerprint: string;
   /** The method's arguments, as typed JSON. Stored only for a method with `recover`. */
   readonly args?: string | undefined;

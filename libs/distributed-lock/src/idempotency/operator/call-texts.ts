@@ -11,6 +11,9 @@ export const UNCHECKED_RESULT =
 /** A record does not know the calls above and below it, so no text may promise what a retry of the request gets. */
 export const OTHER_CALLS = 'If another call of the same request has stopped, settle that too.';
 
+const UNKNOWN_KEY =
+  'Not known, as with encryption before the first retry. Find the request in your logs by its method and time. A look-up of its key must show this id.';
+
 /** Returns the facts of a call by their labels. An empty fact is not shown. */
 export function factsOf(
   {
@@ -19,7 +22,9 @@ export function factsOf(
     operation,
     caller,
     tenant,
+    key,
     requestKey,
+    rejectedKey,
     begunAt,
     ageMs,
     unfinished,
@@ -37,7 +42,11 @@ export function factsOf(
     Caller: caller,
     Tenant: tenant,
     "Request's key": requestKey,
-    Began: `${begunAt.slice(0, 19).replace('T', ' ')} UTC`,
+    "A rejected request's key": rejectedKey,
+    Key: key === '' && record && actions.includes('resolve') ? UNKNOWN_KEY : undefined,
+    // A retry that takes the record over sets its time, even if it is then rejected.
+    [record && record.attempt > 1 ? 'Latest attempt' : 'Began']:
+      `${begunAt.slice(0, 19).replace('T', ' ')} UTC`,
     Age: describeDuration(ageMs),
     Steps: Object.entries(unfinished?.steps ?? {})
       .map(([name, state]) => `${name}: ${state}`)

@@ -35,7 +35,7 @@ interface ViewContext {
 }
 
 export function viewOfCall(call: UnfinishedCall, { flags, clock }: ViewContext): CallView {
-  const { id, key, operation, caller, tenant, method, revision, ageMs } = call;
+  const { id, key, operation, caller, tenant, requestKey, method, revision, ageMs } = call;
   const advice = adviceOnCall(call);
   const commands = advice.actions.map((action) => changeCommand(call, action, flags, call));
   return {
@@ -44,6 +44,7 @@ export function viewOfCall(call: UnfinishedCall, { flags, clock }: ViewContext):
     operation,
     caller,
     tenant,
+    requestKey,
     method,
     revision,
     begunAt: new Date(clock.wallMs() - ageMs).toISOString(),
@@ -62,7 +63,7 @@ export function viewOfRecord(
   { flags, clock }: ViewContext,
   isKeyExact: boolean,
 ): CallView {
-  const { id, key, operation, caller, tenant, requestKey } = name;
+  const { id, key, operation, caller, tenant, requestKey, rejectedKey } = name;
   const { state, attempt, leaseRemainingMs, expiresInMs } = stored;
   const method = withoutStopMark(stored.label);
   const record = { state, attempt, leaseRemainingMs, expiresInMs };
@@ -76,7 +77,7 @@ export function viewOfRecord(
     begunAt: new Date(begunAtMs).toISOString(),
     ageMs: Math.max(0, clock.wallMs() - begunAtMs),
   };
-  const named = { id, key, operation, caller, tenant, requestKey };
+  const named = { id, key, operation, caller, tenant, requestKey, rejectedKey };
   return { ...named, method, revision, ...times, ...advice, unfinished: null, record, commands };
 }
 

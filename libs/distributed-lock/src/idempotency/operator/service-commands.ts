@@ -39,7 +39,7 @@ export function isUnnamed(call: string | IdempotentCall): call is UnfinishedCall
 }
 
 export function asUnfinished({
-  name: { requestKey: _, ...name },
+  name: { requestKey: _, rejectedKey: __, ...name },
   label,
   record,
   ageMs,

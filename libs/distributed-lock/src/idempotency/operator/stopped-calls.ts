@@ -85,17 +85,22 @@ export class StoppedCalls {
   /** @internal Call it with each event of a call. */
   reportIfStopped({ identity, options, local, origin }: RunOnceCall, event: IdempotencyHappening): void {
     if (event.type === 'outcome-unknown')
-      local.stopReport = this.report(identity, identity.label, origin?.requestKey);
+      local.stopReport = this.report(identity, identity.label, { rejectedKey: origin?.requestKey });
     if (event.type !== 'failed' || event.ending !== 'lapsed' || !stopsAfterCrash(options)) return;
     // The caller does not wait for this report, because the store may be the reason for the failure.
     if (!isRetryableBusyLock(event.cause) && !hasCode(event.cause, 'IDEMPOTENCY_UNFINISHED'))
-      void this.report(identity, identity.label, origin?.requestKey);
+      void this.report(identity, identity.label, { requestKey: origin?.requestKey });
   }
 
   /** Stores the name of a call that has stopped, and logs it unless another process has. Never rejects. */
-  report(name: CallName, label: string, requestKey?: string): Promise<void> {
+  report(
+    { id, key, operation, caller, tenant }: CallName,
+    label: string,
+    request?: Partial<CallName>,
+  ): Promise<void> {
+    const name = { id, key, operation, caller, tenant, ...request };
     const untrack = this.dependencies.lifecycle.track();
-    const reporting = runOutside(() => this.#report(name, label, requestKey)).finally(() => {
+    const reporting = runOutside(() => this.#report(name, label)).finally(() => {
       this.#pending.delete(reporting);
       untrack();
     });
@@ -192,12 +197,8 @@ export class StoppedCalls {
     this.#timer?.cancel();
   }
 
-  async #report(
-    { id, key, operation, caller, tenant }: CallName,
-    label: string,
-    requestKey?: string,
-  ): Promise<void> {
-    const name = { id, key, operation, caller, tenant, requestKey };
+  async #report(name: CallName, label: string): Promise<void> {
+    const { id } = name;
     const earlier = this.#met.get(id);
     let fence: number | undefined;
     let isFirst = earlier === undefined;
@@ -206,6 +207,8 @@ export class StoppedCalls {
       if (record?.state === 'done' || (await this.#hasOpenJournal(id))) return;
       fence = record?.fence;
       if (earlier && earlier.fence === fence) return;
+      const claimed = nameInLabel(id, record?.label ?? '');
+      if (claimed?.requestKey) name = claimed;
       isFirst = await this.#writeNote(noteIdOf(id), name, record?.expiresInMs);
     } catch {
       fence = undefined; // The log then has the only copy of the key, until a retry meets the call.
@@ -224,10 +227,10 @@ export class StoppedCalls {
   }
 
   #log(name: CallName, label: string): void {
-    const { requestKey } = name;
+    const sent = name.requestKey ?? name.rejectedKey;
     const command = callCommand('show', name, this.dependencies.flags);
-    const request =
-      requestKey === undefined ? '' : ` Its request has the Idempotency-Key ${JSON.stringify(requestKey)}.`;
+    const whose = name.requestKey ? 'Its' : 'A rejected';
+    const request = sent ? ` ${whose} request has the Idempotency-Key ${JSON.stringify(sent)}.` : '';
     warn('CALL_STOPPED', { key: readableKey(name.key || name.id), label, request, command });
   }
 

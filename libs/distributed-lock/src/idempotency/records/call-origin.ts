@@ -42,18 +42,19 @@ const HEAD = '{"$":"shared","id":"origin","origin":';
 const VALUE = ',"v":';
 
 export class CallOrigin {
-  /** For the name of a stopped call, whose own key is only a digest of its arguments. No result stores it. */
-  readonly requestKey: string | undefined;
   #own: StoredOrigin;
   /** What a result of this call stores. It can have fewer parts than the call compares. */
   #stored: StoredOrigin;
 
-  /** @param hasBusinessKey true if several users may rightly make this call */
+  /**
+   * @param hasBusinessKey true if several users may rightly make this call
+   * @param requestKey traces an unfinished call to its request. No result stores it
+   */
   constructor(
     parts: OriginParts,
     private readonly hasBusinessKey = false,
+    readonly requestKey?: string,
   ) {
-    this.requestKey = parts.key;
     const digests: Record<string, string> = {};
     for (const name of COMPARED) if (parts[name] !== undefined) digests[name] = digestOf(parts[name]);
     this.#own = this.#stored = parts.late ? { ...digests, late: true } : digests;

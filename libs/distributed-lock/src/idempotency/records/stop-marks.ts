@@ -14,8 +14,10 @@ export interface CallName
   extends
     Pick<RecordIdentity, 'id' | 'key'>,
     Partial<Pick<RecordIdentity, 'operation' | 'caller' | 'tenant'>> {
-  /** The `Idempotency-Key` of its request, if its own key is only a digest of its arguments. */
+  /** The `Idempotency-Key` of the request that has run it, if that is not its own key. */
   readonly requestKey?: string | undefined;
+  /** That of the first request that was rejected because the call had stopped. It may be another request. */
+  readonly rejectedKey?: string | undefined;
 }
 
 /** The length of the column `label` on MySQL. */

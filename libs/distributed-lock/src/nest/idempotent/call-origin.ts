@@ -40,17 +40,18 @@ export function originOf(
   const mayBeFinishedByOthers = keyOf !== undefined && (hasSteps || isInSteps);
   const hasTenant = locks.hasTenants || options.tenant !== undefined || options.caller === 'anybody';
   const hasArgumentKey = !keyOf && !facts.hasClientKey && options.fingerprint === undefined;
+  const requestKey = facts.hasClientKey ? undefined : defaultKeyHeaderOf(request);
   const parts: OriginParts = {
     ...(!options.caller && !mayBeFinishedByOthers && userOf(facts, request, app)),
     tenant: hasTenant || isInSteps ? undefined : tenantOf(claimsOf(request)),
-    key: hasArgumentKey && !isInSteps ? defaultKeyHeaderOf(request) : undefined,
+    key: hasArgumentKey && !isInSteps ? requestKey : undefined,
     guest: guestOf(facts, request, app),
     path: facts.data.request && originalPathOf(facts.data.request),
     host: locks.hasTenants || options.tenant !== undefined ? undefined : hostOf(facts),
     ...ofClass,
   };
-  return Object.values(parts).some((part) => part !== undefined)
-    ? new CallOrigin(parts, keyOf !== undefined)
+  return requestKey || Object.values(parts).some((part) => part !== undefined)
+    ? new CallOrigin(parts, keyOf !== undefined, requestKey)
     : undefined;
 }
 

@@ -94,8 +94,8 @@ class MemoryIdempotencyStore implements IdempotencyStore {
 
   claim(claim: RecordClaim): Promise<ClaimAnswer> {
     const nowMs = this.#nowMs();
-    const { id, ownerId, fingerprint, takeOver, maxAttempts, label } = claim;
-    const { state } = this.#current(id);
+    const { id, ownerId, fingerprint, takeOver, maxAttempts } = claim;
+    const { state, label: earlier } = this.#current(id);
     if (state === ABSENT && !this.#hasRoom()) return Promise.reject(this.#full());
     const clockFence = this.#clockFence();
     const next = nextRecordState(state, {
@@ -107,6 +107,7 @@ class MemoryIdempotencyStore implements IdempotencyStore {
       maxAttempts,
     });
     const expiresAtMs = nowMs + claim.leaseMs + claim.keepMs;
+    const label = next.kind === 'abandoned' ? earlier : claim.label;
     if (next !== state) this.#put(id, next, { label, leaseEndsAtMs: nowMs + claim.leaseMs, expiresAtMs });
     return Promise.resolve(this.#claimResponse(claim, next));
   }

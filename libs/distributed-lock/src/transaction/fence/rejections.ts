@@ -38,7 +38,7 @@ export function ownerRejection(
     );
   const newest = row ? ` (token ${row.token})` : '';
   return new FencedOutError(
-    `Lock "${key}" has a newer owner${newest}, and this one has token ${token}. Nothing was written under it to this database.`,
+    `Lock "${key}" was force-released or has a newer owner${newest}, and this owner has token ${token}. Nothing was written under it to this database.`,
     { key, store },
   );
 }
@@ -46,7 +46,7 @@ export function ownerRejection(
 export function voidTransaction(owner: Omit<PinOwner, 'qualifiedKey'>): FencedOutError {
   const hint = owner.ownerId === undefined ? PURGED_FENCE_HINT : '';
   return new FencedOutError(
-    `A transaction under "${owner.key}" (token ${owner.token}) is void: a newer owner has the lock. It will not commit. ` +
+    `A transaction under "${owner.key}" (token ${owner.token}) is void: a newer owner has the lock, or it was force-released. It will not commit. ` +
       `Stop here and read the data again.${hint}`,
     { key: owner.key, store: owner.store },
   );

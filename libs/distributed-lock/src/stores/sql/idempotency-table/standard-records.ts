@@ -367,7 +367,8 @@ class RecordSql {
         taken_over = CASE WHEN ${stays} THEN held.taken_over WHEN NOT ${lapsed} THEN 0 WHEN ${sameRequest} THEN 1 ELSE 2 END,
         fingerprint = CASE WHEN ${stays} THEN held.fingerprint ELSE excluded.fingerprint END,
         leased_until = CASE WHEN ${givesUp} THEN NULL ELSE excluded.leased_until END,
-        expires_at = excluded.expires_at, label = excluded.label, outcome = NULL, codec = NULL, body = NULL
+        label = CASE WHEN ${stays} THEN held.label ELSE excluded.label END,
+        expires_at = excluded.expires_at, outcome = NULL, codec = NULL, body = NULL
       WHERE ${expired} OR held.state = 'absent' OR ${mine} OR ${lapsed}`;
   }
 
