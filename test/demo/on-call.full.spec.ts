@@ -11,6 +11,7 @@ import type { Browser } from 'playwright-core';
 import { buildApplication, REPOSITORY } from '../../scripts/prepare.mjs';
 import { databases } from '../support/databases.js';
 import { eventually } from '../support/eventually.js';
+import { Opened } from '../support/opened.js';
 import { startBrowser } from '../support/servers/browser.js';
 import { describeWithServers, startRedis } from '../support/servers/index.js';
 import { COMPILE_TIMEOUT_MS } from './demo-run.js';
@@ -235,3 +236,51 @@ for (const [name, start] of Object.entries(SETUPS)) {
     },
   );
 }
+
+describeWithServers(['chromium'], 'a payment whose replica was killed before any charge had returned', () => {
+  const opened = new Opened();
+
+  it(
+    'is not booked with a result of the wrong shape, and the operator can correct that',
+    async () => {
+      const invoice = 'GTC/2025/0003';
+      const { settings, stop } = await SETUPS['its default SQLite files']();
+      opened.atEnd(async () => stop());
+      const victim = new Replica(settings);
+      opened.atEnd(() => victim.kill());
+      victim.request(invoice, '/pay').catch(() => undefined);
+      const chargeId = await victim.logs(/Charged .*"chargeId":"(\w+)"/);
+      await victim.kill();
+      const next = new Replica({ ...settings, SANDBOX_DELAY_MS: '0' });
+      opened.atEnd(() => next.kill());
+
+      browser ??= await startBrowser();
+      const page = await browser.newPage({ httpCredentials: { username: 'operator', password: 'secret' } });
+      opened.atEnd(() => page.close());
+      page.setDefaultTimeout(SLOW_MS / 4);
+      await page.goto(`${await next.url}/locks`);
+      await page.locator('#find').fill(await next.alarm(invoice));
+      await page.locator('#find').dispatchEvent('paste');
+      const press = (name: string) => page.getByRole('button', { name }).click();
+      const enter = async (result: string) => {
+        await press('The step happened…');
+        await page.getByLabel('Reason').fill('On the statement');
+        await page.getByLabel('as JSON').fill(result);
+        await press('Confirm');
+      };
+
+      await enter(`"${chargeId}"`);
+      await next.logs(/must look like|Mailed the receipt/);
+      expect((await next.request(invoice)).body).toMatchObject({ status: 'CHARGING' });
+      await page.locator('#detail').getByText('must look like {"chargeId"').waitFor();
+
+      await enter(JSON.stringify({ chargeId }));
+      await page.getByLabel('I am sure').check(); // It replaces the stored result.
+      await press('Confirm');
+      await next.logs(/CALL_FINISHED/);
+      expect((await next.request(invoice)).body).toMatchObject({ status: 'SETTLED', chargeId });
+      expect(next.log.match(/Mailed the receipt|Charged /g)).toEqual(['Mailed the receipt']);
+    },
+    SLOW_MS,
+  );
+});

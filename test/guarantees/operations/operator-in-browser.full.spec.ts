@@ -40,6 +40,8 @@ const report = jest.fn<Promise<unknown>, [Date]>();
 
 @Injectable()
 class Billing {
+  data!: DataSource;
+
   @Idempotent('payment:<id>', { recover: true, leaseMs: 3_000 })
   @Locked('invoice:<id>', { ttlMs: 10 * SLOW_MS }) // It does not renew its lock during a test.
   async pay(id: string, @CurrentAttempt() attempt?: Attempt<EntityManager>) {
@@ -49,6 +51,13 @@ class Billing {
       async (manager) => void (await manager.increment(Invoice, { id }, 'paid', 1)),
     );
     return 'receipt_secret';
+  }
+
+  @Idempotent({ leaseMs: 3_000 })
+  @Locked('invoice:<id>', { ttlMs: 10 * SLOW_MS })
+  async refund(id: string) {
+    await charge();
+    await this.data.manager.increment(Invoice, { id }, 'paid', -1);
   }
 
   @Cron('* * * * * *', { name: 'report', disabled: true })
@@ -67,6 +76,18 @@ class Invoices {
   pay(@Param('id') id: string) {
     return this.billing.pay(id);
   }
+
+  /** It stops after a crash. */
+  @Post(':id/order')
+  @Idempotent({ caller: () => 'anna' })
+  order(@Param('id') id: string) {
+    return this.billing.pay(id);
+  }
+
+  @Post(':id/refund')
+  refund(@Param('id') id: string) {
+    return this.billing.refund(id);
+  }
 }
 
 describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
@@ -84,7 +105,11 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
   }, SLOW_MS);
   afterAll(() => Promise.all([browser?.close(), redis?.stop(), database?.stop()]));
 
-  describe.each(['Redis', 'PostgreSQL'])('with locks and records in %s', (kind) => {
+  describe.each([
+    ['Redis', 0],
+    ['Redis', 500],
+    ['PostgreSQL', 500],
+  ])('with locks and records in %s, and %i other stopped calls', (kind, others) => {
     let replicas: Awaited<ReturnType<typeof boot>>[];
     let page: Page;
     let id: string;
@@ -124,6 +149,7 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
         synchronize: tests === 1,
       });
       guardDataSource(await data.initialize(), locks);
+      app.get(Billing).data = data;
       await app.listen(0, '127.0.0.1');
       return { app, locks, calls, data, registry, url: await app.getUrl() };
     }
@@ -133,6 +159,7 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
       charge.mockReset().mockResolvedValue({ chargeId: 'ch_secret' });
       replicas = [await boot('a'), await boot('b')];
       await a().data.manager.insert(Invoice, { id });
+      await crash(Array.from({ length: others }, (_, i) => ({ key: `payout:${i}`, tenant: 'initech' })));
       page = await browser.newPage({ locale: 'en-GB' });
       page.setDefaultTimeout(WAIT_MS);
       page.on('pageerror', (error) => errors.push(error));
@@ -164,16 +191,43 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
     const paid = async () => (await a().data.manager.findOneByOrFail(Invoice, { id })).paid;
     const lockKey = () => `invoice:${encodeURIComponent(id)}`;
 
-    /** Begins a payment on the first replica. Its charge returns when the result is called. */
-    async function beginPayment() {
-      const [begun, done] = [deferred(), deferred()];
-      charge.mockImplementationOnce(
-        () => (begun.resolve(), done.promise.then(() => ({ chargeId: 'ch_secret' }))),
+    /** Waits until the headline counts these calls besides the other stopped ones. */
+    const counts = (own: number) =>
+      shows(
+        'h1',
+        others + own === 0
+          ? /^Nothing is stuck\.$/
+          : new RegExp(`^(?:At least )?${others + own} calls? (?:is|are) unfinished\\.$`),
       );
-      const request = { method: 'POST', headers: { 'Idempotency-Key': 'click-1' } };
-      const response = fetch(`${a().url}/invoices/${encodeURIComponent(id)}/pay`, request);
+    const send = (route: string) =>
+      fetch(`${a().url}/invoices/${encodeURIComponent(id)}/${route}`, {
+        method: 'POST',
+        headers: { 'Idempotency-Key': 'click-1' },
+      });
+    const release = async () => {
+      const { holder } = await b().locks.show(lockKey());
+      await b().locks.forceRelease(lockKey(), { token: holder!.token!, reason: 'hangs' });
+    };
+    const settle = async (button: string, result?: string) => {
+      await press(button);
+      if (result) await page.getByLabel('as JSON').fill(result);
+      await page.getByLabel('Reason').fill(MARKUP);
+      await press('Confirm');
+    };
+
+    /** Begins a request on the first replica. Its charge returns when the result is called. */
+    async function beginPayment(route = 'pay') {
+      const [begun, done] = [deferred(), deferred()];
+      let failure: Error | undefined;
+      charge.mockImplementationOnce(
+        () => (
+          begun.resolve(),
+          done.promise.then(() => (failure ? Promise.reject(failure) : { chargeId: 'ch_secret' }))
+        ),
+      );
+      const response = send(route);
       await begun.promise;
-      return async () => (done.resolve(), (await response).status);
+      return async (error?: Error) => ((failure = error), done.resolve(), (await response).status);
     }
 
     /** Leaves records as a killed process does: it renews nothing, and tells nobody. */
@@ -215,7 +269,7 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
         expect(await a().registry.metrics()).toMatch(/^fence_stale_writes_refused_total\S* ?.* 1$/m);
 
         await logs(/CALL_FINISHED/);
-        await shows('h1', /^Nothing is stuck\.$/);
+        await counts(0);
         expect([await paid(), charge.mock.calls.length]).toEqual([1, 1]);
       },
       SLOW_MS,
@@ -262,7 +316,10 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
         await shows('#detail', /does not prove that the call has not run/);
         const finish = await beginPayment();
         await shows('#calls ul', /^payment:GTC\/\d+\s+running/);
-        await shows('#detail', /^payment:GTC\/\d+\s[^]*running[^]*Tenant\s+acme\s+Began\s+\d{4}-/);
+        await shows(
+          '#detail',
+          /^payment:GTC\/\d+\s[^]*running[^]*Tenant\s+acme\s+Request's key\s+click-1\s+Began\s+\d{4}-/,
+        );
         expect(await finish()).toBe(201);
         await shows('#detail', /Its record: done/);
         await shows('#calls', /No call matches/);
@@ -274,20 +331,19 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
     );
 
     it(
-      'traces and settles a crashed request among 500, from its log line',
+      'traces and settles a crashed request from its log line',
       async () => {
         const request = { key: `it's ${MARKUP}`, operation: 'POST /orders', caller: 'anna', tenant: 'acme' };
-        const others = Array.from({ length: 498 }, (_, i) => ({ key: `payout:${i}`, tenant: 'acme' }));
-        await crash([...others, { ...request, tenant: 'globex' }, request]);
-        await shows('h1', /^At least 500 calls are unfinished\.$/);
-        await shows('#calls li >> nth=0', /^payout:\d+\s+needs an operator\s[^]*tenant acme\s+\d/);
+        await crash([{ ...request, tenant: 'globex' }, request]);
+        await counts(2);
+        await shows('#calls li >> nth=0', /^\S.*\s+needs an operator\s[^]*tenant \w+\s+\d/);
         await page.locator('#find').fill('anna');
         await shows('#calls ul', /^(?:it's <img[^]*?POST \/orders · caller anna · tenant \w+[^]*?){2}$/);
 
         const retry = () => a().calls.runOnce(request, {}, charge);
         await expect(retry()).rejects.toMatchObject({ code: 'IDEMPOTENCY_OUTCOME_UNKNOWN' });
         await paste(await logs(/CALL_STOPPED.*onerror/));
-        await shows('#detail', /^it's <img[^]*Caller\s+anna\s+Tenant\s+acme\s+Began\s+\d{4}-/);
+        await shows('#detail', /^it's <img[^]*Caller\s+anna\s+Tenant\s+acme\s+Latest attempt\s+\d{4}-/);
         await press('End with a result…');
         await page.getByLabel('as JSON').fill('ch_1');
         await page.getByLabel('Reason').fill(MARKUP);
@@ -297,8 +353,88 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
         await press('Confirm');
         await shows('#note', /counts as done/);
         await shows('#detail', /Its record: done/);
-        await shows('h1', /^At least 499 calls/);
+        await counts(1);
         expect([await retry(), charge.mock.calls]).toEqual([{ id: 'ch_secret' }, []]);
+      },
+      SLOW_MS,
+    );
+
+    it(
+      'is told what is known of a stopped route whose payment is booked, and settles it without a second charge',
+      async () => {
+        const finish = await beginPayment('order');
+        await release();
+        expect(await finish()).toBe(503);
+        await logs(/CALL_FINISHED/);
+        await counts(1);
+        await paste(await logs(/CALL_STOPPED.*click-1/));
+        await shows('#detail', /^click-1\s[^]*POST \/invoices\/:id\/order\s+Caller\s+anna\s+Tenant\s+acme/);
+        await shows(
+          '#same-request',
+          /None is listed\. A call that is done, such as a payment that a recovery/,
+        );
+        expect((await send('order')).status).toBe(503);
+
+        await settle('Forget the record…');
+        await counts(0);
+        expect([(await send('order')).status, await paid(), charge.mock.calls.length]).toEqual([201, 1, 1]);
+      },
+      SLOW_MS,
+    );
+
+    it(
+      "gets from a stopped route to its unfinished payment, and lets that book the provider's result",
+      async () => {
+        const finish = await beginPayment('order');
+        await release();
+        expect(await finish(new Error('timeout'))).toBe(503);
+        await paste(await logs(/CALL_STOPPED.*click-1/));
+        await shows('#same-request', /payment:GTC\/\d+\s+needs an operator\s[^]*request click-1/);
+        await page.locator('#same-request a').click();
+        await shows('#same-request', /click-1\s+needs an operator\s+POST \/invoices\/:id\/order/);
+        await settle('The step happened…', '{"chargeId":"ch_secret"}');
+        await shows('#detail', /^payment:GTC\/\d+\s[^]*Its record: done/);
+        expect([await paid(), charge.mock.calls.length]).toEqual([1, 1]);
+      },
+      SLOW_MS,
+    );
+
+    it(
+      "sees the request's key of a service's call, also once that is settled",
+      async () => {
+        const finish = await beginPayment('refund');
+        await release();
+        expect(await finish()).toBe(503);
+        await paste(await logs(/CALL_STOPPED.*Its request has the Idempotency-Key "click-1"/));
+        await shows('#detail', /^click-1\s[^]*needs an operator[^]*Request's key\s+click-1/);
+        await settle('End with a result…', 'null');
+        await shows('#detail', /^click-1\s[^]*Its record: done[^]*Request's key\s+click-1/);
+        await counts(0);
+      },
+      SLOW_MS,
+    );
+
+    it(
+      "gets a call's panel for the log line of a call that has no record any more",
+      async () => {
+        await paste('[CALL_STOPPED] "refund:7" (refund:<id>) has crashed, lost its lock or failed.');
+        await shows('#detail', /^refund:7\s[^]*No record was found/);
+      },
+      SLOW_MS,
+    );
+
+    it(
+      'reads of an interrupted tick that it was interrupted, in each place',
+      async () => {
+        const timer = a().app.get(SchedulerRegistry).getCronJob('report');
+        const end = deferred();
+        report.mockReset().mockImplementation(() => (void timer.stop(), end.promise));
+        timer.start();
+        await eventually(() => expect(report).toHaveBeenCalled(), WAIT_MS);
+        await a().app.close().finally(end.resolve);
+        await paste(await logs(/RUN_INTERRUPTED/));
+        await shows('#jobs .unresolved', /^Interrupted/);
+        expect(await textOf('main')).not.toMatch(/Failed|has failed/);
       },
       SLOW_MS,
     );
