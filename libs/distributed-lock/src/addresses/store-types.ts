@@ -32,6 +32,8 @@ export interface InspectionTerms {
   readonly minReplicas?: number;
   /** @internal Asks a database to compare its connection limit with these numbers. */
   readonly connections?: ConnectionTerms;
+  /** @internal Asks a database for the claims of other namespaces than this one. */
+  readonly namespace?: string | undefined;
 }
 
 /** The deployment that connects to a database. An absent pool size has its default. */

@@ -14,6 +14,7 @@ export {
 } from './errors.js';
 export { driverCode } from './driver-code.js';
 export {
+  claimNotes,
   type ClaimStore,
   type ClaimWrite,
   type FenceRow,

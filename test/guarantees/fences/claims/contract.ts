@@ -1,6 +1,7 @@
 // What the claim of a table does with each data layer.
 import { reportOn } from '../../../../libs/distributed-lock/src/cli/audit.js';
 import { deferred } from '../../../support/deferred.js';
+import { runCommand } from '../../../support/processes/command-line.js';
 import type { Bank, Programs } from './programs.js';
 
 export const [API, WORKER] = [{ namespace: 'api' }, { namespace: 'worker' }];
@@ -123,6 +124,19 @@ export function testClaims(programs: Programs, bank: () => Bank): void {
     await api.stop();
     expect((await audit(WORKER)).text).not.toContain('The boot fails');
     expect(await bank().claimants()).toEqual(['api|account:<>']);
+  });
+
+  it.each(['api', LONG])('of %s is named by doctor for another namespace, until it expires', async (name) => {
+    const doctor = async (namespace: string) =>
+      (await runCommand(['doctor', '--namespace', namespace], bank().url)).said.match(/.*has claimed.*/g);
+    await programs.boot({ namespace: name });
+    await bank().age(-600_000); // so that a slow command finds it
+    expect(await doctor('worker')).toEqual([
+      expect.stringMatching(/^Note: .*account.*"worker".*does not boot/),
+    ]);
+    expect(await doctor(name)).toBeNull();
+    await bank().age(612_000);
+    expect(await doctor('worker')).toBeNull();
   });
 
   it("is off with otherNamespaces: 'ignore', and in tests", async () => {

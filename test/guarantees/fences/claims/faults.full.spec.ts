@@ -142,7 +142,12 @@ describeWithServers(['mongodb'], 'FencedMongoDatabase', () => {
   async function startSet(size: number) {
     const set = await startMongoReplicaSet({ size });
     const client = new MongoClient(set.url);
-    return { set, client, bank: mongoBank(client), stop: () => client.close().finally(() => set.stop()) };
+    return {
+      set,
+      client,
+      bank: mongoBank(client, set.url),
+      stop: () => client.close().finally(() => set.stop()),
+    };
   }
 
   testFault('a failover', 'afterwards', async () => {

@@ -6,11 +6,12 @@ import { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
 
 import type { Bank } from './programs.js';
 
-export function mongoBank(client: MongoClient): Bank {
+export function mongoBank(client: MongoClient, url: string): Bank {
   const accounts = client.db().collection<{ balance: number }>('accounts');
   const fences = client.db().collection<{ name: string; expiresAtMs: number }>('lock_fence');
   const balance = async (session?: ClientSession) => (await accounts.findOne({}, { session }))!.balance;
   return {
+    url,
     layer: {
       module(key) {
         const useFactory = (locks: LockService) =>

@@ -18,7 +18,7 @@ describeWithServers(['mongodb'], 'The claim of a FencedMongoDatabase', () => {
   });
   afterAll(() => client.close().finally(() => set.stop()));
 
-  const bank = () => mongoBank(client);
+  const bank = () => mongoBank(client, set.url);
   const programs = new Programs(bank);
   testClaims(programs, bank);
 

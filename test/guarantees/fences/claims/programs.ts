@@ -29,6 +29,8 @@ export interface Layer {
 
 export interface Bank {
   readonly layer: Layer;
+  /** As the command line takes it. */
+  readonly url: string;
   /** Removes all fences and claims, and sets the balance to 0. */
   reset(): Promise<unknown>;
   balance(): Promise<number>;

@@ -87,6 +87,7 @@ export async function sqlBank(database: TestDatabase, layer: Layer): Promise<Ban
   return {
     admin,
     layer,
+    url: database.dialect === 'sqlite' ? `sqlite:${database.place}` : database.place,
     async reset() {
       await admin.query('DELETE FROM lock_fence');
       await admin.query('UPDATE account SET balance = 0');

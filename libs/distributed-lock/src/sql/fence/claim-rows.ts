@@ -1,7 +1,7 @@
 // Stores the claims of `TableClaims` as rows of `lock_fence`. `DatabaseFence` creates it.
 
 import type { ClaimStore, ClaimWrite, StoredClaim } from '../../transaction/index.js';
-import type { SqlDatabase } from '../connections/connection.js';
+import type { SqlDatabase, SqlSession } from '../connections/connection.js';
 import { backgroundConnection, type OwnConnections } from '../connections/own-connections.js';
 import { NOW_MS, quoteName, storedKey, textLiteral } from '../text/dialect.js';
 import { fenceRowOf, fenceTable } from './fence-table.js';
@@ -69,6 +69,18 @@ export class ClaimRows implements ClaimStore {
     await this.#own.open(); // A slow login must not use up the time of the statement.
     return this.#own.run(TIMEOUT_MS, (session) => session.query(sql), 'renewal');
   }
+}
+
+/** The claims that have not expired. It reads the whole table. */
+export async function liveClaims(
+  session: SqlSession,
+  database: SqlDatabase,
+): Promise<readonly Pick<StoredClaim, 'subject' | 'name'>[]> {
+  const { dialect } = database;
+  const rows = (await session.query(
+    `SELECT ${quoteName(dialect, 'key')}, owner_id FROM ${fenceTable(database)} WHERE store_id = '${NO_STORE}' AND -token > ${NOW_MS[dialect]}`,
+  )) as Record<string, unknown>[];
+  return rows.map((row) => ({ subject: String(row['key']).slice(2), name: String(row['owner_id']) }));
 }
 
 /** `\@<subject>`. The key of a lock cannot begin so, because `storedKey()` doubles its backslashes. */

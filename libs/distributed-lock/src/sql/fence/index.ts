@@ -1,3 +1,4 @@
+export { liveClaims } from './claim-rows.js';
 export { evictHolder } from './eviction.js';
 export { FenceRows } from './fence-rows.js';
 export { FENCE_TABLE, fenceTable, fenceTableSql } from './fence-table.js';

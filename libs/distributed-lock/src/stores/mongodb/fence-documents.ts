@@ -3,8 +3,8 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
 import { countdown, type Lease, LockConfigInvalidError } from '../../core/index.js';
-import type { ClaimStore } from '../../transaction/index.js';
-import type { DriverSession } from './driver.js';
+import type { ClaimStore, StoredClaim } from '../../transaction/index.js';
+import type { DriverSession, Fields } from './driver.js';
 import { isServerTimeout, isTimeout, isTransient } from './errors.js';
 import { all, any, firstOf, is, literal, not, NOW } from './expressions.js';
 import { BOOT_TIMEOUT_MS, type MongoServer } from './server.js';
@@ -31,12 +31,7 @@ type Delay =
 export class FenceDocuments {
   /** The id of a claim or a signature is an object, so it cannot be the key of a lock. */
   readonly claims: ClaimStore = {
-    read: (subjects) => {
-      const filter = { _id: { $in: subjects.map((subject) => ({ subject })) } };
-      const leftMs = { $subtract: ['$expiresAtMs', NOW_MS] };
-      const projection = { subject: '$_id.subject', name: 1, expiresAtMs: 1, leftMs };
-      return this.server.find(FENCES, { filter, projection }, CLAIM_TIMEOUT_MS);
-    },
+    read: (subjects) => this.#findClaims({ _id: { $in: subjects.map((subject) => ({ subject })) } }),
     write: ({ names, ttlMs, replaced, signatures }) => {
       const upsert = (subject: string, u: object): object => ({ q: { _id: { subject } }, u, upsert: true });
       const claims = [...names].sort().map(([subject, name]) => {
@@ -68,6 +63,11 @@ export class FenceDocuments {
   /** A write that matches nothing. It fails without a primary or the permission. */
   async probe(timeoutMs: number): Promise<void> {
     await this.server.update(FENCES, { _id: null }, [{ $set: { pins: 0 } }], timeoutMs);
+  }
+
+  /** The claims that have not expired. Objects are one range of the index of ids. */
+  async liveClaims(): Promise<readonly StoredClaim[]> {
+    return (await this.#findClaims({ _id: { $type: 'object' } })).filter(({ leftMs }) => leftMs > 0);
   }
 
   clear(): Promise<void> {
@@ -137,6 +137,12 @@ export class FenceDocuments {
       { q: { _id: qualifiedKey, token, ...(ownerId && { ownerId }) }, u: { $inc: { pins: 1 } } },
     ];
     return (await this.server.send<{ n: number }>({ update: FENCES, updates }, timeoutMs, { session })).n > 0;
+  }
+
+  #findClaims(filter: Fields): Promise<StoredClaim[]> {
+    const leftMs = { $subtract: ['$expiresAtMs', NOW_MS] };
+    const projection = { subject: '$_id.subject', name: 1, expiresAtMs: 1, leftMs };
+    return this.server.find(FENCES, { filter, projection }, CLAIM_TIMEOUT_MS);
   }
 
   /** Finds out why a raise has timed out, and kills the sessions of a stale owner. */

@@ -4,6 +4,7 @@ import type { ConnectionOptions } from 'node:tls';
 
 import type { InspectionTerms, OwnFence, ServerReport, StoresAt } from '../../addresses/index.js';
 import { LockConfigInvalidError, storeFromFactory, systemClock } from '../../core/index.js';
+import { claimNotes } from '../../transaction/index.js';
 import { FenceDocuments, needsReplicaSet } from './fence-documents.js';
 import { loadMongoClient } from './load-driver.js';
 import { MongoLockStore } from './lock-store.js';
@@ -25,14 +26,20 @@ export async function storesInMongo(url: string, tls: ConnectionOptions | undefi
   };
 }
 
-async function inspect(server: MongoServer, { keeps }: InspectionTerms): Promise<ServerReport> {
+async function inspect(
+  server: MongoServer,
+  { keeps, connections, namespace }: InspectionTerms,
+): Promise<ServerReport> {
   const { localTime, arbiters = [] } = await server.hello(BOOT_TIMEOUT_MS);
   const clockAheadMs = localTime.getTime() - systemClock.wallMs();
   const findings: string[] = [];
   const notes: string[] = [];
   if (!(await server.isReplicated(BOOT_TIMEOUT_MS)))
     (keeps === 'fences' ? findings : notes).push(needsReplicaSet(server));
-  if (keeps === 'fences') await new FenceDocuments(server).probe(BOOT_TIMEOUT_MS);
+  const fences = new FenceDocuments(server);
+  if (keeps === 'fences') await fences.probe(BOOT_TIMEOUT_MS);
+  if (connections?.hasFence && namespace)
+    notes.push(...claimNotes(await fences.liveClaims().catch(() => []), namespace));
   if (arbiters.length > 0)
     notes.push(
       `${server.name} has an arbiter, which confirms no write. Locks may be unavailable while another member is down.`,

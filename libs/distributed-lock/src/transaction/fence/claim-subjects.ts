@@ -57,7 +57,15 @@ export function claimSubjects(namespace: string, fenced: readonly FencedData[]):
   return { written, checked, signatures: [...signatures.values()] };
 }
 
+export function isOfNamespace(name: string, namespace: string): boolean {
+  return name.startsWith(`${namespace}|`) || name.startsWith(startOf(`${namespace}|`));
+}
+
 function shortened(name: string): string {
   if (new TextEncoder().encode(name).length <= MAX_NAME_BYTES) return name;
-  return `${name.replace(/[^ -~]/g, '?').slice(0, 48)}...${sha256(name).slice(0, 12)}`;
+  return `${startOf(name)}...${sha256(name).slice(0, 12)}`;
+}
+
+function startOf(name: string): string {
+  return name.replace(/[^ -~]/g, '?').slice(0, 48);
 }

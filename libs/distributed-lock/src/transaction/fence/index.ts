@@ -1,3 +1,4 @@
+export { claimNotes } from './claim-notes.js';
 export type { FenceRow, PinOwner } from './owner.js';
 export {
   isNewestToken,

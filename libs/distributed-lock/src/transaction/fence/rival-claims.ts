@@ -57,7 +57,11 @@ export class RivalClaims {
 }
 
 /** The programs and the data of a conflict, for a message. */
-export function conflictOf({ subject, name, ourName }: Rival): Record<'data' | 'theirs' | 'ours', string> {
+export function conflictOf({
+  subject,
+  name,
+  ourName,
+}: Pick<Rival, 'subject' | 'name' | 'ourName'>): Record<'data' | 'theirs' | 'ours', string> {
   const described = (program: string): string => {
     const [namespace, key] = program.split('|');
     return `${namespace ? `the namespace "${namespace}"` : 'no namespace'}${key ? ` and the key "${key}"` : ''}`;
