@@ -40,7 +40,8 @@ describeWithServers(['mongodb'], 'a secondary of MongoDB that lags', () => {
     for (let i = 0; i < 3; i += 1)
       await locks.withLock(`account:${id}`, () =>
         db.transaction(async (session) => {
-          const account = await accounts.findById(id, null, replicaReads && { session }).orFail();
+          const query = accounts.findById(id, null, replicaReads && { session }).orFail();
+          const account = await (replicaReads && 'read' in options ? query.read('primary') : query);
           await account.set({ balance: account.balance! + 1 }).save({ session });
         }),
       );
@@ -78,8 +79,44 @@ describeWithServers(['mongodb'], 'a secondary of MongoDB that lags', () => {
     await expect(depositThrice(parameters, options)).rejects.toThrow(text);
   });
 
-  it("loses nothing with replicaReads: 'allow', if each read has the session", async () => {
-    expect(await depositThrice('&readPreference=secondary', {}, 'allow')).toBe(3);
+  it.each([
+    ['the connection', '&readPreference=secondary', {}],
+    ['the schema', '', { read: 'secondary' }],
+  ])(
+    "loses nothing with replicaReads: 'allow' and the session, if %s reads from it",
+    async (_, url, options) => {
+      expect(await depositThrice(url, options, 'allow')).toBe(3);
+    },
+  );
+
+  it.each(['before it connects', 'inside the transaction'])(
+    'commits nothing with such a schema that is compiled %s, also through the client',
+    async (when) => {
+      const odm = new mongoose.Mongoose({ autoCreate: false, autoIndex: false });
+      const schema = new odm.Schema({ _id: String, balance: Number }, { read: 'secondary' });
+      schema.plugin(fencedBy('account:<id>'));
+      const model = () => odm.model('Account', schema, 'accounts');
+      if (when === 'before it connects') model();
+      await odm.connect(set.url);
+      opened.atEnd(() => odm.disconnect());
+      const locks = opened.service(memoryStore());
+      const database = odm.connection.getClient();
+      const db = new FencedMongoDatabase<ClientSession>({ database, keys: ['account:<id>'], locks });
+      const write = (session: ClientSession) => model().updateOne({ _id: '0' }, { balance: 1 }, { session });
+      await expect(locks.withLock('account:0', () => db.transaction(write))).rejects.toThrow(
+        /schema of Account .*read\('primary'\).*replicaReads: 'allow'/,
+      );
+      expect(await model().findById('0').read('primary')).toMatchObject({ balance: 0 });
+    },
+  );
+
+  it('serves a program that only reports through such a schema', async () => {
+    const odm = new mongoose.Mongoose({ autoCreate: false, autoIndex: false });
+    const connection = await odm.createConnection(set.url).asPromise();
+    opened.atEnd(() => connection.close());
+    const schema = new odm.Schema({ _id: String }, { read: 'secondary' }).plugin(fencedBy('account:<id>'));
+    expect(await connection.model('Report', schema, 'accounts').countDocuments()).toBe(20);
+    expect(await depositThrice('', {})).toBe(3);
   });
 
   it.each([
