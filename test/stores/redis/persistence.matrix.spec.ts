@@ -165,6 +165,12 @@ describeWithServers(['redis'], 'a Redis without appendonly', () => {
     expect(apps.flatMap(({ logged }) => logged(WARNING))).toEqual([]);
   });
 
+  it('advises the option for the store that has the records', async () => {
+    const store = { url: redis.url, requirePersistence: false };
+    await expect(boot({ store, idempotency: { store: redis.url } })).rejects.toThrow('idempotency.store');
+    await boot({ store, idempotency: { store } });
+  });
+
   it.each([{ requirePersistence: false }, { allowEviction: true }])('is accepted with %j', async (option) => {
     expect(await pay({ url: redis.url, ...option })).toBe(0);
   });

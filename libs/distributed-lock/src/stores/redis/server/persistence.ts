@@ -23,8 +23,8 @@ export function missingPersistence(info: ServerInfo, address: string): string | 
 }
 
 const WITHOUT_SETTING =
-  'If your host lacks that setting, write store: { url, requirePersistence: false }, and then move the records to SQL: ' +
-  'node_modules/nestjs-distributed-lock/docs/production/moving.md';
+  'If your host lacks that setting, write store: { url, requirePersistence: false }, also in idempotency.store if you set it. ' +
+  'Then move the records to SQL: node_modules/nestjs-distributed-lock/docs/production/moving.md';
 
 export type PersistenceTerms = RedisTarget & {
   readonly allowEviction: boolean;
