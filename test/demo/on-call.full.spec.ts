@@ -167,7 +167,7 @@ for (const [name, start] of Object.entries(SETUPS)) {
           };
           await survivor.alarm(paid);
           expect((await shell(await survivor.logs(/To list unfinished payments: (.*)/))).said).toMatch(
-            /payout:GTC\/2025\/0009 +\S+ +charge +needs an operator/,
+            /payout:GTC\/2025\/0009 +GTC\/2025\/0009 +\S+ +charge +needs an operator/,
           );
           expect(await follow(paid, 'If the step has happened', '{"id":"ch_1"}')).toEqual({
             code: 1,

@@ -6,7 +6,17 @@ import type { DashboardView } from '../src/dashboard/view.js';
 import { shellCommand } from '../src/core/activity/format.js';
 import { printable } from '../src/core/errors/printable.js';
 import { readCalls, searchCalls } from './api.js';
-import { callHash, callName, classes, count, duration, hashOfCall, keyIn, plural } from './format.js';
+import {
+  callHash,
+  callName,
+  classes,
+  count,
+  duration,
+  hashOfCall,
+  identityOf,
+  keyIn,
+  plural,
+} from './format.js';
 import { usePolled } from './polling.js';
 import { state } from './state.js';
 
@@ -89,12 +99,9 @@ const FULL_SEARCH = 20;
 const MAY_BE_MORE = 'More calls may match. Enter more of the key.';
 
 export function Row({ call }: { call: CallView }): JSX.Element {
-  const { id, method, caller, tenant, requestKey, status, ageMs, unfinished, failedRetries = 0 } = call;
+  const { id, status, ageMs, unfinished, failedRetries = 0 } = call;
   const facts = [
-    printable(method),
-    caller && `caller ${printable(caller)}`,
-    tenant && `tenant ${printable(tenant)}`,
-    requestKey && `request ${printable(requestKey)}`,
+    identityOf(call),
     unfinished?.step && `step ${printable(unfinished.step)}`,
     failedRetries > 0 && `${plural(failedRetries, 'retry', 'retries')} failed`,
   ];

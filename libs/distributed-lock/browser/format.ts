@@ -3,9 +3,6 @@ import { fromPrintable, printable } from '../src/core/errors/printable.js';
 import type { LockRow, DashboardView } from '../src/dashboard/view.js';
 import type { CallView } from '../src/idempotency/index.js';
 
-/** The `pattern` of a field that must not be blank. */
-export const HAS_TEXT = '.*\\S.*';
-
 export const count = (value: number): string => value.toLocaleString('en');
 export const plural = (value: number, one: string, many = `${one}s`): string =>
   `${count(value)} ${value === 1 ? one : many}`;
@@ -78,6 +75,18 @@ export const hashOfCall = ({ id, key, record }: CallView): string =>
 /** The key may be unknown, or a digest of the arguments, which tells an operator nothing. */
 export const callName = ({ requestKey, key, id }: Pick<CallView, 'requestKey' | 'key' | 'id'>): string =>
   requestKey && /^\w:[\w-]{43}$/.test(key) ? printable(requestKey) : readableKey(key || id);
+
+export const identityOf = ({ method, caller, tenant, requestKey }: CallView): string =>
+  printable(
+    [
+      method,
+      caller && `caller ${caller}`,
+      tenant && `tenant ${tenant}`,
+      requestKey && `request ${requestKey}`,
+    ]
+      .filter(Boolean)
+      .join(' · '),
+  );
 
 export function resumeAdvice(guards: readonly string[]): string {
   return guards.length > 0

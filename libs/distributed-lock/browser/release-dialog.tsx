@@ -4,13 +4,13 @@ import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { LockDetails } from '../src/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { forceRelease, showChange } from './api.js';
-import { HAS_TEXT, plural, processName } from './format.js';
+import { plural, processName } from './format.js';
 import { isOutdated, showToast, state, update } from './state.js';
+import { DialogButtons, ReasonField } from './widgets.js';
 
 /** Confirms a forced release. It sends the token of `lock`, so it never releases a later holder. */
 export function ReleaseDialog({ lock }: { lock: LockDetails }): JSX.Element {
   const dialog = useRef<HTMLDialogElement>(null);
-  const [reason, setReason] = useState('');
   const [isSending, setSending] = useState(false);
   const holder = state.view?.open?.holder;
   const hasEnded = !isSending && !isOutdated() && holder?.token !== lock.holder.token;
@@ -20,6 +20,7 @@ export function ReleaseDialog({ lock }: { lock: LockDetails }): JSX.Element {
   const close = (): void => dialog.current?.close();
   const submit = async (event: Event): Promise<void> => {
     event.preventDefault();
+    const reason = new FormData(event.currentTarget as HTMLFormElement).get('reason') as string;
     setSending(true);
     const outcome = await release(lock, reason);
     close();
@@ -44,26 +45,8 @@ export function ReleaseDialog({ lock }: { lock: LockDetails }): JSX.Element {
       ) : (
         <form method="dialog" onSubmit={(event) => void submit(event)}>
           <Consequences lock={lock} />
-          <label>
-            Reason, kept in the log
-            <input
-              required
-              pattern={HAS_TEXT}
-              maxLength={200}
-              autocomplete="off"
-              placeholder="Payment provider does not respond"
-              value={reason}
-              onInput={({ currentTarget }) => setReason(currentTarget.value)}
-            />
-          </label>
-          <div class="acts">
-            <button type="button" class="button" onClick={close}>
-              Cancel
-            </button>
-            <button class="button stop" disabled={isSending}>
-              Force release
-            </button>
-          </div>
+          <ReasonField placeholder="Payment provider does not respond" />
+          <DialogButtons label="Force release" isSending={isSending} />
         </form>
       )}
     </dialog>

@@ -6,14 +6,9 @@ import { printable } from '../src/core/errors/printable.js';
 import { outlineOf } from '../src/idempotency/journal/result-shapes.js';
 import { describeAction } from '../src/idempotency/operator/call-texts.js';
 import { settle, showChange } from './api.js';
-import { callName, HAS_TEXT } from './format.js';
+import { callName, identityOf } from './format.js';
 import { showToast, update } from './state.js';
-
-function identityOf({ method, caller, tenant }: CallView): string {
-  return printable(
-    [method, caller && `caller ${caller}`, tenant && `tenant ${tenant}`].filter(Boolean).join(' · '),
-  );
-}
+import { DialogButtons, ReasonField } from './widgets.js';
 
 /** Confirms a change. It sends the revision of `call`, so it never changes a call that has moved on. */
 export function SettleDialog({ call, action }: { call: CallView; action: CallAction }): JSX.Element {
@@ -25,7 +20,6 @@ export function SettleDialog({ call, action }: { call: CallView; action: CallAct
   useLayoutEffect(() => dialog.current?.showModal(), []);
 
   const { label, consequence } = describeAction(action, call);
-  const close = (): void => dialog.current?.close();
   const submit = async (event: Event): Promise<void> => {
     event.preventDefault();
     const fields = new FormData(event.currentTarget as HTMLFormElement);
@@ -47,7 +41,7 @@ export function SettleDialog({ call, action }: { call: CallView; action: CallAct
       setDoubted(true);
       return setProblem(report.message);
     }
-    close();
+    dialog.current?.close();
     await showChange();
     showToast(printable(report.message));
   };
@@ -73,17 +67,7 @@ export function SettleDialog({ call, action }: { call: CallView; action: CallAct
             />
           </label>
         )}
-        <label>
-          Reason, kept in the log
-          <input
-            name="reason"
-            required
-            pattern={HAS_TEXT}
-            maxLength={200}
-            autocomplete="off"
-            placeholder="Checked at the provider"
-          />
-        </label>
+        <ReasonField placeholder="Checked at the provider" />
         <p class="problem" role="alert">
           {printable(problem)}
         </p>
@@ -92,14 +76,7 @@ export function SettleDialog({ call, action }: { call: CallView; action: CallAct
             <input type="checkbox" name="sure" /> I am sure
           </label>
         )}
-        <div class="acts">
-          <button type="button" class="button" onClick={close}>
-            Cancel
-          </button>
-          <button class="button stop" disabled={isSending}>
-            Confirm
-          </button>
-        </div>
+        <DialogButtons label="Confirm" isSending={isSending} />
       </form>
     </dialog>
   );

@@ -2,8 +2,9 @@ import type { JSX } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
 import { changeTick, ConfirmationRequired, showChange } from './api.js';
-import { HAS_TEXT, isoOf, timeOf } from './format.js';
+import { isoOf, timeOf } from './format.js';
 import { showToast } from './state.js';
+import { DialogButtons, ReasonField } from './widgets.js';
 
 export interface TickAction {
   readonly kind: keyof typeof TEXTS;
@@ -90,25 +91,13 @@ export function TickDialog({
         <p class="advice look" role="alert">
           <b>{risk ? 'Completed work may run again.' : effect}</b> {risk ?? advice}
         </p>
-        {kind !== 'resume' && (
-          <label>
-            Reason, kept in the log
-            <input name="reason" required pattern={HAS_TEXT} maxLength={200} autocomplete="off" autofocus />
-          </label>
-        )}
+        {kind !== 'resume' && <ReasonField autofocus />}
         {risk && (
           <label class="sure">
             <input type="checkbox" name="confirmed" required /> I accept that completed work may run again
           </label>
         )}
-        <div class="acts">
-          <button type="button" class="button" onClick={() => dialog.current?.close()}>
-            Cancel
-          </button>
-          <button class="button stop" disabled={isSending}>
-            {button}
-          </button>
-        </div>
+        <DialogButtons label={button} isSending={isSending} />
       </form>
     </dialog>
   );

@@ -88,3 +88,30 @@ export function Timeline({ write }: { write: ShownStaleWrite }): JSX.Element {
     </div>
   );
 }
+
+/** The field `reason` of a dialog. It must not be blank. */
+export function ReasonField(more: { placeholder?: string; autofocus?: boolean }): JSX.Element {
+  return (
+    <label>
+      Reason, kept in the log
+      <input name="reason" required pattern=".*\S.*" maxLength={200} autocomplete="off" {...more} />
+    </label>
+  );
+}
+
+export function DialogButtons({ label, isSending }: { label: string; isSending: boolean }): JSX.Element {
+  return (
+    <div class="acts">
+      <button
+        type="button"
+        class="button"
+        onClick={({ currentTarget }) => currentTarget.closest('dialog')?.close()}
+      >
+        Cancel
+      </button>
+      <button class="button stop" disabled={isSending}>
+        {label}
+      </button>
+    </div>
+  );
+}

@@ -77,9 +77,8 @@ describeOnDatabases(['sqlite', 'postgres', 'mariadb'], 'A stale owner', (start) 
       owner.locks.withLock(key, { ttlMs: TTL_MS }, (lease) => path(owner, pay, loseOf(lease), attempt)),
     );
     await expect(call).rejects.toMatchObject({ code: expect.stringMatching(/LEASE_LOST|FENCED_OUT/) });
-    await expect(call).rejects.not.toMatchObject({
-      cause: { message: expect.stringMatching(/^(?!.*force-released).*newer owner/) },
-    });
+    const { message, cause } = (await call.catch((error: unknown) => error)) as Error;
+    expect(`${message} ${String(cause)}`).not.toMatch(/^(?!.*force-released).*newer owner/);
     const rejections = () =>
       [...owner.events, ...operator.events].filter(({ type }) => type === 'stale-write-refused');
     await eventually(() => expect(rejections()).not.toEqual([]));
