@@ -133,6 +133,16 @@ describe('an unknown option', () => {
     expect(error).toMatchObject(rejectionOf('defaults.ttl'));
     expect(String(error)).toContain('Did you mean "defaults.ttlMs"?');
   });
+
+  it.each(['stroe', 'stora', 'stor'])('is taken for a typing mistake if it is %s', async (name) => {
+    expect(String(await errorOf(READERS['forRoot()']!, { [name]: 1 }))).toContain('Did you mean "store"?');
+  });
+
+  // With `script: true` in place of `strict: true`, the program would boot, and run no job and no recovery.
+  it.each(['strict', 'scope', 'resume'])('is not taken for another word if it is %s', async (name) => {
+    for (const read of Object.values(READERS))
+      expect(String(await errorOf(read, { [name]: true }))).not.toContain('Did you mean');
+  });
 });
 
 it("forRootAsync() rejects an option beside its factory that belongs into the factory's result", () => {
