@@ -216,6 +216,19 @@ describeWithServers(['redis'], 'a Redis without appendonly', () => {
     expect([await pay(server.url), paid]).toEqual([0, [7]]);
   });
 
+  it('keeps a finished call through a crash without a config file, with the arguments of the error', async () => {
+    const settings: string[] = [];
+    const server = opened.server(await startRedis({ settings }));
+    const error = String(await pay(server.url).catch((error: unknown) => error));
+    await redisCommand(server.port, 'CONFIG', 'SET', 'appendonly', 'yes');
+    await infoHas(server, /aof_enabled:1\s+aof_rewrite_in_progress:0\s+aof_rewrite_scheduled:0/);
+    await pay(server.url);
+    settings.push(...(/--\w+ \w+/.exec(error)?.[0].split(' ') ?? []));
+    await server.kill();
+    await server.start();
+    expect([await pay(server.url), paid]).toEqual([0, [7]]);
+  });
+
   it('is reported by audit, and by doctor as the store of the records', async () => {
     @Module({ imports: [DistributedLockModule.forRoot({ store: redis.url })], providers: [Payouts] })
     class Shop {}

@@ -18,7 +18,8 @@ export function missingPersistence(info: ServerInfo, address: string): string | 
   if (info['aof_enabled'] !== '0' || info['os']?.includes('MemoryDB')) return undefined;
   return (
     `Redis at ${address} has appendonly no. After a restart, a lock can have a second owner, and finished calls and ticks ` +
-    'run again. On the primary and on each replica, run CONFIG SET appendonly yes, and then CONFIG REWRITE.'
+    'run again. On the primary and on each replica, run CONFIG SET appendonly yes, and then CONFIG REWRITE. ' +
+    'If it has no config file, as in Docker, add --appendonly yes to its command in place of that last step.'
   );
 }
 
