@@ -182,13 +182,12 @@ describeWithServers(['redis', 'postgres'], 'The command line, with locks on Redi
       expect(JSON.parse(sick.said)).toEqual({
         findings: [
           expect.stringMatching(/may evict locks .* Set maxmemory-policy noeviction/),
-          expect.stringMatching(/does not write locks to disk .* Set appendonly yes/),
+          expect.stringMatching(/has appendonly no\. .* CONFIG SET appendonly yes/),
           expect.stringMatching(/has no table lock_fence .* createLockTables/),
         ],
         notes: [
           expect.stringContaining('has fsync = off'),
           expect.stringMatching(/has a connection limit of \d+/),
-          expect.stringContaining('no table with the write trigger'),
         ],
       });
       await empty.stop();

@@ -67,11 +67,10 @@ describeOnEachDatabase('an installed trigger', (start, dialect, kind) => {
     return lines.filter((line) => line.includes('TRIGGER_WITHOUT_FENCED_BY'));
   }
 
-  it('is listed by doctor', async () => {
-    expect(await doctor()).toEqual([expect.stringContaining('has no table with the write trigger')]);
+  it('gets no note from doctor if it is missing, or rejects writes', async () => {
+    expect(await doctor()).toEqual([]);
     await install('invoice');
-    await install('label', dialect === 'sqlite' ? {} : { key: 'labels', inserts: true });
-    expect(await doctor()).toEqual([expect.stringMatching(/has the write trigger on invoice, label[.,]/)]);
+    expect(await doctor()).toEqual([]);
   });
 
   it('causes a warning at boot only if its entity lacks @FencedBy', async () => {
@@ -84,13 +83,14 @@ describeOnEachDatabase('an installed trigger', (start, dialect, kind) => {
   });
 
   if (dialect === 'postgres')
-    it('is listed with its schema, and marked if it rejects nothing', async () => {
+    it('is named by doctor if it rejects nothing', async () => {
       await send(['CREATE SCHEMA other', 'CREATE TABLE other.label (id int)']);
       await install('other.label', { key: 'label:<id>', observe: true });
       await install('invoice');
       await send(['ALTER TABLE invoice DISABLE TRIGGER USER']);
       expect(await doctor()).toEqual([
-        expect.stringMatching(/on other\.label \(observing.*, invoice \(disabled/),
+        expect.stringContaining('on other.label that is observing'),
+        expect.stringContaining('on public.invoice that is disabled'),
       ]);
       expect(await bootWarnings()).toEqual([]);
       expect(await bootWarnings({ entities: [Label], schema: 'public' })).toEqual([]);
@@ -111,9 +111,7 @@ describeOnEachDatabase('an installed trigger', (start, dialect, kind) => {
           `GRANT ALL ON ALL SEQUENCES IN SCHEMA public TO ${user}`,
           'REVOKE SELECT ON pg_trigger FROM PUBLIC',
         ]);
-      expect(await doctor(url.href)).toEqual([
-        expect.stringContaining(isPostgres ? 'does not let this user see' : 'TRIGGER privilege'),
-      ]);
+      expect(await doctor(url.href)).toEqual([]);
       // MariaDB shows a trigger to each user that may write its table.
       expect(await bootWarnings({ url: url.href, username: user })).toHaveLength(kind === 'mariadb' ? 1 : 0);
     });

@@ -9,6 +9,7 @@ import {
   type Lease,
   type LockService,
   matchKey,
+  mistakesOf,
   mistakeText,
   raise,
   raiseOnce,
@@ -28,7 +29,6 @@ import {
 } from '../sql/fence/index.js';
 import {
   isBehindPooler,
-  OwnConnections,
   requireClosedTables,
   requireUsableTable,
   type SqlDatabase,
@@ -56,6 +56,8 @@ interface AdapterFenceOptions {
   readonly idleLimitMs: number | false | undefined;
   readonly poolSize: number | undefined;
   readonly isOpen: () => boolean;
+  /** The part of `verify` that stores nothing about this program. */
+  readonly inspectTables: () => Promise<void>;
   readonly verify: () => Promise<void>;
   readonly nesting: Nesting<unknown>;
 }
@@ -172,21 +174,13 @@ export class AdapterFence extends DatabaseFence {
   }
 
   async setupMistakes(): Promise<readonly string[]> {
-    return [...(await this.#missingTriggers()), ...(await this.claims.mistakes())];
-  }
-
-  async #missingTriggers(): Promise<readonly string[]> {
-    const { guardedTemplates } = this.options;
-    if (guardedTemplates.length === 0) return [];
-    // `audit` may never close this fence, so its own pool stays closed.
-    const own = new OwnConnections(this.database, 1);
-    return own
+    const { inspectTables, guardedTemplates } = this.options;
+    const ofTables = await mistakesOf(inspectTables);
+    const ofTriggers = await this.own
       .run(BOOT_STEP_MS, (session) => inspectTriggers(this.database, session, guardedTemplates))
-      .then(
-        ({ mistakes }) => mistakes.map(mistakeText),
-        () => [],
-      )
-      .finally(() => own.close());
+      .then(({ mistakes }) => mistakes.map(mistakeText))
+      .catch(() => []);
+    return [...ofTables, ...ofTriggers, ...(await this.claims.mistakes())];
   }
 
   /**

@@ -1,24 +1,15 @@
-// Says which tables have the write trigger. inspect-database.ts calls it for `doctor`.
+// Names the write triggers that pass the check of the boot, but reject nothing. inspect-database.ts calls it for `doctor`.
 
-import { type Dialect, isMissingOrDenied, type SqlSession } from '../../../sql/index.js';
-import { type InstalledTrigger, installedTriggers } from '../../../sql/write-trigger/index.js';
+import type { Dialect, SqlSession } from '../../../sql/index.js';
+import { installedTriggers } from '../../../sql/write-trigger/index.js';
 
-/** `doctor` knows no keys, and TypeORM needs no trigger, so this is never a finding. The text follows the address of the database. */
-export async function triggerNote(session: SqlSession, dialect: Dialect): Promise<string> {
-  try {
-    const tables = (await installedTriggers(session, dialect)).map(describe).join(', ');
-    const limit =
-      dialect === 'mysql'
-        ? ', as far as this user can see. Listing a trigger may need the TRIGGER privilege'
-        : '';
-    return `${tables ? `has the write trigger on ${tables}` : 'has no table with the write trigger'}${limit}.`;
-  } catch (error) {
-    if (!isMissingOrDenied(error)) throw error;
-    return 'does not let this user see which tables have the write trigger.';
-  }
-}
-
-function describe({ schema, table, isInDefaultSchema, state }: InstalledTrigger): string {
-  const name = isInDefaultSchema ? table : `${schema}.${table}`;
-  return state === 'rejecting' ? name : `${name} (${state}, so it rejects nothing)`;
+/** Each note follows the address of the database. A user that may not read the catalog gets none. */
+export async function triggerNotes(session: SqlSession, dialect: Dialect): Promise<readonly string[]> {
+  const triggers = await installedTriggers(session, dialect).catch(() => []);
+  return triggers
+    .filter(({ state }) => state !== 'rejecting')
+    .map(
+      ({ schema, table, state }) =>
+        `has a write trigger on ${schema}.${table} that is ${state}, so it rejects nothing.`,
+    );
 }
