@@ -106,6 +106,21 @@ const fencing = {
 };
 
 describe('the audit of an application', () => {
+  it('says what a retry repeats after a crash, and does not call a plain transaction safe', async () => {
+    class Exports {
+      @Idempotent('mail:<0>')
+      async mail(_id: string): Promise<void> {}
+
+      @Idempotent('export:<0>', { onCrash: 'rerun' })
+      async write(_id: string): Promise<void> {}
+    }
+    @Module({ imports: [locking()], providers: [Exports] })
+    class App {}
+    const { text } = await reportOn(App);
+    expect(text).toContain('Exports.mail: its retry stops');
+    expect(text).toMatch(/Exports.write: its retry runs again, and repeats .*attempt\.transaction\(\)/);
+  });
+
   it('does not warn about correct methods', async () => {
     @Module({ imports: [locking()], providers: [Careful, fencing] })
     class Root {}
