@@ -113,7 +113,9 @@ export class Owners {
    * Returns the successor's lease.
    */
   async takeOver(lease: Lease, successor: Owner): Promise<Lease> {
-    await this.store.release({ key: lease.qualifiedKey, ownerId: lease.ownerId, keepForMs: 0 }, 1_000);
+    const secondKeys = lease.hold.together?.leases.filter((one) => one.isOfSecondKey) ?? [];
+    for (const { qualifiedKey: key, ownerId } of [lease, ...secondKeys])
+      await this.store.release({ key, ownerId, keepForMs: 0 }, 1_000);
     return elsewhere(() => this.hold(successor, lease.key));
   }
 

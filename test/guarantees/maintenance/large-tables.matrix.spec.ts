@@ -91,9 +91,6 @@ const SMALL_TASKS: Record<string, (application: Application) => Promise<void>> =
       await journal.takeDue(space, 64, 5_000, timeoutMs);
     });
   },
-  'the gauges': async ({ scrape }) => {
-    await until('the job has a gauge', async () => /^\w+job\w+\{.*report/m.test(await scrape()));
-  },
   'the poller of pending payments': async ({ app }) => {
     const flow = app.get(manual.Withdrawals);
     await flow.mayHaveDueRows();
@@ -137,6 +134,15 @@ describeOnDatabases(['postgres', 'mariadb'], 'Work on large tables', (start, dia
     it.each(Object.entries(SMALL_TASKS))('reads only a few rows for %s', async (_, task) => {
       const reads = await readsOf(task);
       expect(Object.entries(reads).filter(([, rows]) => rows > FEW_ROWS)).toEqual([]);
+    });
+
+    it('reads each record once for the gauge of stopped calls, however often it is scraped', async () => {
+      const { idempotency_record: records, ...others } = await readsOf(async ({ scrape }) => {
+        await until('the job has a gauge', async () => /^\w+job\w+\{.*report/m.test(await scrape()));
+        for (let count = 0; count < 5; count += 1) await scrape();
+      });
+      expect(records).toBeLessThan(size + FEW_ROWS);
+      expect(Object.entries(others).filter(([, rows]) => rows > FEW_ROWS)).toEqual([]);
     });
 
     const scan = async ({ app }: Application): Promise<void> => {

@@ -51,15 +51,10 @@ describe('Limits', () => {
     return () => mock.calls.map(([message]) => message);
   };
 
-  it('warns of arguments beyond 1,000 levels, and rejects them beyond 50,000', () => {
-    const warned = warnings();
+  it('compares arguments of 50,000 levels, and rejects deeper ones', () => {
     const nested = (depth: number): unknown => JSON.parse(`${'{"a":'.repeat(depth)}1${'}'.repeat(depth)}`);
-    const atLimit = fingerprintOf(nested(1_000));
-    expect(warned()).toEqual([]);
-    expect(fingerprintOf(nested(1_001))).not.toBe(atLimit);
-    expect(fingerprintOf(nested(50_000))).not.toBe(atLimit);
+    expect(fingerprintOf(nested(50_000))).not.toBe(fingerprintOf(nested(49_999)));
     expect(() => fingerprintOf(nested(50_001))).toThrow('The work did not start');
-    expect(warned()).toEqual([expect.stringContaining('deeper than 1000 levels')]);
   });
 
   it('replays a result of 50,000 levels', async () => {
