@@ -60,6 +60,18 @@ describeOnEachDatabase("The claim of TypeORM's guard", (start, dialect) => {
     expect([await place.bank.balance(), ...running.map(({ waitedMs }) => waitedMs)]).toEqual([2, 0, 0, 0]);
   });
 
+  it('names the fix for a program that only reads, which then leaves the table to the writer', async () => {
+    const reader = { namespace: 'reports' };
+    await programs.boot(reader);
+    await expect(programs.boot(API)).rejects.toThrow(/only reads the table, set readOnly: true/);
+    await programs.stopAll();
+    const layer = guardOn(place.database, 'account', { readOnly: true });
+    const reports = await programs.boot({ ...reader, layer });
+    await (await programs.boot(API)).deposit();
+    await expect(reports.deposit()).rejects.toMatchObject({ code: 'UNFENCED_WRITE' });
+    expect([await place.bank.balance(), await place.bank.claimants()]).toEqual([1, ['api|account:<>']]);
+  });
+
   it('only warns in observing mode, and claims nothing', async () => {
     const layer = guardOn(place.database, 'account', { mode: 'observe' });
     await (await programs.boot({ ...WORKER, layer })).deposit();

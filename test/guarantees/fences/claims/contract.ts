@@ -27,7 +27,9 @@ export function testClaims(programs: Programs, bank: () => Bank): void {
   it.each([
     ['shop', undefined, /This one has no namespace/],
     [undefined, "o'$shop", /with no namespace.*remove the namespace/],
-    [`${LONG}a`, `${LONG}b`, /account/],
+    // Their names are stored shortened, so the error has no namespace to copy.
+    [`${LONG}a`, `${LONG}b`, /account.*same rows, use its namespace, key and store/],
+    ['preview-'.repeat(8), 'shop', /same rows, use its namespace, key and store/],
   ])('tells the namespace %s from %s', async (first, second, message) => {
     await programs.boot(first ? { namespace: first } : {});
     await expect(programs.boot(second ? { namespace: second } : {})).rejects.toThrow(message);

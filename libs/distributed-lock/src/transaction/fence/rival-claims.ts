@@ -72,14 +72,24 @@ export function conflictOf({
 
 export function rejectionOf(rival: Rival): string {
   const { data, theirs, ours } = conflictOf(rival);
-  const [namespace] = rival.name.split('|');
-  const fix = rival.ourName.startsWith(`${namespace}|`)
-    ? `Use its key. To change the key, first stop all replicas: ${DOCS}/changes.md#stop-all-replicas.`
-    : `If both write the same rows, ${namespace ? `write forRoot({ namespace: ${JSON.stringify(namespace)} })` : 'remove the namespace'} ` +
-      `and use its store. That hides this program's earlier records, so follow ${DOCS}/moving.md#merging-namespaces. If each row ` +
-      "belongs to one namespace, write forRoot({ otherNamespaces: 'ignore' }). Another environment needs its own database.";
+  // A shortened name may have lost the end of its namespace, or have question marks in it.
+  const namespace = /^([^|?]*)\|/.exec(rival.name)?.[1];
+  const fix =
+    namespace !== undefined && rival.ourName.startsWith(`${namespace}|`)
+      ? `Use its key. To change the key, first stop all replicas: ${DOCS}/changes.md#stop-all-replicas.`
+      : `If both write the same rows, ${howToJoin(namespace)}. That hides this program's earlier records, so follow ` +
+        `${DOCS}/moving.md#merging-namespaces. If each row belongs to one namespace, write ` +
+        "forRoot({ otherNamespaces: 'ignore' }). Another environment needs its own database.";
+  const reader = rival.subject.startsWith('claim table ')
+    ? ' If one of the two only reads the table, set readOnly: true in the options of its guard instead.'
+    : '';
   return (
     `A running program has claimed ${data}, with ${theirs}. This one has ${ours}. Their locks would not exclude each ` +
-    `other, and updates would be lost. ${fix}`
+    `other, and updates would be lost. ${fix}${reader}`
   );
+}
+
+function howToJoin(namespace: string | undefined): string {
+  if (namespace === undefined) return 'use its namespace, key and store';
+  return `${namespace ? `write forRoot({ namespace: ${JSON.stringify(namespace)} })` : 'remove the namespace'} and use its store`;
 }
