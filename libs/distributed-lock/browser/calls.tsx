@@ -17,6 +17,7 @@ import {
   keyIn,
   plural,
 } from './format.js';
+import { tickInLogLine } from './job-search.js';
 import { usePolled } from './polling.js';
 import { state } from './state.js';
 
@@ -25,7 +26,9 @@ export function Calls({ calls }: { calls: NonNullable<DashboardView['calls']> })
   /** The cursors of the pages after the first, up to the shown one. */
   const [cursors, setCursors] = useState<readonly string[]>([]);
   const cursor = cursors.at(-1);
-  const find = keyIn(state.query.find);
+  const tick = tickInLogLine(state.query.find);
+  // The key of a `perTick` call ends with the planned time of its tick.
+  const find = tick ? `@${tick}` : keyIn(state.query.find);
   const later = usePolled(`${cursor} ${find}`, () => (cursor && !find ? readCalls(cursor) : undefined));
   if (find) return <FoundCalls find={find} />;
 

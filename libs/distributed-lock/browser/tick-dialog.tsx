@@ -21,7 +21,8 @@ const TEXTS = {
   repeat: {
     title: (name: string) => `Repeat ${name}?`,
     effect: 'The job runs from its start.',
-    advice: 'Its completed perTick calls are replayed. Everything else may happen again.',
+    advice:
+      'Its completed perTick calls are replayed. Everything else may happen again. Settle its stopped calls first, because they are rejected until then.',
     button: 'Repeat the tick',
   },
   handled: {

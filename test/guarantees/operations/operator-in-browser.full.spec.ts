@@ -440,6 +440,32 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
     );
 
     it(
+      'sees the stopped call of an interrupted tick with its log line, and reads that a repeat must follow',
+      async () => {
+        const timer = a().app.get(SchedulerRegistry).getCronJob('report');
+        const [begun, end] = [deferred(), deferred()];
+        const fee = () => (begun.resolve(), end.promise);
+        report.mockReset().mockImplementation(() => {
+          void timer.stop();
+          return a().calls.runOnce('fee:7', { perTick: true, leaseMs: 1_000 }, fee);
+        });
+        timer.start();
+        await begun.promise;
+        await a().app.close();
+        await paste(await logs(/RUN_INTERRUPTED/));
+        await shows('#calls', /^Matching calls\s+fee:7@\S+\s+needs an operator/).finally(end.resolve);
+        expect(await textOf('#calls')).not.toContain('payout:');
+        await press('Repeat report');
+        await shows('dialog', /settle its stopped calls first/i);
+        await press('Cancel');
+        await page.locator('#calls a').click();
+        await settle('Forget the record…');
+        await shows('#note', /Nothing retries it for you/);
+      },
+      SLOW_MS,
+    );
+
+    it(
       'finds the tick of a log line, and sees the result of each action together with its message',
       async () => {
         const timer = a().app.get(SchedulerRegistry).getCronJob('report');

@@ -30,7 +30,7 @@ export interface CallAdvice {
 const ASK_PROVIDER = 'Ask the provider, and say what became of the step. The method then goes on from there.';
 
 const FIND_OUT =
-  'Find out what that attempt did. Resolve the record if the work was done, and forget it if not. ' +
+  'Find out what that attempt did. End the call with a result if the work was done, and forget the record if not. ' +
   'One request can stop several calls, such as those of a route and its service. Settle each, the inner one first.';
 
 /** For each reason: what has happened, and what to do about it. */

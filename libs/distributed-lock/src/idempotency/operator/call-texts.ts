@@ -11,6 +11,10 @@ export const UNCHECKED_RESULT =
 /** A record does not know the calls above and below it, so no text may promise what a retry of the request gets. */
 export const OTHER_CALLS = 'If another call of the same request has stopped, settle that too.';
 
+/** The client of a stopped call was told not to send it again. */
+export const AFTER_FORGET =
+  'A retry that reaches this call does the work. Nothing retries it for you, so repeat its request, job or tick if the work is still needed.';
+
 const UNKNOWN_KEY =
   'Not known, as with encryption before the first retry. Find the request in your logs by its method and time. A look-up of its key must show this id.';
 
@@ -113,7 +117,7 @@ export function describeAction(action: CallAction, { unfinished, record }: CallV
       return {
         label: 'Forget the record',
         condition: `To let the next call do the work${record?.state === 'done' ? ' a second time' : ''}`,
-        consequence: `A retry that reaches this call does the work. If an earlier attempt did have an effect, it has that effect twice. ${OTHER_CALLS}`,
+        consequence: `${AFTER_FORGET} If an earlier attempt did have an effect, it has that effect twice. ${OTHER_CALLS}`,
       };
   }
 }
