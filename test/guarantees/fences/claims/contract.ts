@@ -40,6 +40,15 @@ export function testClaims(programs: Programs, bank: () => Bank): void {
     expect(boots.filter(({ status }) => status === 'rejected')).not.toEqual([]);
   });
 
+  it.each(['no claim', 'an expired claim'])('loses a race that both began with %s', async (state) => {
+    if (state !== 'no claim') await (await programs.boot(API)).stop();
+    await bank().age(3_600_000);
+    programs.statements = [];
+    programs.beforeWrite = () => programs.boot(API);
+    await expect(programs.boot(WORKER)).rejects.toMatchObject(REJECTED);
+    expect(await bank().claimants()).toEqual(['api|account:<>']);
+  });
+
   it('keeps production running, and its replicas booting, beside a canary that restarts', async () => {
     const production = await programs.boot(API);
     for (let restart = 0; restart < 3; restart++) {

@@ -1,11 +1,16 @@
 /* The claim of a table causes no crash loop, and still stops a wrong program after a fault. */
 import { MongoClient } from 'mongodb';
 
-import { describeOnDatabases, type TestDatabase, testDatabase } from '../../../support/databases.js';
+import {
+  describeBehindPgBouncer,
+  describeOnDatabases,
+  type TestDatabase,
+  testDatabase,
+} from '../../../support/databases.js';
 import { eventually } from '../../../support/eventually.js';
 import { describeWithServers, startMariaDb, startMongoReplicaSet } from '../../../support/servers/index.js';
 import { startPostgresPair } from '../../../support/servers/postgres-standby.js';
-import { API, REJECTED, WORKER } from './contract.js';
+import { API, REJECTED, testClaims, WORKER } from './contract.js';
 import { mongoBank } from './mongo-bank.js';
 import { type Bank, Programs } from './programs.js';
 import { adapterOn, guardOn, sqlBank } from './sql-bank.js';
@@ -121,6 +126,14 @@ async function privateMariaDb() {
   const server = await startMariaDb();
   return { server, database: testDatabase(server.url.replace('mysql:', 'mariadb:'), () => server.stop()) };
 }
+
+describeBehindPgBouncer("TypeORM's guard", (start) => {
+  let database: TestDatabase;
+  let bank: Bank;
+  beforeAll(async () => void (bank = await sqlBank((database = await start()), guardOn(database))));
+  afterAll(() => database.stop());
+  testClaims(new Programs(() => bank), () => bank);
+});
 
 // TypeORM's guard never boots on a read-only server, because its self-test writes.
 describeOnDatabases(['postgres'], 'FencedDatabase', (start) => {

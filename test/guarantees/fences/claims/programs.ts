@@ -44,6 +44,8 @@ export class Programs {
   /** The reads and writes of claims. On MongoDB, only those of a program that takes no lock. */
   statements: string[] = [];
   logged: string[] = [];
+  /** Runs once, between the next read of claims and its write. */
+  beforeWrite: (() => Promise<unknown>) | undefined;
   #manual = new ManualClock();
   #store = memoryStore();
   #waiting = 0;
@@ -153,8 +155,15 @@ export class Programs {
         this.#pending.add(call);
         return call.finally(() => this.#pending.delete(call));
       };
+      const interruption = () => {
+        const { beforeWrite } = this;
+        if (name !== 'write' || this.statements.at(-1) !== 'read') return undefined;
+        this.beforeWrite = undefined;
+        return beforeWrite?.();
+      };
       jest.spyOn(methods, name).mockImplementation(function (this: object, ...args) {
-        return note(original.apply(this, args));
+        const send = () => note(original.apply(this, args));
+        return interruption()?.then(send) ?? send();
       });
     }
   }
