@@ -1,7 +1,6 @@
 /* Follows the runbook's "After a restore", with the README's service and the payment guide's. */
-import { execFileSync } from 'node:child_process';
-import { readFileSync, realpathSync } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 
 import { Module, type Provider } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
@@ -13,7 +12,7 @@ import { REPOSITORY } from '../../architecture/repository-files.js';
 import { databases, type TestDatabase, testDatabase } from '../../support/databases.js';
 import { Opened } from '../../support/opened.js';
 import { runCommand } from '../../support/processes/command-line.js';
-import { launch, locate } from '../../support/servers/binaries.mjs';
+import { runClient } from '../../support/servers/postgres-clients.js';
 import { describeOnMySqlKin, describeWithServers, startRedis } from '../../support/servers/index.js';
 import { startPostgresPair } from '../../support/servers/postgres-standby.js';
 import { databaseAt } from '../../support/store-places.js';
@@ -30,14 +29,6 @@ const [KEPT, LOST] = [PAYMENTS.slice(0, 5), PAYMENTS.slice(5)];
 function recordsIn({ place }: TestDatabase): DistributedLockOptions {
   const [, group, option] = /set `(\w+)\.(\w+)` to your database's URL/.exec(STEPS!)!;
   return { [group!]: { [option!]: place } };
-}
-
-/** Runs a client program of the installed PostgreSQL server. */
-function runClient(program: string, args: string[], input?: Buffer): Buffer {
-  const binaries = locate('postgres')!;
-  const folder = dirname(realpathSync(join(binaries.folder, 'postgres')));
-  const { file, before, environment } = launch({ ...binaries, folder }, program);
-  return execFileSync(file, [...before, ...args], { input, env: { ...process.env, ...environment } });
 }
 
 describeWithServers(['postgres', 'redis'], 'After the database has lost commits', () => {
