@@ -186,6 +186,9 @@ describeWithServers(['redis', 'chromium'], 'The live demo, on Redis', () => {
     async () => {
       const locks = await visit.open('/locks');
       await eventually(async () => {
+        // The rejections of the outage are newer than the takeover, and may have folded it.
+        const showAll = locks.locator('#side').getByRole('button', { name: /^Show all/ });
+        for (const button of await showAll.all()) await button.click();
         const relays = await locks.locator('#side .relay').all();
         expect(await Promise.all(relays.map((each) => each.getAttribute('aria-label')))).toContainEqual(
           expect.stringMatching(

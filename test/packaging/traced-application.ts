@@ -87,7 +87,7 @@ const START_AGENTS = `
 
 const BILLING = `
   import { Body, Controller, Injectable, Param, Post } from '@nestjs/common';
-  import { type Attempt, CurrentAttempt, Idempotent, LockContext, Locked } from 'nestjs-distributed-lock';
+  import { type Attempt, CurrentAttempt, Idempotent, LockContext, Locked, SkipIdempotency } from 'nestjs-distributed-lock';
   import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
   import { Column, Entity, EntityManager, PrimaryColumn } from 'typeorm';
   import { Loan } from './loans.js';
@@ -145,7 +145,7 @@ const BILLING = `
   export class LoansController {
     constructor(private readonly manager: EntityManager, private readonly lock: LockContext) {}
 
-    @Post('review') @Locked('loan:<id>') async review(@Param('id') id: string) {
+    @Post('review') @SkipIdempotency() @Locked('loan:<id>') async review(@Param('id') id: string) {
       return { token: this.lock.token };
     }
 
