@@ -108,12 +108,9 @@ const FENCE = program(
    const loans = app.get(LoansService);
    const paid = async () => (await manager.findOneByOrFail(Loan, { id: '42' })).paid;
    await manager.insert(Loan, { id: '42', paid: 0 });
-   const version = async () => (await manager.findOneByOrFail(Loan, { id: '42' })).version;
-   const older = await version();
    for (const paymentId of ['a', 'b', 'a']) await loans.book('42', paymentId, 50);
-   const stale = [await loans.correct('42', 1, older).catch(({ status }) => status), await paid()];
-   await loans.correct('42', 90, await version());
-   return { stale, current: await paid() };`,
+   const unlocked = await manager.update(Loan, { id: '42' }, { paid: 1 }).catch(({ code }) => code);
+   return { unlocked, paid: await paid() };`,
   `import { DataSource } from 'typeorm';
    import { Loan, LoansService } from './loans.js';`,
 );
@@ -248,10 +245,10 @@ describe('a new project', () => {
         expect(printed).toEqual(orderedAs(idOf(printed)));
       });
 
-      it('books each payment once, and accepts only an edit of the newest version', () => {
+      it('books each payment once, and rejects a write without the lock', () => {
         expect(project.run('dist/fence.js')).toMatchObject({
-          stale: [409, 100],
-          current: 90,
+          unlocked: 'UNFENCED_WRITE',
+          paid: 100,
         });
         expect(project.audit('dist/app.module.js', {})).toContainEqual(
           expect.objectContaining({ method: 'LoansService.book', warnings: [] }),

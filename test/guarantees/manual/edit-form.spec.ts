@@ -95,23 +95,4 @@ describeOnDatabases(['sqlite', 'postgres'], 'The edit form', (_, kind) => {
     ]);
     expect(await read()).toMatchObject({ balance: 100 });
   });
-
-  it('of the README overwrites no payment, also if the version is missing', async () => {
-    const { Loan, Instalment, LoansService } = await exportsOf('README.md');
-    const { app, db } = await boot({
-      kind,
-      entities: [Loan, Instalment],
-      seed: ({ manager }) => manager.insert(Loan, { id: 'a', paid: 0 }),
-      providers: [LoansService, MANAGER],
-    });
-    const loans = app.get(LoansService);
-    await loans.book('a', 'p', 50);
-
-    await expect(loans.correct('a', 7, 1)).rejects.toMatchObject({ status: 409 });
-    await expect(loans.correct('a', 7, undefined)).rejects.toBeInstanceOf(Error);
-    expect(await db.manager.find(Loan)).toMatchObject([{ paid: 50, version: 2 }]);
-
-    await loans.correct('a', 60, 2);
-    expect(await db.manager.find(Loan)).toMatchObject([{ paid: 60, version: 3 }]);
-  });
 });

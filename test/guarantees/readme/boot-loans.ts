@@ -8,7 +8,6 @@ import type { Applications } from '../setup/application.js';
 
 export interface Loans {
   book(loanId: string, paymentId: string, cents: number): Promise<object>;
-  correct(id: string, paid: number, version: number): Promise<void>;
 }
 
 export async function bootLoans(

@@ -72,13 +72,11 @@ describeOnDatabases(['postgres'], "the README's service with encrypted columns",
   describe.each(['enforce', 'observe'] as const)('in mode %s', (mode) => {
     beforeEach(() => boot(mode));
 
-    it('books and corrects, without a warning', async () => {
+    it('books without a warning', async () => {
       apps.logged.length = 0;
       await loans.book('1', 'p', 5);
-      const { paid, version } = await rows.findOneByOrFail({ id: '1' });
-      await loans.correct('1', paid + 1, version);
 
-      expect(await stored()).toEqual({ paid: 6, ...OLD });
+      expect(await stored()).toEqual({ paid: 5, ...OLD });
       expect(apps.logged).toEqual([]);
     });
 

@@ -103,14 +103,12 @@ describeOnDatabases(['postgres'], "the README's service with row-level security"
       expect(await stored()).toEqual(['a has paid 0', ...OF_B]);
     });
 
-    it('books once and corrects for its tenant, without a warning', async () => {
+    it('books once for its tenant, without a warning', async () => {
       apps.logged.length = 0;
       const booked = await loansOn(managerOf('a')).book('1', 'p', 5);
       expect(await loansOn(managerOf('a')).book('1', 'p', 5)).toEqual(booked);
-      const { paid, version } = await managerOf('a').findOneByOrFail(Loan, { id: '1' });
-      await loansOn(managerOf('a')).correct('1', paid + 1, version);
 
-      expect(await stored()).toEqual(['a has paid 6', 'a p 5', ...OF_B]);
+      expect(await stored()).toEqual(['a has paid 5', 'a p 5', ...OF_B]);
       expect(apps.logged).toEqual([]);
     });
 
