@@ -186,14 +186,11 @@ describeWithServers(['redis', 'chromium'], 'The live demo, on Redis', () => {
     async () => {
       const locks = await visit.open('/locks');
       await eventually(async () => {
-        // The rejections of the outage are newer than the takeover, and may have folded it.
+        // The rejections of the outage are newer than that of the pause, and may have folded it.
         const showAll = locks.locator('#side').getByRole('button', { name: /^Show all/ });
         for (const button of await showAll.all()) await button.click();
-        const relays = await locks.locator('#side .relay').all();
-        expect(await Promise.all(relays.map((each) => each.getAttribute('aria-label')))).toContainEqual(
-          expect.stringMatching(
-            /^worker \d tried to save (?:Invoice|BankAccount|Report|Rate) after .+\. Rejected\.$/,
-          ),
+        expect(await locks.locator('#side').innerText()).toContain(
+          'worker 1 tried to run a step after its lease had expired.',
         );
       }, TIMEOUT_MS);
       await eventually(async () => {

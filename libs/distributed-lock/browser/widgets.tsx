@@ -50,9 +50,14 @@ const LOSSES: Partial<Record<string, string>> = {
   'max-hold': 'it had exceeded maxHoldMs',
 };
 
+const ACTIONS = new Map([
+  ['fenced transactions', 'run a transaction'],
+  ['steps', 'run a step'],
+]);
+
 export function describeStaleWrite(write: ShownStaleWrite): string {
   const { late, entity, successor, reason, wasReleased, loss = '' } = write;
-  const action = entity === 'fenced transactions' ? 'run a transaction' : `save ${entity}`;
+  const action = ACTIONS.get(entity) ?? `save ${entity}`;
   const tried = `${late === null ? 'A caller with an old token' : processName(late)} tried to ${action}`;
   if (reason === 'old-read') return `${tried} after an old read of its row`;
   const next = successor && (successor.name ? processName(successor.name) : 'another owner');

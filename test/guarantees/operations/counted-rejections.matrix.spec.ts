@@ -36,6 +36,12 @@ const BEFORE: Record<string, Path> = {
     ),
 };
 const DURING: Record<string, Path> = {
+  'the start of a step': (_, __, lose, attempt) =>
+    lose().then(() => attempt.step('charge', 1, () => 'ch_1', { onUnknown: 'reject' })),
+  'the booking after a step': async (_, pay, lose, attempt) => {
+    await attempt.step('charge', 1, () => lose().then(() => 'ch_1'), { onUnknown: 'reject' });
+    await attempt.transaction('book', async (manager) => void (await pay(manager as EntityManager)));
+  },
   'a COMMIT': ({ dataSource }, pay, lose) => dataSource.transaction((manager) => pay(manager).then(lose)),
   'a second write': ({ dataSource }, pay, lose) =>
     dataSource.transaction((manager) =>
@@ -54,7 +60,7 @@ describeOnDatabases(['sqlite', 'postgres', 'mariadb'], 'A stale owner', (start) 
   beforeEach(() => void jest.spyOn(process, 'emitWarning').mockImplementation()); // Each call stops.
   afterAll(() => owners.stop());
 
-  async function counted(path: Path, how: 'expiry' | 'release') {
+  async function counted(path: Path, how: 'expiry' | 'release', leaseMs = 2 * TTL_MS) {
     const clock = new ManualClock(Date.now());
     const [owner, operator] = [await owners.add({ clock }), await owners.add()];
     const calls = new IdempotencyService({
@@ -73,10 +79,12 @@ describeOnDatabases(['sqlite', 'postgres', 'mariadb'], 'A stale owner', (start) 
       expect(() => lease.assertHeld()).toThrow('was lost');
     };
     const pay = (manager: EntityManager) => manager.update(Invoice, { id }, { paid: 1 });
-    const call = calls.runOnce(`payment:${id}`, { leaseMs: 2 * TTL_MS }, (attempt) =>
+    const call = calls.runOnce(`payment:${id}`, { leaseMs }, (attempt) =>
       owner.locks.withLock(key, { ttlMs: TTL_MS }, (lease) => path(owner, pay, loseOf(lease), attempt)),
     );
-    await expect(call).rejects.toMatchObject({ code: expect.stringMatching(/LEASE_LOST|FENCED_OUT/) });
+    await expect(call).rejects.toMatchObject({
+      code: expect.stringMatching(/LEASE_LOST|FENCED_OUT|UNFINISHED/),
+    });
     const { message, cause } = (await call.catch((error: unknown) => error)) as Error;
     expect(`${message} ${String(cause)}`).not.toMatch(/^(?!.*force-released).*newer owner/);
     const rejections = () =>
@@ -98,6 +106,13 @@ describeOnDatabases(['sqlite', 'postgres', 'mariadb'], 'A stale owner', (start) 
     'whose lease has expired is counted once for %s',
     async (_, path) => {
       expect(await counted(path, 'expiry')).toHaveLength(1);
+    },
+  );
+
+  it.each(['the start of a step', 'the booking after a step'])(
+    'that has lost its record too is counted once for %s',
+    async (name) => {
+      expect(await counted(DURING[name]!, 'expiry', TTL_MS / 2)).toHaveLength(1);
     },
   );
 });
