@@ -2,16 +2,20 @@
 import { join } from 'node:path';
 
 import { LOANS, openPayments } from '../busy/payments.mjs';
-import { startProcess, stop } from '../setup/processes.mjs';
+import { startProcessWith, stop } from '../setup/processes.mjs';
 import { median } from '../setup/rounds.mjs';
 
 /** @typedef {Awaited<ReturnType<typeof deploy>>} Deployment */
 /** @typedef {{ rate: number, latencyMs: number, cpuMs: number }} Sample `cpuMs` is per request, of Node and both servers. */
 
-/** @param {string} name of a lock in busy/locks.mjs @param {{ postgres: object, redis: object, network: object }} servers */
-export async function deploy(name, { postgres, redis, network }) {
+/**
+ * @param {string} name @param {{ postgres: object, redis: object, network?: object }} servers
+ * @param {import('../requests/deployment.mjs').Variant} [variant] its contender is a lock in busy/locks.mjs
+ */
+export async function deploy(name, { postgres, redis, network }, { contender = name, library } = {}) {
   const urls = { database: await postgres.createDatabase(name), redis: `redis://127.0.0.1:${redis.port}` };
-  const replica = await startProcess(null, join(import.meta.dirname, '../busy/replica.mjs'), name);
+  const program = join(import.meta.dirname, '../busy/replica.mjs');
+  const replica = await startProcessWith({ cpu: null, env: { BENCH_LIBRARY: library } }, program, contender);
   let port = await replica.call('listen', urls, true);
   const payments = await openPayments(name, urls.database);
 

@@ -2,6 +2,7 @@
 import { HttpException, UseInterceptors } from '@nestjs/common';
 import { Redis } from 'ioredis';
 
+import { load, OPTIONS } from '../setup/measured-build.mjs';
 import { requirePeer } from '../setup/peers.mjs';
 import { WAIT_MS } from './cases.mjs';
 
@@ -26,7 +27,7 @@ const fencedEntities = new Set();
 
 const timedOut = () => new HttpException('The loan is locked', 423);
 
-/** @type {Record<string, (context: { redisUrl: string, Loan: Function }) => Lock | Promise<Lock>>} */
+/** @type {Record<string, (context: { redisUrl: string, Loan: Function }) => Lock>} */
 export const LOCKS = {
   library: (context) => fencedLock(context, 'bank'),
   unfenced: ({ redisUrl }) => libraryLock(redisUrl, 'unfenced', []),
@@ -55,10 +56,9 @@ export const LOCKS = {
   }),
 };
 
-/** @param {{ redisUrl: string, Loan: Function }} context @param {string} namespace @returns {Promise<Lock>} */
-async function fencedLock({ redisUrl, Loan }, namespace) {
-  const { DistributedLockTypeOrmModule, FencedBy, LockTokenColumn } =
-    await import('nestjs-distributed-lock/typeorm');
+/** @param {{ redisUrl: string, Loan: Function }} context @param {string} namespace @returns {Lock} */
+function fencedLock({ redisUrl, Loan }, namespace) {
+  const { DistributedLockTypeOrmModule, FencedBy, LockTokenColumn } = load('nestjs-distributed-lock/typeorm');
   if (!fencedEntities.has(Loan)) {
     fencedEntities.add(Loan);
     LockTokenColumn()(Loan.prototype, 'lockToken');
@@ -67,12 +67,12 @@ async function fencedLock({ redisUrl, Loan }, namespace) {
   return libraryLock(redisUrl, namespace, [DistributedLockTypeOrmModule.forRoot()]);
 }
 
-/** @param {string} store @param {string} namespace @param {unknown[]} imports @returns {Promise<Lock>} */
-async function libraryLock(store, namespace, imports) {
-  // Imported here, so that the baselines are measured without it.
-  const { DistributedLockModule, Idempotent, Locked } = await import('nestjs-distributed-lock');
+/** @param {string} store @param {string} namespace @param {unknown[]} imports @returns {Lock} */
+function libraryLock(store, namespace, imports) {
+  // Loaded here, so that the baselines are measured without it.
+  const { DistributedLockModule, Idempotent, Locked } = load('nestjs-distributed-lock');
   return {
-    imports: [DistributedLockModule.forRoot({ store, namespace }), ...imports],
+    imports: [DistributedLockModule.forRoot({ store, namespace, ...OPTIONS }), ...imports],
     decorators: [Idempotent('instalment:<loanId>:<paymentId>'), Locked('loan:<loanId>')],
     around: (manager, _loanId, work) => work(manager),
   };

@@ -62,7 +62,7 @@ export function contender(name) {
 
 /** @param {string} name @param {Urls} urls @param {boolean} synchronize @returns {Promise<import('@nestjs/common').INestApplication>} */
 async function createApplication(name, urls, synchronize) {
-  const lock = await LOCKS[name]({ redisUrl: urls.redis, Loan });
+  const lock = LOCKS[name]({ redisUrl: urls.redis, Loan });
 
   class Loans {
     async book(loanId, paymentId, cents) {

@@ -6,7 +6,7 @@ import { DataSource } from 'typeorm';
 import { decorate } from '../setup/decorate.mjs';
 import { load, OPTIONS } from '../setup/measured-build.mjs';
 import { pgLayer, prismaLayer } from './data-layers.mjs';
-import { chargeCard, markPaid, order, payWithPendingRow, readAndSave, reserve } from './work.mjs';
+import { chargeCard, markPaid, order, payWithPendingRow, readAndSave, reserve, saveBody } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
 /** @typedef {import('./application.mjs').Urls} Urls */
@@ -30,6 +30,7 @@ export const CONTENDERS = {
   fenced_pg: (urls) => inFencedTransaction(urls, pgLayer, pgAdapter),
   fenced_prisma: (urls) => inFencedTransaction(urls, prismaLayer, prismaAdapter),
   save: ({ redis }) => locked(redis, readAndSave),
+  save_body: ({ redis }) => locked(redis, saveBody),
   no_locks: ({ redis }) => withoutLocks(redis),
   pending_row: ({ redis }) => locked(redis, payWithPendingRow),
   ungathered_update: (urls) => withoutGathering(CONTENDERS.update(urls)),

@@ -30,6 +30,17 @@ export async function readAndSave(database, id) {
   return { id };
 }
 
+/** The row becomes as large as the request. @type {DatabaseWork} */
+export async function saveBody(database, id, _requestId, body) {
+  effects.count += 1;
+  const invoice = await database.manager.findOneByOrFail('invoice', { id });
+  await database.manager.save(
+    'invoice',
+    Object.assign(invoice, { status: 'PAID', chargeId: JSON.stringify(body) }),
+  );
+  return { id };
+}
+
 /** @type {Handler} */
 export async function order(item, _requestId, { lines }) {
   effects.count += 1;
