@@ -9,6 +9,7 @@ import {
   Inject,
   Logger,
   Post,
+  UseGuards,
   UseInterceptors,
   type ExecutionContext,
   type Type,
@@ -104,7 +105,7 @@ describe.each([
 
   /** Serves `POST /<route>`, and also `POST /shops/<shop>/<route>` through a rewrite. */
   async function serve(route: string, controller: Type, providers: Type[], program: Program = {}) {
-    const idempotency = { ...program.idempotency, ...(encryption && { encryption }) };
+    const idempotency = { ...(encryption && { encryption }), ...program.idempotency };
     const module = await Test.createTestingModule({
       imports: [
         DistributedLockModule.forRoot({
@@ -323,6 +324,26 @@ describe.each([
   it('is withheld from another tenant even if it is undefined', async () => {
     const { send } = await start({ onService: report(), returns: () => undefined });
     expect(await send(...tenants('tid'))).toEqual(['', REJECTED]);
+  });
+
+  it('has no origin if the id of its record names the user', async () => {
+    const encrypt = jest.fn(ENCRYPTION.encrypt);
+    const idempotency = { caller: byId, encryption: { ...ENCRYPTION, encrypt } };
+    const { send } = await start({ ...route(), idempotency, returns: (run) => `receipt ${run}` });
+    expect(await send(...withKey('k', ANN, BOB, ANN))).toEqual(['receipt 1', 'receipt 2', 'receipt 1']);
+    const stored = encrypt.mock.calls.map(([text]) => text).filter((text) => text.includes('receipt'));
+    expect(stored).toEqual(Array(2).fill(expect.not.stringContaining('origin')));
+  });
+
+  it('is replayed if the adapter gives its requests no originalUrl', async () => {
+    const canActivate = (context: ExecutionContext) =>
+      Reflect.defineProperty(context.switchToHttp().getRequest(), 'originalUrl', { value: undefined });
+    const onRoute: MethodDecorator = (...place) => {
+      (Idempotent({ caller: byId }) as MethodDecorator)(...place);
+      UseGuards({ canActivate })(...place);
+    };
+    const { send, calls } = await start({ onRoute });
+    expect([await send(...withKey('k', ANN, ANN)), calls.count]).toEqual([['1', '1'], 1]);
   });
 
   it('is replayed to a job', async () => {

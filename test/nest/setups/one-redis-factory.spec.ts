@@ -71,6 +71,14 @@ describeWithServers(['redis'], 'redisStore() as the only store of a module', () 
     expect(await client.keys('idempotency:*')).toEqual([]);
   });
 
+  it('boots an application that only locks, although a provider injects IdempotencyService', async () => {
+    const providers = [
+      { provide: 'mailer', inject: [IdempotencyService], useFactory: (calls: unknown) => ({ calls }) },
+    ];
+    const { app } = await loggedApp(opened, { store: redisStore({ client }) }, { providers });
+    expect(app.get('mailer')).toEqual({ calls: null });
+  });
+
   it.each([undefined, '', { url: undefined }])(
     'does not replace the unset idempotency.store %p',
     async (store) => {

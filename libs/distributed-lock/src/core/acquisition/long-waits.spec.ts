@@ -122,6 +122,14 @@ describe('a call that nobody retries', () => {
     expect(await call).toEqual({ outcome: 'STORE_UNAVAILABLE', seconds: 20 });
   });
 
+  it('gives up after 5 seconds if the store rejects the command', async () => {
+    const bench = lockBench();
+    bench.store.onAcquire = () => Promise.reject(Object.assign(new Error('NOPERM'), { retryable: false }));
+    const call = deposit(bench);
+    await bench.clock.advance(90_000);
+    expect(await call).toEqual({ outcome: 'STORE_UNAVAILABLE', seconds: 5 });
+  });
+
   it('gives up halfway through the grace period, even if it began during the drain', async () => {
     const bench = await behindHolder(3_600_000);
     const leave = bench.locks.lifecycle.track();

@@ -37,6 +37,17 @@ describe('a call with many keys', () => {
     expect(events.filter(({ type }) => type === 'acquired')).toHaveLength(KEYS.length);
   });
 
+  it('asks for no key after a busy one if the store has no batches', async () => {
+    const { clock, store, locks } = lockBench();
+    await store.giveToAnother('item:140');
+    const call = locks.withLock(KEYS, () => 'ran');
+    await clock.advance(50);
+    expect([...new Set(store.acquires.map(({ key }) => key))]).toEqual(KEYS.slice(0, 41));
+    await store.drop('item:140');
+    await clock.advance(300);
+    expect(await call).toBe('ran');
+  });
+
   it('waits for a key that another call of this process holds, without asking the store for later ones', async () => {
     const { clock, store, locks } = batchingBench();
     const [holder] = await Promise.all([locks.acquire('item:140'), clock.advance(1)]);
