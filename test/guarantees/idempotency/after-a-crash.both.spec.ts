@@ -39,6 +39,8 @@ const UNKNOWN: Record<string, Ending> = {
   'failed on an old read': (owner) => owner.pay(() => fail(markOldRead(new FencedOutError('old read')))),
   'had a stale write': (owner) => owner.pay(() => fail(new FencedOutError('stale write'))),
   'had an unconfirmed COMMIT': (owner) => owner.pay(() => fail(markOutcomeUnknown(new Error('no response')))),
+  'threw its own error after an unconfirmed COMMIT': (owner) =>
+    owner.pay(() => fail(new Error('not saved', { cause: markOutcomeUnknown(new Error('no response')) }))),
 };
 
 const KNOWN: Record<string, Ending> = {
@@ -160,8 +162,9 @@ function retries(start: () => Promise<RecordPlace>): void {
       expect(await next.calls.unfinished()).toEqual([]);
     });
 
-    it('frees that record if its work never began', async () => {
-      const [owner, next] = await pair();
+    /** A retry stops the record before the owner reads the response to its claim. `wake()` delivers it. */
+    async function stalledInClaim(options?: ReplicaOptions) {
+      const [owner, next] = await pair(options);
       const [claimed, delivered] = [deferred(), deferred()];
       owner.state.nextClaim = (send) => send().finally(() => (claimed.resolve(), delivered.promise));
       const work = jest.fn();
@@ -169,12 +172,64 @@ function retries(start: () => Promise<RecordPlace>): void {
       await claimed.promise;
       await owner.expire();
       expect(await next.pay(() => BY_RETRY)).toBe(STOPPED);
-      owner.clock.block(LEASE_MS);
-      delivered.resolve();
-      await outcome;
-      await owner.idle();
+      const wake = async () => {
+        owner.clock.block(LEASE_MS);
+        delivered.resolve();
+        await outcome;
+        await owner.idle();
+      };
+      return { next, work, wake };
+    }
+
+    it('frees that record if its work never began', async () => {
+      const { next, work, wake } = await stalledInClaim();
+      await wake();
       expect(await next.pay(() => BY_RETRY)).toBe(BY_RETRY);
       expect(work).not.toHaveBeenCalled();
+    });
+
+    it('does not free a record that an operator has resolved', async () => {
+      const { next, wake } = await stalledInClaim();
+      await next.calls.resolve('payment:1', 'paid by hand');
+      await wake();
+      expect(await next.pay(() => BY_RETRY)).toBe('paid by hand');
+    });
+
+    it('leaves the stopped record of a later attempt, and its name in the list', async () => {
+      // With encryption, the record itself does not name its call.
+      const encryption = { encrypt: (text: string) => btoa(text), decrypt: (text: string) => atob(text) };
+      const options = { idempotency: { encryption } };
+      const { next, wake } = await stalledInClaim(options);
+      await next.calls.forget('payment:1');
+      const later = await replicas.boot(options);
+      await later.begin();
+      await later.die();
+      expect(await next.pay(() => BY_RETRY)).toBe(STOPPED);
+      await wake();
+      const operator = await replicas.boot(options);
+      expect(await operator.calls.unfinished()).toMatchObject([{ key: 'payment:1' }]);
+      expect(await next.pay(() => BY_RETRY)).toBe(STOPPED);
+    });
+
+    it('does not store its result in the stopped record of another request', async () => {
+      const owner = await replicas.boot();
+      const [other, next] = await pair({ call: { fingerprint: () => ['another amount'] } });
+      const { finish } = await owner.begin();
+      await owner.expire();
+      await next.calls.forget('payment:1');
+      await other.begin();
+      await other.die();
+      expect(await next.pay(() => BY_RETRY)).toBe(STOPPED);
+      expect([await finish(), await next.pay(() => BY_RETRY)]).toEqual(['IDEMPOTENCY_LEASE_LOST', STOPPED]);
+    });
+
+    it("returns an operator's result that arrives just before its own", async () => {
+      const [owner, next] = await pair();
+      const { finish } = await owner.begin();
+      await owner.expire();
+      await next.pay(() => BY_RETRY);
+      owner.state.beforeResolve = () => next.calls.resolve('payment:1', 'paid by hand');
+      expect([await finish(), await next.pay(() => BY_RETRY)]).toEqual(['paid by hand', 'paid by hand']);
     });
 
     it('leaves the record stopped if it has also lost its lock', async () => {
@@ -231,6 +286,36 @@ function retries(start: () => Promise<RecordPlace>): void {
     it('does not delay a new call', async () => {
       const { next } = await afterOutage();
       expect(await next.pay(() => BY_RETRY, '2')).toBe(BY_RETRY);
+    });
+
+    it('does not count the time in which the store accepts only reads', async () => {
+      const [owner, next] = await pair({ call: { onCrash: 'rerun' } });
+      const { finish } = await owner.begin();
+      await owner.expire();
+      const work = jest.fn(() => BY_RETRY);
+      const readOnly = () => fail(new Error('the store is read-only'));
+      next.state.nextClaim = readOnly;
+      await next.pay(work);
+      next.state.nextClaim = readOnly;
+      const retry = next.pay(work);
+      await next.idle();
+      await next.clock.advance(LEASE_MS / 4 - 1);
+      next.state.nextClaim = undefined;
+      await next.clock.advance(1);
+      expect([await retry, await finish()]).toEqual(['STORE_UNAVAILABLE', BY_OWNER]);
+      expect(work).not.toHaveBeenCalled();
+    });
+
+    it("costs a call with onUnavailable: 'run' no read, which could hang in the outage", async () => {
+      const next = await replicas.boot({ call: { onUnavailable: 'run' } });
+      next.state.nextClaim = () => fail(new Error('connection lost'));
+      await expect(next.calls.runOnce('mail:1', { waitMs: 0 }, () => 'sent')).rejects.toMatchObject({
+        code: 'STORE_UNAVAILABLE',
+      });
+      await next.idle();
+      next.sent.length = 0;
+      expect(await next.pay(() => BY_RETRY)).toBe(BY_RETRY);
+      expect(next.sent).toEqual(['claim', 'settle']);
     });
 
     it('control: happens at once in a process that saw no outage', async () => {

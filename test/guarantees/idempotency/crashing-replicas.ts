@@ -144,7 +144,11 @@ type Send = () => Promise<unknown>;
 function connectionTo(shared: IdempotencyStore) {
   const claims: RecordClaim[] = [];
   const sent: string[] = [];
-  const state = { isCut: false, nextClaim: undefined as ((send: Send) => Promise<unknown>) | undefined };
+  const state = {
+    isCut: false,
+    nextClaim: undefined as ((send: Send) => Promise<unknown>) | undefined,
+    beforeResolve: undefined as Send | undefined,
+  };
   let pending = 0;
   const store = new Proxy(shared, {
     get(_, name) {
@@ -160,6 +164,7 @@ function connectionTo(shared: IdempotencyStore) {
           pending += 1;
           return (member.apply(shared, args) as Promise<unknown>).finally(() => (pending -= 1));
         };
+        if (name === 'resolve' && state.beforeResolve) return state.beforeResolve().then(send);
         if (name !== 'claim') return send();
         claims.push(args[0] as RecordClaim);
         const { nextClaim } = state;

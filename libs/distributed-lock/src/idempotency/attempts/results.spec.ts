@@ -61,6 +61,16 @@ it('a replica without encryption says why it cannot replay an encrypted result',
   });
 });
 
+it('a replica says why it cannot replay a result if decrypt() returns a Buffer', async () => {
+  const decrypt = (text: string) => Buffer.from(text, 'base64') as unknown as string;
+  const { calls } = setUp({ encryption: { encrypt: (text: string) => btoa(text), decrypt } });
+  await calls.runOnce('k', {}, () => 'paid');
+  await expect(calls.runOnce('k', {}, () => 'again')).rejects.toMatchObject({
+    code: 'IDEMPOTENCY_RESULT_OMITTED',
+    cause: { message: 'decrypt() returned no text' },
+  });
+});
+
 it('a replica says why it cannot replay a result in the format of a later release', async () => {
   const { calls, store } = setUp();
   const settle = store.settle.bind(store);

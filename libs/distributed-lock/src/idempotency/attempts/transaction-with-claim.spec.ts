@@ -34,3 +34,14 @@ describe('a call whose claim was rolled back with its transaction', () => {
     expect(clock.armed).toBe(0);
   });
 });
+
+it('a first attempt that claims inside its transaction runs without asking onCrash', async () => {
+  const clock = new ManualClock();
+  const store = Object.assign(memoryIdempotencyStore({ clock }), { transactions });
+  const calls = new IdempotencyService({ store, clock });
+  const onCrash = jest.fn(() => ({ completed: 'found at the provider' }));
+  expect(await calls.runOnce('k', { transactional: { claim: 'inside' }, onCrash }, () => 'paid')).toBe(
+    'paid',
+  );
+  expect(onCrash).not.toHaveBeenCalled();
+});

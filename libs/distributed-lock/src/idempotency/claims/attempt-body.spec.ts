@@ -1,5 +1,6 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { warningsIn } from '../../../test/spied-warnings.js';
+import { FencedOutError } from '../../core/index.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
 
@@ -63,6 +64,20 @@ describe('a warning', () => {
     ended.open();
     await lateCalls;
     expect(warningsIn(warnings, 'CALL_AFTER_NOT_STARTED')).toHaveLength(count);
+  });
+
+  it('is not logged for a call that outlasts work with a stale write, whose outcome is unknown', async () => {
+    const { calls, warnings, lock } = await setUp();
+    const ended = gate();
+    let lateCall!: Promise<unknown>;
+    const work = () => {
+      lateCall = ended.passed.then(() => lock('mail'));
+      throw new FencedOutError('stale write');
+    };
+    await expect(calls.runOnce('late:stale', {}, work)).rejects.toMatchObject({ outcome: 'unknown' });
+    ended.open();
+    await lateCall;
+    expect(warningsIn(warnings, 'CALL_AFTER_NOT_STARTED')).toEqual([]);
   });
 });
 

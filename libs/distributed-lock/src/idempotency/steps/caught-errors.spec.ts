@@ -31,3 +31,24 @@ it('replays the error of a transaction where DOMException is missing, as in the 
   await outcomeOf(calls.runOnce('k', {}, order));
   expect(errors).toMatchObject(Array(2).fill({ constructor: RangeError, message: 'sold out in run 1' }));
 });
+
+it('does not complete a call that swallows the error of its last transaction, and runs that again', async () => {
+  const { IdempotencyService, markerDatabasesOf } = await import('../index.js');
+  const [clock, fences] = [new ManualClock(), {}];
+  markerDatabasesOf(fences).add(mockDatabase(undefined));
+  const store = memoryIdempotencyStore({ clock });
+  const calls = new IdempotencyService({ store, namespace: 'shop', clock, fences });
+  const soldOut = new RangeError('sold out');
+  const charge = jest.fn(() => 'charged');
+  const book = jest.fn(() => Promise.resolve('booked')).mockRejectedValueOnce(soldOut);
+  const order = async ({ step, transaction }: Attempt) => {
+    await step('charge', {}, charge, { onUnknown: 'rerun', keyTtlMs: Infinity });
+    return transaction('book', book).catch(() => 'not booked');
+  };
+  await expect(calls.runOnce('k', {}, order)).rejects.toMatchObject({
+    code: 'IDEMPOTENCY_UNFINISHED',
+    cause: soldOut,
+  });
+  expect(await calls.runOnce('k', {}, order)).toBe('booked');
+  expect(charge).toHaveBeenCalledTimes(1);
+});
