@@ -5,6 +5,7 @@ import { unfenced } from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
 import { DataSource } from 'typeorm';
 
+import { reportOn } from '../../../libs/distributed-lock/src/cli/audit.js';
 import { describeOnDatabases, describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
 import { leaveToMatrix } from '../../support/suites.js';
 import { API, REJECTED, testClaims, WORKER } from './claims/contract.js';
@@ -84,6 +85,29 @@ describeOnEachDatabase("The claim of TypeORM's guard", (start, dialect) => {
     expect(await place.bank.claimants()).toEqual(['api|account:<>']);
   });
 
+  it('is not read again by a guard that observes', async () => {
+    await programs.boot({ ...API, layer: guardOn(place.database, 'account', { mode: 'observe' }) });
+    programs.statements = [];
+    await programs.pass(20_000, 4_000);
+    expect(programs.statements).toEqual([]);
+  });
+
+  it('does not fail the audit of a guard that observes', async () => {
+    await programs.boot(API);
+    const layer = guardOn(place.database, 'account', { mode: 'observe' });
+    const { text } = await programs.waitFor(reportOn(programs.rootOf({ ...WORKER, layer })));
+    expect(text).not.toContain('A running program has claimed');
+  });
+
+  it('is checked before a received token raises the fence', async () => {
+    const idle = await programs.boot(API);
+    await programs.pass(660_000, 60_000);
+    await programs.boot(WORKER);
+    const accepting = idle.app.get(LockService).acceptToken({ key: 'account:1', token: 7 });
+    await expect(programs.waitFor(accepting)).rejects.toMatchObject(REJECTED);
+    expect(await place.bank.admin.query('SELECT token FROM lock_fence WHERE token = 7')).toEqual([]);
+  });
+
   it('is checked at the first statement with fenceOnAcquire: false', async () => {
     const layer = guardOn(place.database, 'account', { fenceOnAcquire: false });
     const idle = await programs.boot({ ...API, layer });
@@ -101,6 +125,17 @@ describeOnEachDatabase("The claim of TypeORM's guard", (start, dialect) => {
     await programs.pass(20_000);
     expect(programs.statements).toEqual([]);
     expect((await programs.boot({ ...WORKER, tenant: () => 'acme', layer })).waitedMs).toBe(0);
+  });
+
+  it("is renewed in a tenant's database between two short locks", async () => {
+    const layer = guardOn(place.database, 'account', { tenant: 'acme' });
+    const api = await programs.boot({ ...API, tenant: () => 'acme', layer });
+    await api.deposit();
+    programs.statements = [];
+    await programs.pass(2_000);
+    await api.deposit();
+    await programs.pass(2_000);
+    expect(programs.statements).toEqual(['read', 'write']);
   });
 
   it('lets a merged program write a row of the other namespace once its higher token is reset', async () => {

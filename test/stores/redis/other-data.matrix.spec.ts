@@ -147,10 +147,11 @@ describeWithServers(['redis'], 'an address of Redis', () => {
       await expect(store.open?.()).resolves.toBeUndefined();
     });
 
-    it('passes although the server admits no further client', async () => {
+    it('passes although the server admits no further client, and gives up after four connections', async () => {
       const client = await CLIENTS.ioredis(one.url);
       await client.config('SET', 'maxclients', '1');
       await expect(opened.store(redisStore({ client })).open?.()).resolves.toBeUndefined();
+      expect(await client.info('stats')).toMatch(/^rejected_connections:4\b/m);
     });
 
     it.each(['ioredis', 'node-redis'] as const)(
