@@ -10,6 +10,7 @@ import {
   Entity,
   EntityManager,
   JoinColumn,
+  ManyToOne,
   OneToOne,
   PrimaryColumn,
   type SaveOptions,
@@ -24,6 +25,13 @@ class Folder {
   @PrimaryColumn({ type: 'varchar', length: 60 }) id!: string;
   @Column({ type: 'varchar', default: '' }) note!: string;
   @OneToOne(() => Invoice, { cascade: true }) @JoinColumn() invoice!: Invoice;
+}
+
+/** It cascades only to itself. */
+@Entity()
+class Topic {
+  @PrimaryColumn({ type: 'varchar', length: 60 }) id!: string;
+  @ManyToOne(() => Topic, { cascade: ['insert'] }) parent!: Topic | null;
 }
 
 interface Form {
@@ -110,7 +118,7 @@ describeOnEachDialect('expectedLockToken', (start) => {
 
   describe('with a guard', () => {
     const APPROVED = [201, undefined, 'APPROVED'];
-    beforeAll(() => boot([Invoice, InvoiceLine, Label, Folder]));
+    beforeAll(() => boot([Invoice, InvoiceLine, Label, Folder, Topic]));
     afterAll(() => app.close());
 
     it.each(['plain', 'idempotent', 'cascade', 'around'])(
@@ -142,6 +150,26 @@ describeOnEachDialect('expectedLockToken', (start) => {
       },
     );
 
+    it('is not reported as not started by a save() without a transaction', async () => {
+      const { manager, outdated, id } = await invoice();
+      const options = { ...expecting(outdated), transaction: false };
+      await expect(manager.save(Invoice, { id, status: 'APPROVED' }, options)).rejects.toMatchObject({
+        code: 'FENCED_OUT',
+        outcome: 'unknown',
+      });
+    });
+
+    it('is not blamed if it is the token of the own lock, and that lock has a newer owner', async () => {
+      const { manager, id } = await invoice();
+      const stale = await app.get(LockService).acquire(`invoice:${id}`);
+      await manager.query(`UPDATE lock_fence SET token = token + 1 WHERE token = ${stale.token}`);
+      await stale.run(async () => {
+        const saving = manager.save(Invoice, { id, status: 'APPROVED' }, expecting(stale.token));
+        await expect(saving).rejects.toMatchObject({ code: 'FENCED_OUT', outcome: 'unknown' });
+      });
+      await stale.release();
+    });
+
     it.each(['save', 'remove'] as const)('is rejected by %s() of a plain entity', async (method) => {
       const { manager, current, id } = await invoice();
       await manager.insert(Label, { name: id });
@@ -152,6 +180,14 @@ describeOnEachDialect('expectedLockToken', (start) => {
         message: expect.stringContaining('has no @FencedBy'),
       });
       expect(await manager.count(Label)).toBe(before);
+    });
+
+    it('is rejected by save() of a plain entity that cascades to itself', async () => {
+      const manager = app.get(EntityManager);
+      await expect(manager.save(Topic, { id: 'tax' }, expecting(3))).rejects.toMatchObject({
+        code: 'LOCK_CONFIG_INVALID',
+      });
+      expect(await manager.count(Topic)).toBe(0);
     });
 
     it('is rejected outside data, even under the lock', async () => {

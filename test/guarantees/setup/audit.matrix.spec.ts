@@ -1,6 +1,7 @@
 /* `audit` reports each error with which the boot would fail, in the same words. */
 import { Injectable, Module, type ModuleMetadata } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
+import { TypeOrmModule } from '@nestjs/typeorm';
 import { MongoClient } from 'mongodb';
 import {
   type Attempt,
@@ -11,10 +12,11 @@ import {
   Locked,
 } from 'nestjs-distributed-lock';
 import { sqlIdempotencyStore, sqlStore } from 'nestjs-distributed-lock/sql';
-import { createLockTables } from 'nestjs-distributed-lock/typeorm';
+import { createLockTables, DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 
 import { reportOn } from '../../../libs/distributed-lock/src/cli/audit.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
+import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { Opened } from '../../support/opened.js';
 import { describeWithServers, startMongoDb } from '../../support/servers/index.js';
 import { mongoBank } from '../fences/claims/mongo-bank.js';
@@ -78,6 +80,12 @@ describeOnDatabases(['postgres', 'mariadb'], 'audit', (start) => {
   const run = async (sql: string) => (await database.connect()).query(sql);
   const guard = () => guardOn(database).module(KEY);
   const adapter = () => adapterOn(database).module(KEY);
+  const synchronized = (entities: (new () => object)[]) => ({
+    imports: [
+      TypeOrmModule.forRoot({ ...database.source({ entities, synchronize: true }).options }),
+      DistributedLockTypeOrmModule.forRoot(),
+    ],
+  });
   /** Unlike a URL, these do not wait for a migration. */
   const stores = () => {
     const url = database.place.replace('mariadb:', 'mysql:');
@@ -101,6 +109,17 @@ describeOnDatabases(['postgres', 'mariadb'], 'audit', (start) => {
     await run('DROP TABLE lock_fence');
     await expectSameError(guard, /has no table lock_fence/);
     await expectSameError(adapter, /"lock_fence" cannot be used/);
+  });
+
+  it('accepts a missing fence table if synchronize would create it', async () => {
+    await run('DROP TABLE lock_fence');
+    expect(await auditErrors(() => synchronized([Invoice, InvoiceLine, Label]))).toEqual([]);
+  });
+
+  it('creates no fence table without a fenced entity', async () => {
+    await run('DROP TABLE lock_fence');
+    expect(await auditErrors(() => synchronized([Label]))).toEqual([]);
+    await expect(run('SELECT * FROM lock_fence')).rejects.toThrow(/lock_fence.* does(?: not|n't) exist/);
   });
 
   it('reports a table that the guard cannot protect', async () => {

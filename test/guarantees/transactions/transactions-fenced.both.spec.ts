@@ -204,6 +204,14 @@ describeOnEachDatabase('fencedTransaction()', (start, dialect) => {
     await current.release();
   });
 
+  it('commits inside an outer lock that is still held', async () => {
+    const label = (manager: EntityManager) => manager.insert(Label, { name: `nested-${id}` });
+    await first.locks.withLock(`invoice:outer-${id}`, () =>
+      first.locks.withLock(`invoice:${id}`, () => fencedTransaction(label)),
+    );
+    expect(await first.repository(Label).countBy({ name: `nested-${id}` })).toBe(1);
+  });
+
   it('is not fenced by an outer lock whose call has ended', async () => {
     const later = await first.locks.withLock(`invoice:${id}-b`, () =>
       AsyncResource.bind(() => first.locks.withLock(`invoice:${id}`, () => fencedTransaction(settle))),

@@ -7,6 +7,12 @@
 export type AcceptedShortcuts = Readonly<Record<string, Readonly<Record<string, string>>>>;
 
 export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
+  'core/locks/second-keys.ts': {
+    'if (stored.length === 0 && !rendered)': 'It saves a set and some arrays. The list would be empty too.',
+    'if (requests.every(':
+      'It saves two maps. The requests have distinct keys, so they would come back in the same order.',
+    'if (leases.length === 0)': 'It saves a search in an empty list.',
+  },
   'idempotency/attempts/scheduled-calls.ts': {
     "if (event.type === 'claimed')":
       'A call counts as open from its start. This adds it again after a duplicate in the same tick has failed, which matters only if a release before 0.8 then ends it.',
@@ -43,6 +49,12 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
   'idempotency/steps/steps.ts': {
     'if (!hasOpenTransaction) return': 'It saves a turn of the event loop.',
     'if (refused.size === 0) return': 'It saves an equal copy of the steps.',
+  },
+  'nest/idempotent/call-origin.ts': {
+    'if (identity.isUnkeyed)':
+      'It saves the digests of an origin. The record has a random key, so no other call meets its result.',
+    "if (typeof type !== 'function')":
+      'It narrows a type. A call without its object was rejected before, and an instance has a constructor.',
   },
   'sql/connections/several-servers.ts': {
     "if (database.dialect === 'sqlite')":
@@ -123,5 +135,9 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
   },
   'typeorm/guard/writes/write-access.ts': {
     'if (!guessed) return tokens': 'It saves a search that finds no version without an id.',
+  },
+  'typeorm/guard/writes/saves-without-update.ts': {
+    'if (!readings.comparesEarlyReads || isUnfenced()) return undefined':
+      'It saves a walk through the cascades, and a read of their rows. In `unfenced()` no row has a token, and `readBeforeLock` decides without that read.',
   },
 };
