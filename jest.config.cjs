@@ -1,5 +1,5 @@
-// These packages are ESM only and Jest can require() ESM only from Node 24.9 on: on Node 20 both our TypeScript and
-// these packages are turned into CommonJS by swc.
+// These packages are ESM only, and Jest needs an experimental flag for that. So swc turns them into CommonJS, as it does
+// our TypeScript.
 const ES_MODULES = [
   '@nestjs/',
   '.cache/swagger-',

@@ -77,8 +77,7 @@ const SMOKE_TEST = {
 };
 
 const { options, measurements, runs, effort } = readArguments();
-const node = parseInt(process.versions.node);
-const file = options.json ?? join(import.meta.dirname, `../.cache/bench/results-node${node}.json`);
+const file = options.json ?? join(import.meta.dirname, '../.cache/bench/results.json');
 mkdirSync(dirname(file), { recursive: true });
 installPeers();
 

@@ -5,7 +5,7 @@ import { dirname, join } from 'node:path';
 
 export const REPOSITORY = dirname(import.meta.dirname ?? '');
 export const CACHE = join(REPOSITORY, '.cache');
-const OLDEST_NODE = [20, 19];
+const OLDEST_NODE = 26;
 
 /** @typedef {(line: string) => void} Say */
 
@@ -13,9 +13,8 @@ const OLDEST_NODE = [20, 19];
 export const say = (line) => void process.stderr.write(`${line}\n`);
 
 export function requireNode() {
-  const [major = 0, minor = 0] = process.versions.node.split('.').map(Number);
-  if (major > 20 || (major === OLDEST_NODE[0] && minor >= (OLDEST_NODE[1] ?? 0))) return;
-  say(`This needs Node ${OLDEST_NODE.join('.')} or later, and this is ${process.versions.node}.`);
+  if (parseInt(process.versions.node) >= OLDEST_NODE) return;
+  say(`This needs Node ${OLDEST_NODE} or later, and this is ${process.versions.node}.`);
   process.exit(1);
 }
 

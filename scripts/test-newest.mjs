@@ -41,10 +41,6 @@ const SPECS = {
 };
 
 requireNode();
-if (parseInt(process.versions.node) < 22) {
-  say(`Some of the newest releases need Node 22 or later, and this is ${process.versions.node}.`);
-  process.exit(1);
-}
 // Otherwise the suites install nothing that is newer than `PACKAGES_BEFORE`.
 process.env['npm_config_before'] = new Date().toISOString();
 process.env['REQUIRE_SERVERS'] = '1';

@@ -20,7 +20,7 @@ jobs:
         part: >-
           ${{ fromJSON(github.event_name == 'schedule'
           && '["all-matrix", "all-full", "all-mistakes"]'
-          || '["test", "matrix", "check", "nodes", "full", "mistakes"]') }}
+          || '["test", "matrix", "check", "full", "mistakes"]') }}
     runs-on: ubuntu-24.04
     timeout-minutes: ${{ github.event_name == 'schedule' && 150 || 45 }}
     container:
@@ -41,6 +41,9 @@ jobs:
         with:
           micromamba-version: 2.0.5-0
           init-shell: none
+      - uses: actions/setup-node@v6.0.0
+        with:
+          node-version-file: .node-version
       - run: .ci/run ${{ matrix.part }}
 
   # Today's releases of Nest, the drivers, the ORMs and the queues. They can fail an unchanged commit, so only the schedule runs this.
@@ -63,11 +66,9 @@ jobs:
         with:
           micromamba-version: 2.0.5-0
           init-shell: none
-      - id: versions
-        run: grep '^NODE_24=' .ci/versions >> "$GITHUB_OUTPUT"
       - uses: actions/setup-node@v6.0.0
         with:
-          node-version: ${{ steps.versions.outputs.NODE_24 }}
+          node-version-file: .node-version
       - run: npm run test:newest
 
   # The commands of the README, from a path with spaces and with Git's default line ends.
@@ -86,11 +87,9 @@ jobs:
       - uses: actions/checkout@v6.0.3
         with:
           path: my clone
-      - id: versions
-        run: grep '^NODE_22=' .ci/versions >> "$GITHUB_OUTPUT"
       - uses: actions/setup-node@v6.0.0
         with:
-          node-version: ${{ steps.versions.outputs.NODE_22 }}
+          node-version-file: my clone/.node-version
       - run: npm pack
       - run: npm run demo
       - name: Pay an invoice with npm start

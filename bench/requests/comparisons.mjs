@@ -124,9 +124,6 @@ export const TABLES = [
     title: 'Code without locks',
     hasDatabase: true,
     warmUpFactor: 0.5,
-    variants: {
-      no_locks_22: { contender: 'no_locks', nodeMajor: 22 },
-    },
     comparisons: [
       {
         workload: WORKLOADS.update,
@@ -134,7 +131,6 @@ export const TABLES = [
         labels: {
           no_locks: '**Guarded**',
           plain_no_locks: 'Without this library',
-          no_locks_22: '**Guarded, Node 22**',
         },
         readme: [['Read and `save()` without a lock', 'no_locks']],
         showsRange: true,

@@ -4,7 +4,6 @@ import { join } from 'node:path';
 
 import pg from 'pg';
 
-import { installNode } from '../setup/nodes.mjs';
 import { startPostgres } from '../setup/postgres-server.mjs';
 import { CPUS, setPinned, startProcess, startProcessWith, stop } from '../setup/processes.mjs';
 import { startRedis } from '../setup/redis-server.mjs';
@@ -22,7 +21,6 @@ import { startRedis } from '../setup/redis-server.mjs';
  * @typedef {object} Variant How an application differs from the default.
  * @property {string} [contender] default: the application's name
  * @property {string} [library] the folder of a built library. Default: the checkout
- * @property {number} [nodeMajor] default: the running Node
  * @property {string[]} [nodeFlags]
  */
 /** @typedef {Record<'nodeMs' | 'redisMs' | 'postgresMs' | 'roundTrips' | 'effects', number>} Counters */
@@ -72,15 +70,10 @@ export async function warmUpOnBothCpus(deployments, workload, warmUp) {
 }
 
 /** @param {string} name @param {Variant} variant @param {Shared} shared */
-async function deploy(
-  name,
-  { contender = name, library, nodeMajor, nodeFlags },
-  { postgres, redis, clients },
-) {
+async function deploy(name, { contender = name, library, nodeFlags }, { postgres, redis, clients }) {
   const urls = { database: await postgres?.createDatabase(name), redis: `redis://127.0.0.1:${redis.port}` };
   const program = join(import.meta.dirname, 'application.mjs');
-  const node = nodeMajor && installNode(nodeMajor);
-  const options = { cpu: null, node, nodeFlags, env: { BENCH_LIBRARY: library } };
+  const options = { cpu: null, nodeFlags, env: { BENCH_LIBRARY: library } };
   const application = await startProcessWith(options, program, contender, urls);
   setPinned(application.pid, true);
   const port = await application.call('port');

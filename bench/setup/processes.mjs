@@ -47,11 +47,11 @@ export function startProcess(cpu, file, ...args) {
   return startProcessWith({ cpu }, file, ...args);
 }
 
-/** @param {{ cpu: string | null, node?: string, nodeFlags?: string[], env?: Record<string, string | undefined> }} options */
-export async function startProcessWith({ cpu, node = process.execPath, nodeFlags = [], env }, file, ...args) {
+/** @param {{ cpu: string | null, nodeFlags?: string[], env?: Record<string, string | undefined> }} options */
+export async function startProcessWith({ cpu, nodeFlags = [], env }, file, ...args) {
   // A process that waits for its turn looks idle to V8's memory reducer, which would shrink its heap.
   const flags = ['--expose-gc', '--no-warnings', '--no-memory-reducer', ...nodeFlags];
-  const child = spawnOn(cpu, node, [...flags, CHILD, file, JSON.stringify(args)], {
+  const child = spawnOn(cpu, process.execPath, [...flags, CHILD, file, JSON.stringify(args)], {
     env: { ...process.env, ...env },
     stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
   });

@@ -24,7 +24,7 @@ export function prisma8Folder(): string {
       bundle: true,
       keepNames: true,
       platform: 'node',
-      target: 'node20',
+      target: 'node26',
       external: ['pg'],
       supported: { 'dynamic-import': false },
       logLevel: 'error',

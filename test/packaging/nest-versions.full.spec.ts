@@ -1,7 +1,6 @@
 import { Opened } from '../support/opened.js';
 import { inRotation } from '../support/rotation.js';
 import { describeWithServers } from '../support/servers/index.js';
-import { nodeIn } from './nodes.js';
 import { packLibrary, type PackedLibrary } from './packed-library.js';
 import { PAID_ONCE, payWith } from './peer-ranges.js';
 
@@ -17,13 +16,13 @@ describeWithServers(['redis', 'postgres'], 'the packed library', () => {
 
   it.each(
     inRotation([
-      { nest: 10, typeorm: '0.3', node: 18 }, // the oldest Node that the package promises
-      { nest: 11, typeorm: '0.3', node: 24 },
-      { nest: 12, typeorm: '1', node: 24 },
+      { nest: 10, typeorm: '0.3' },
+      { nest: 11, typeorm: '0.3' },
+      { nest: 12, typeorm: '1' },
     ]),
   )(
-    'installs beside Nest $nest and its Terminus, charges once and rejects a stale write on Node $node',
-    async ({ nest, typeorm, node }) => {
+    'installs beside Nest $nest and its Terminus, charges once and rejects a stale write',
+    async ({ nest, typeorm }) => {
       const peers = {
         '@nestjs/common': nest,
         '@nestjs/core': nest,
@@ -34,9 +33,7 @@ describeWithServers(['redis', 'postgres'], 'the packed library', () => {
         'prom-client': 15,
         typeorm,
       };
-      expect(await payWith(peers, library, opened, { node: nodeIn(library.folder, node) })).toEqual(
-        PAID_ONCE,
-      );
+      expect(await payWith(peers, library, opened)).toEqual(PAID_ONCE);
     },
   );
 });

@@ -2,16 +2,10 @@ import { mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { CodeBlock } from '../architecture/document-code.js';
 import { REPOSITORY } from '../architecture/repository-files.js';
-import { nodeIn } from './nodes.js';
 import { npm, run } from './packed-library.js';
-
-export const NODES = [20, 22, 24] as const;
-type NodeVersion = (typeof NODES)[number];
 
 export interface Versions {
   readonly nest: 10 | 11 | 12;
-  /** Installs, compiles and tests the project. */
-  readonly node: NodeVersion;
 }
 
 /** What of `nest new` compiles and tests. The rest, such as linters, takes most of the time to install. */
@@ -58,11 +52,7 @@ export class NewProject {
   /** These, and what is still missing of package.json. `better-sqlite3` is the one of {@link installTools}. */
   install(packages: readonly string[] = []): void {
     const names = packages.map((name) => (name === 'better-sqlite3' ? join(this.#tools, name) : name));
-    npm(
-      ['install', '--install-links', '--no-audit', '--prefer-offline', ...names],
-      this.#folder,
-      this.#node(),
-    );
+    npm(['install', '--install-links', '--no-audit', '--prefer-offline', ...names], this.#folder);
   }
 
   write(files: readonly Pick<CodeBlock, 'name' | 'code'>[]): void {
@@ -92,17 +82,17 @@ export class NewProject {
 
   /** @throws with what the compiler says */
   compile(): void {
-    run(this.#node(), ['node_modules/typescript/bin/tsc', '-p', 'tsconfig.build.json'], this.#folder);
+    run(process.execPath, ['node_modules/typescript/bin/tsc', '-p', 'tsconfig.build.json'], this.#folder);
   }
 
   /** Runs the tests of one file. @throws with what the project's own test runner says */
   test(file: string): void {
-    npm(['test', '--', file], this.#folder, this.#node());
+    npm(['test', '--', file], this.#folder);
   }
 
   /** Runs a compiled file, and returns its last line, which is JSON. */
-  run(file: string, environment: NodeJS.ProcessEnv = {}, node = this.#versions.node): unknown {
-    const printed = run(this.#node(node), [file], this.#folder, { ...this.variables, ...environment });
+  run(file: string, environment: NodeJS.ProcessEnv = {}): unknown {
+    const printed = run(process.execPath, [file], this.#folder, { ...this.variables, ...environment });
     return JSON.parse(printed.trim().split('\n').at(-1) ?? '');
   }
 
@@ -110,14 +100,10 @@ export class NewProject {
   audit(file: string, environment: NodeJS.ProcessEnv): unknown {
     const program = 'node_modules/.bin/nestjs-distributed-lock';
     return JSON.parse(
-      run(this.#node(), [program, 'audit', file, '--json'], this.#folder, {
+      run(process.execPath, [program, 'audit', file, '--json'], this.#folder, {
         ...this.variables,
         ...environment,
       }),
     );
-  }
-
-  #node(version = this.#versions.node): string {
-    return nodeIn(this.#tools, version);
   }
 }

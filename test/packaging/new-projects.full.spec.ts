@@ -3,7 +3,7 @@ import { stepsOf } from '../architecture/document-code.js';
 import { BOOK, FOR_ROOT, IMPORTS, PAY, VARIABLES } from '../support/readme.js';
 import { describeWithServers, startRedis, type RedisServer } from '../support/servers/index.js';
 import { IDEMPOTENT, SCHEDULED } from './members.js';
-import { installTools, NewProject, NODES } from './new-project.js';
+import { installTools, NewProject } from './new-project.js';
 import { GIT_URL, packLibrary, type PackedLibrary } from './packed-library.js';
 
 /** For an installation, or the build: seconds, and minutes on a busy machine. */
@@ -14,9 +14,9 @@ jest.setTimeout(600_000);
  * commit.
  */
 const PROJECTS = [
-  { nest: 10, node: 20, typeorm: '0.3', ioredis: '5', from: 'the tarball' }, // CommonJS, tested by ts-jest
-  { nest: 11, node: 22, typeorm: '1', ioredis: '6', from: 'git' }, // the same
-  { nest: 12, node: 24, typeorm: '1', ioredis: '6', from: 'the tarball' }, // ES modules, tested by Vitest
+  { nest: 10, typeorm: '0.3', ioredis: '5', from: 'the tarball' }, // CommonJS, tested by ts-jest
+  { nest: 11, typeorm: '1', ioredis: '6', from: 'git' }, // the same
+  { nest: 12, typeorm: '1', ioredis: '6', from: 'the tarball' }, // ES modules, tested by Vitest
 ] as const;
 
 /**
@@ -288,9 +288,10 @@ describe('a new project', () => {
           expect([run(), run()]).toEqual([booked(['booked 50', 'booked 50']), booked([])]);
         });
 
-        it(`replays an order across restarts, on Node ${NODES.join(', ')}`, () => {
-          const runs = NODES.map((node) => project.run('dist/orders.js', { LOCK_STORE: redis.url }, node));
-          expect(runs).toEqual(NODES.map(() => orderedAs(idOf(runs[0]))));
+        it('replays an order across restarts', () => {
+          const run = () => project.run('dist/orders.js', { LOCK_STORE: redis.url });
+          const [first, second] = [run(), run()];
+          expect([first, second]).toEqual([orderedAs(idOf(first)), orderedAs(idOf(first))]);
         });
       });
     });

@@ -99,12 +99,9 @@ function runModule(folder: string, code: string): { status: number | null; outpu
 }
 
 /** `node` runs npm, and all that npm runs. */
-export function npm(args: readonly string[], cwd: string, node = process.execPath): string {
+export function npm(args: readonly string[], cwd: string): string {
   const script = process.env['npm_execpath'];
-  const environment = { PATH: `${dirname(node)}${delimiter}${process.env['PATH']}` };
-  return script?.endsWith('.js')
-    ? run(node, [script, ...args], cwd, environment)
-    : run('npm', args, cwd, environment);
+  return script?.endsWith('.js') ? run(process.execPath, [script, ...args], cwd) : run('npm', args, cwd);
 }
 
 /** Jest's timeout cannot end a synchronous call. It leaves room for an installation that builds the library. */

@@ -119,7 +119,7 @@ export async function payWith(
   peers: object,
   { folder, tarball }: PackedLibrary,
   opened: Opened,
-  { npmFlags = [] as string[], node = process.execPath } = {},
+  { npmFlags = [] as string[] } = {},
 ) {
   const project = mkdtempSync(join(folder, 'peers-'));
   writeFileSync(join(project, 'package.json'), '{}');
@@ -130,7 +130,7 @@ export async function payWith(
     REDIS: opened.server(await startRedis()).url,
     DATABASE: opened.server(await startPostgres()).url,
   };
-  return JSON.parse(run(node, ['main.mjs'], project, urls));
+  return JSON.parse(run(process.execPath, ['main.mjs'], project, urls));
 }
 
 export function describePeerRanges(packed: () => PackedLibrary): void {

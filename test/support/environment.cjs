@@ -1,6 +1,4 @@
-// Jest's own environment, which also ends the AsyncLocalStorages of each top-level block. On Node 20 each one that was used is invoked at every
-// promise from then on: after 16 files in one process, 200,000 promises took 1 s instead of 0.04 s.
-const { AsyncLocalStorage } = require('node:async_hooks');
+// Jest's own environment. It also selects the tests of a suite, seeds their random values, and finds what a spec leaves open.
 const { TestEnvironment } = require('jest-environment-node');
 const { recorderOf } = require('../branch-coverage/recorder.cjs');
 const { bindBuiltIns, compileModulesOnce } = require('./fast-sandbox.cjs');
@@ -16,27 +14,6 @@ compileModulesOnce();
 seedChildren();
 /** See servers/shared-server.ts. */
 const sharedServerUrls = new Map();
-
-/** @type {Set<AsyncLocalStorage<unknown>>} */
-const used = new Set();
-const { run, enterWith } = AsyncLocalStorage.prototype;
-Object.assign(AsyncLocalStorage.prototype, {
-  /** @this {AsyncLocalStorage<unknown>} @param {Parameters<typeof run>} args */
-  run(...args) {
-    used.add(this);
-    return run.apply(this, args);
-  },
-  /** @this {AsyncLocalStorage<unknown>} @param {unknown} store */
-  enterWith(store) {
-    used.add(this);
-    enterWith.call(this, store);
-  },
-});
-
-function disableStorages() {
-  for (const storage of used) storage.disable();
-  used.clear();
-}
 
 /** The title of a test or block, after those of the blocks around it. */
 function fullTitle({ name, parent }) {
@@ -81,7 +58,6 @@ module.exports = class extends TestEnvironment {
     if (name === 'run_describe_start' || name === 'test_start')
       this.#selectRandomValues(fullTitle(test ?? describeBlock));
     if (name === 'test_done') this.#coverage?.endTest(fullTitle(test), test.duration);
-    if (name === 'run_describe_finish' && describeBlock.parent === rootDescribeBlock) disableStorages();
     return name === 'run_finish' ? this.#failIfLeftOpen(unhandledErrors) : undefined;
   }
 
@@ -101,7 +77,6 @@ module.exports = class extends TestEnvironment {
   /** @override */
   async teardown() {
     this.#coverage?.write({ spec: this.#file, suite: process.env.TEST_SUITE });
-    disableStorages();
     await super.teardown();
   }
 };

@@ -29,7 +29,7 @@ function runIn(project: string): unknown {
       packages: 'external',
       platform: 'node',
       format: 'esm',
-      target: 'node20',
+      target: 'node26',
       logLevel: 'error',
     });
     return JSON.parse(execFileSync(process.execPath, [outfile], { encoding: 'utf8' }));

@@ -8,11 +8,7 @@ import {
   MeterProvider,
   PeriodicExportingMetricReader,
 } from '@opentelemetry/sdk-metrics';
-import {
-  BasicTracerProvider,
-  InMemorySpanExporter,
-  SimpleSpanProcessor,
-} from '@opentelemetry/sdk-trace-base';
+import { InMemorySpanExporter, SimpleSpanProcessor, TracerProvider } from '@opentelemetry/sdk-trace';
 import { register, Registry } from 'prom-client';
 import { DataSource } from 'typeorm';
 
@@ -510,7 +506,7 @@ describe('LockMetricsModule', () => {
 
   it('makes spans of waits and holds, inside of the span that requested the lock', async () => {
     const exporter = new InMemorySpanExporter();
-    const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] });
+    const provider = new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] });
     context.setGlobalContextManager(new AsyncLocalStorageContextManager().enable());
     trace.setGlobalTracerProvider(provider);
     ends.push(async () => (trace.disable(), context.disable()));
@@ -538,7 +534,7 @@ describe('LockMetricsModule', () => {
 
   it('makes a span of each step, which says whether it was replayed', async () => {
     const exporter = new InMemorySpanExporter();
-    const provider = new BasicTracerProvider({ spanProcessors: [new SimpleSpanProcessor(exporter)] });
+    const provider = new TracerProvider({ spanProcessors: [new SimpleSpanProcessor({ exporter })] });
     const { app } = await boot({ registry: new Registry(), tracer: provider.getTracer('test') });
     const mail = jest.fn().mockRejectedValueOnce(new Error('timeout'));
     const options = { onUnknown: 'rerun', keyTtlMs: 3_600_000, refusals: [RangeError] } as const;

@@ -135,7 +135,7 @@ function digestOf(settings) {
 
 const load = async (source) => import(pathToFileURL(await compileAll(source)).href);
 
-module.enableCompileCache?.(join(FOLDER, 'bytecode')); // Node 20 has none
+module.enableCompileCache(join(FOLDER, 'bytecode'));
 const seed = ownSeed();
 if (seed) {
   Math.random = (await load(join(ROOT, 'test/support/seed.ts'))).seededRandom(seed);

@@ -17,7 +17,7 @@ export function normalizeDatabaseUrl(driver: string, rest: string, example: stri
   const text = rest.startsWith('//') ? rest.slice(2) : '';
   const [, login, server = text] = WELL_FORMED.exec(text) ?? /^(.*)@(.*)$/s.exec(text) ?? [];
   const href = `${driver}://${encodeLogin(login)}${SOCKET_PARAMETER.test(server) ? 'localhost' : ''}${server}`;
-  const url = URL.canParse(href) ? new URL(href) : undefined;
+  const url = URL.parse(href);
   if (url?.host) return url;
   throw invalidUrl(`${driver}:${rest}`, `names no server. Write ${example}`);
 }

@@ -23,7 +23,7 @@ export function isRedisUrl(text: string): boolean {
 export function normalizeRedisUrl(written: string, example: string = 'redis://host:port[/db]'): URL {
   const text = unquoted(written);
   const href = fromSocket(text) ?? fromConnectionString(text) ?? fromServer(text) ?? '';
-  const url = URL.canParse(href) ? new URL(href) : undefined;
+  const url = URL.parse(href);
   if (!url?.host) throw invalidUrl(text, `names no server. Write ${example}`);
   if (/^\/?\d*\/?$/.test(url.pathname)) return url;
   throw invalidUrl(text, 'names a database that is not a number. Use an integer from 0, or omit it');

@@ -2,7 +2,6 @@
 // decorators and the TypeORM guard use it.
 
 import { LockConfigInvalidError, LockKeyInvalidError } from '../errors/errors.js';
-import { escapePattern } from './escape-pattern.js';
 import {
   canonicalText,
   describeValue,
@@ -140,7 +139,7 @@ export function keyPartText(value: unknown, key: string): string | null {
   const text = typeof value === 'string' && value.length > key.length ? null : textOf(value);
   if (text === null || hasLoneSurrogate(text)) return null;
   const part = escapeValue(text);
-  return key.includes(part) && new RegExp(`(?<!\\d)${escapePattern(part)}(?!\\d)`).test(key) ? text : null;
+  return key.includes(part) && new RegExp(`(?<!\\d)${RegExp.escape(part)}(?!\\d)`).test(key) ? text : null;
 }
 
 function textOf(value: unknown): string | null {

@@ -104,5 +104,5 @@ export function spellingsOf(value: string): readonly string[] {
 
 /** True for text with half of a surrogate pair, which no store can represent. */
 export function hasLoneSurrogate(text: string): boolean {
-  return !isAscii(text) && /\p{Surrogate}/u.test(text);
+  return !text.isWellFormed();
 }

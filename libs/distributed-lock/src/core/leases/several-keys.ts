@@ -117,7 +117,7 @@ export async function runUnderAll<One, T>(
   let outcome = new Promise<T>((resolve, reject) => {
     const enterAll = async (): Promise<T> => {
       for (const one of all.slice(0, -1)) {
-        const [entered, ended] = [deferred<void>(), deferred<T>()];
+        const [entered, ended] = [Promise.withResolvers<void>(), Promise.withResolvers<T>()];
         const result = runUnder(one, (lease) => {
           leases.push(lease);
           entered.resolve();
@@ -149,12 +149,6 @@ async function endAll<T>(runs: readonly OpenRun<T>[], outcome: Promise<T>): Prom
     if (result.status === 'rejected' && (given.status !== 'rejected' || given.reason !== result.reason))
       throw result.reason;
   return outcome;
-}
-
-function deferred<T>(): { readonly promise: Promise<T>; readonly resolve: (value: T | Promise<T>) => void } {
-  let resolve!: (value: T | Promise<T>) => void;
-  const promise = new Promise<T>((settle) => (resolve = settle));
-  return { promise, resolve };
 }
 
 /** Links the holds of one call, so that each write under them requires all of the locks. */

@@ -163,8 +163,7 @@ class TickAttempts {
       earlier.start = start;
       return earlier.result;
     }
-    let settlers!: Pick<Attempt, 'resolve' | 'reject'>;
-    const result = new Promise((resolve, reject) => (settlers = { resolve, reject }));
+    const { promise: result, ...settlers } = Promise.withResolvers<unknown>();
     this.#waiting.push({ args, start, result, ...settlers });
     this.#wake?.abort();
     return result;

@@ -264,6 +264,6 @@ function statementsOf(operations: readonly Operation[]): Promise<unknown> {
 }
 
 function newSignal<T = void>(): Signal<T> {
-  let raise!: Signal<T>['raise'];
-  return { raised: new Promise((resolve) => (raise = resolve)), raise };
+  const { promise, resolve } = Promise.withResolvers<T>();
+  return { raised: promise, raise: resolve };
 }

@@ -255,7 +255,7 @@ function secondsOf({ ttlMs }: LockClaim): number {
 
 function hostsOf(hosts: string | readonly string[] | undefined): URL[] {
   const list = typeof hosts === 'string' ? [hosts] : (hosts ?? []);
-  const urls = list.filter((host) => URL.canParse(host)).map((host) => new URL(host));
+  const urls = list.flatMap((host) => URL.parse(host) ?? []);
   const usable = urls.filter(({ protocol, username }) => /^https?:$/.test(protocol) && username === '');
   const kinds = new Set(usable.map(({ protocol }) => protocol));
   if (list.length > 0 && usable.length === list.length && kinds.size === 1) return usable;

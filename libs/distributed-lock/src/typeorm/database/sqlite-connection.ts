@@ -100,7 +100,7 @@ interface Turn {
   over: boolean;
 }
 
-/** One for all DataSources, because each storage slows down every promise before Node.js 24. */
+/** One for all DataSources, because each `run()` copies the entries of all storages in its context. */
 const heldTurns = new AsyncContext<Turn>();
 
 /**
@@ -150,8 +150,8 @@ class SingleConnectionTurns implements Turns {
   takeForStatement<T>(send: () => Promise<T>): Promise<T> {
     if (this.#hasTurn()) return send();
     if (!this.#taken) return this.#runInTurn(send);
-    let resolve!: () => void;
-    const sent = (this.#lastSent = new Promise<void>((settle) => (resolve = settle)));
+    const { promise: sent, resolve } = Promise.withResolvers<void>();
+    this.#lastSent = sent;
     const noteSent = (): void => {
       if (this.#lastSent === sent) this.#lastSent = undefined;
       resolve();

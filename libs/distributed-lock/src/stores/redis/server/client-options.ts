@@ -71,7 +71,7 @@ export function serverOptions(text: string, access: RedisAccess): ServerOptions 
 
 /** `redisStore({ url })` accepts what ioredis does: no host is localhost, and a path that is not a number is database 0. */
 function withDriverDefaults(text: string): string {
-  const url = URL.canParse(text) ? new URL(text) : undefined;
+  const url = URL.parse(text);
   // A later "@" belongs to a password that lacks its percent-encoding.
   if (!url || !/^rediss?:\/\//.test(url.href) || (url.pathname + url.search + url.hash).includes('@'))
     return text;

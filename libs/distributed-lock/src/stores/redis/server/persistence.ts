@@ -93,7 +93,7 @@ interface AddressedClient {
 function hostsOf({ url, sentinels, cluster, client }: RedisTarget): readonly string[] {
   if (url !== undefined) {
     const { address } = serverOptions(url, {});
-    return [URL.canParse(address) ? new URL(address).hostname : ''];
+    return [URL.parse(address)?.hostname ?? ''];
   }
   const given = (client ?? {}) as AddressedClient;
   const { options, masters } = given;

@@ -3,7 +3,7 @@
 
 import { AsyncLocalStorage } from 'node:async_hooks';
 
-/** Before Node.js 24, each storage in use slows down every promise of the process. So all slots share one. */
+/** Each `run()` copies the entries of all storages in its context. So all slots share one. */
 const storage = new AsyncLocalStorage<readonly unknown[]>();
 let slots = 0;
 

@@ -20,7 +20,7 @@ export class TransactionContext implements CallTracker {
   readonly noteLockRequest = noteNewWork;
   readonly #users = new Set<symbol>();
 
-  /** Before Node.js 24, each storage in use slows down every promise of the process. So the guards of tenants share a context. */
+  /** Each `run()` copies the entries of all storages in its context. So the guards of tenants share a context. */
   static for(locks: LockService, tenant: string | undefined): TransactionContext {
     if (tenant === undefined) return new TransactionContext();
     const shared = ofTenants.get(locks) ?? new TransactionContext();

@@ -2,7 +2,6 @@
 
 import type { EntityMetadata } from 'typeorm';
 
-import { escapePattern } from '../../../core/index.js';
 import type { Dialect, SqlWrite, WriteVerb } from '../../../sql/index.js';
 import type { FencedEntity, FencedJunction } from '../../fence/index.js';
 
@@ -29,7 +28,7 @@ export class FencedTables {
       ...junctions.map(({ entity, metadata }) => tableOf(dialect, entity, metadata)),
     ];
     const names = this.#tables.map((table) => table.names.at(-1) as string);
-    this.#mention = new RegExp(names.map(escapePattern).join('|') || '(?!)', 'i');
+    this.#mention = new RegExp(names.map(RegExp.escape).join('|') || '(?!)', 'i');
   }
 
   /** False if the statement certainly names none of the tables. It is cheaper than parsing the statement. */
