@@ -3,6 +3,8 @@
 const ES_MODULES = [
   '@nestjs/',
   '.cache/swagger-',
+  'kysely/',
+  'kysely-postgres-js/',
   'p-queue/',
   'p-timeout/',
   'postgres/',

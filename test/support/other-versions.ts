@@ -1,17 +1,12 @@
 // Installs the tested versions that no lock file has, and runs specs with them. test/packages/other-versions.json lists them in sets.
 import { join } from 'node:path';
 
-import { buildSync } from 'esbuild';
-
 import { otherVersions } from '../../scripts/tested-versions.mjs';
 import { installPinned } from './pinned-packages.js';
 
 type Versions = Readonly<Record<string, string>>;
 
 export const OTHER_VERSIONS = otherVersions();
-
-/** Jest cannot load these, so each gets a CommonJS bundle. */
-const ES_MODULES: readonly string[] = ['kysely', 'kysely-postgres-js'];
 
 /** @param set a name in the list, such as `nest-10` */
 export function versionsOf(set: string): Versions {
@@ -63,25 +58,6 @@ function lockedName(name: string): string {
 }
 
 function installModules(set: string): { name: string; file: string }[] {
-  const names = Object.keys(versionsOf(set));
-  const folder = installVersions(set, (draft) => {
-    for (const name of names) if (ES_MODULES.includes(name)) bundle(draft, name);
-  });
-  return names.map((name) => ({ name, file: fileOf(folder, name) }));
-}
-
-function fileOf(folder: string, name: string): string {
-  return ES_MODULES.includes(name) ? join(folder, `${name}.cjs`) : join(folder, 'node_modules', name);
-}
-
-function bundle(folder: string, name: string): void {
-  buildSync({
-    absWorkingDir: folder,
-    entryPoints: [name],
-    outfile: fileOf(folder, name),
-    bundle: true,
-    platform: 'node',
-    supported: { 'dynamic-import': false },
-    logLevel: 'error',
-  });
+  const folder = installVersions(set);
+  return Object.keys(versionsOf(set)).map((name) => ({ name, file: join(folder, 'node_modules', name) }));
 }

@@ -3,7 +3,7 @@ import { describeOnDatabases } from '../../support/databases.js';
 import { describeWithVersions } from '../../support/other-versions.js';
 import type * as Conditions from './conditions.js';
 
-describeWithVersions(['kysely', 'postgres-3'], () => {
+describeWithVersions(['kysely-0.28', 'postgres-3'], () => {
   const { describeLayers } = jest.requireActual<typeof Conditions>('./conditions');
   describeOnDatabases(
     ['postgres', 'mariadb'],

@@ -1,9 +1,9 @@
 import type * as Contract from '../orm/contract.js';
 import type * as Libraries from '../orm/libraries.js';
 import type * as Rules from '../orm/transaction-rules.js';
-import { describeWithNewest, include } from './releases.js';
+import { describeWithVersions, include } from '../support/other-versions.js';
 
-describeWithNewest(['kysely', 'kysely-postgres-js'], () => {
+describeWithVersions(['kysely-0.28'], () => {
   const { adapterContract } = jest.requireActual<typeof Contract>('../orm/contract');
   const { LIBRARIES } = jest.requireActual<typeof Libraries>('../orm/libraries');
   const { innerCalls, endedSessions } = jest.requireActual<typeof Rules>('../orm/transaction-rules');
