@@ -1,6 +1,7 @@
 // These packages are ESM only, and Jest needs an experimental flag for that. So swc turns them into CommonJS, as it does
 // our TypeScript.
 const ES_MODULES = [
+  '@mikro-orm/',
   '@nestjs/',
   '.cache/swagger-',
   'kysely/',

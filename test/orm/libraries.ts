@@ -1,3 +1,4 @@
+import type * as MikroDecorators from '@mikro-orm/decorators/legacy';
 import type * as Mikro from '@mikro-orm/postgresql';
 import type { Dialect } from 'kysely';
 import { createPool } from 'mysql2/promise';
@@ -246,15 +247,25 @@ export const sequelize: Library = async (url, kind, max) => {
   });
 };
 
-export type MikroOrmPackage = typeof Mikro & Record<'MySqlDriver' | 'MariaDbDriver', unknown>;
+export type MikroOrmPackage = typeof Mikro &
+  Pick<typeof MikroDecorators, 'Transactional'> &
+  Record<'MySqlDriver' | 'MariaDbDriver', unknown>;
 
 export async function mikroOrmPackage(version: 6 | 7): Promise<MikroOrmPackage> {
-  if (version === 7) return import((await import('./mikro-orm-7.js')).mikroOrm7File());
-  const [{ MySqlDriver }, { MariaDbDriver }] = [
-    await import('@mikro-orm/mysql'),
-    await import('@mikro-orm/mariadb'),
-  ];
-  return { ...(await import('@mikro-orm/postgresql')), MySqlDriver, MariaDbDriver };
+  if (version === 6) return (await import('./mikro-orm-6.js')).loadMikroOrm6() as MikroOrmPackage;
+  const { MySqlDriver } = await import('@mikro-orm/mysql');
+  const { MariaDbDriver } = await import('@mikro-orm/mariadb');
+  const { Transactional } = await import('@mikro-orm/decorators/legacy');
+  return { ...(await import('@mikro-orm/postgresql')), MySqlDriver, MariaDbDriver, Transactional };
+}
+
+/** Version 7 connects at its first statement. Version 6 must be told to wait. */
+export async function unconnectedMikroOrm(
+  version: 6 | 7,
+  entities: Mikro.Options['entities'],
+): Promise<Mikro.MikroORM> {
+  const { MikroORM } = await mikroOrmPackage(version);
+  return MikroORM.init({ dbName: 'unused', entities, ...(version === 6 && { connect: false }) });
 }
 
 export interface MikroOrmClient extends Client<Mikro.EntityManager> {

@@ -1,15 +1,16 @@
-import { EntitySchema, MikroORM, wrap } from '@mikro-orm/postgresql';
 import { IdempotencyService, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 
-class Account {
-  id!: number;
-  balance!: number;
-}
+import { mikroOrmPackage, unconnectedMikroOrm } from './libraries.js';
 
-it('advises toObject() for a MikroORM entity, and replays that', async () => {
+it.each([6, 7] as const)('advises toObject() for a MikroORM %i entity, and replays that', async (version) => {
+  class Account {
+    id!: number;
+    balance!: number;
+  }
+  const { EntitySchema, wrap } = await mikroOrmPackage(version);
   const properties = { id: { type: 'integer', primary: true }, balance: { type: 'integer' } } as const;
   const entities = [new EntitySchema({ class: Account, properties })];
-  const orm = await MikroORM.init({ dbName: 'unused', connect: false, entities });
+  const orm = await unconnectedMikroOrm(version, entities);
   const reasons: string[] = [];
   const calls = new IdempotencyService({
     store: memoryIdempotencyStore(),

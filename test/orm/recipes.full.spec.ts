@@ -2,6 +2,8 @@
 import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 
+import { MikroOrmModule } from '@mikro-orm/nestjs';
+import { EntityManager, PostgreSqlDriver } from '@mikro-orm/postgresql';
 import { Controller, Module, Post } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { LockService } from 'nestjs-distributed-lock';
@@ -13,7 +15,6 @@ import { REPOSITORY } from '../architecture/repository-files.js';
 import { describeOnDatabases } from '../support/databases.js';
 import { Bank } from './bank.js';
 import { driver } from './libraries.js';
-import { mikroOrm7File } from './mikro-orm-7.js';
 import { install } from './write-trigger/outcome.js';
 
 const GUIDE = stepsOf('docs/fencing/other-orms.md').at(-1)!;
@@ -84,11 +85,7 @@ describeOnDatabases(['postgres'], 'the recipes', () => {
   ])('fence twenty requests with %s', (_name, files) => expectFenced(write(files)));
 
   it('fence twenty requests with MikroORM 7, whose request context has loaded the entity before', async () => {
-    const file = mikroOrm7File();
-    const { MikroOrmModule, PostgreSqlDriver, EntityManager } = await import(file);
-    const load = write(
-      recipe('mikro-orm').map((one) => ({ ...one, code: one.code.replace('@mikro-orm/postgresql', file) })),
-    );
+    const load = write(recipe('mikro-orm'));
     const { Account } = await load('account');
     const orm = MikroOrmModule.forRoot({
       driver: PostgreSqlDriver,
@@ -96,7 +93,7 @@ describeOnDatabases(['postgres'], 'the recipes', () => {
       entities: [Account],
     });
     await expectFenced(load, [orm as never], (get, id) =>
-      (get(EntityManager as never) as typeof EntityManager).findOneOrFail(Account, id),
+      (get(EntityManager as never) as EntityManager).findOneOrFail(Account, id),
     );
   });
 

@@ -1,5 +1,5 @@
 // How each ORM begins, passes and uses a transaction of its own.
-import { type EntityManager, EntitySchema, MikroORM } from '@mikro-orm/postgresql';
+import type { EntityManager } from '@mikro-orm/postgresql';
 import { createNamespace, destroyNamespace } from 'cls-hooked';
 import { drizzle } from 'drizzle-orm/node-postgres';
 import { drizzle as drizzleOnPostgresJs } from 'drizzle-orm/postgres-js';
@@ -19,6 +19,7 @@ import postgres from 'postgres';
 import { Sequelize, type Transaction } from 'sequelize';
 
 import { READ, type Row, typed, writeSql } from '../guarantees/transactions/untracked/table.js';
+import { mikroOrmPackage } from './libraries.js';
 import { type PrismaClient, prismaClientAt } from './prisma-client.js';
 import { executeRaw, type Prisma8, prisma8On } from './prisma-8.js';
 
@@ -26,6 +27,32 @@ interface Account {
   id: number;
   balance: number;
 }
+
+const mikroOrm = (version: 6 | 7): Row => ({
+  library: 'MikroORM',
+  isAmbient: true,
+  tracker: 'mikroOrmAdapter',
+  async connect({ place }) {
+    const { EntitySchema, MikroORM } = await mikroOrmPackage(version);
+    const schema = new EntitySchema<Account>({
+      name: 'Account',
+      properties: { id: { type: 'number', primary: true }, balance: { type: 'number' } },
+    });
+    const root = await MikroORM.init({ clientUrl: place, entities: [schema] });
+    return typed<EntityManager>({
+      root,
+      begin: (work) => root.em.fork().transactional(work),
+      read: async (em) => (await em.findOneOrFail(schema, 1)).balance,
+      // As is usual in MikroORM, the transaction flushes the change at its end.
+      write: async (em, balance) => em.assign(await em.findOneOrFail(schema, 1), { balance }),
+      derive: (em, work) => em.transactional((inner) => work(inner.fork({ keepTransactionContext: true }))),
+      clear: (em) => em.flush().then(() => em.clear()),
+      repositoryOf: (em) => em.getRepository(schema),
+      adapter: () => mikroOrmAdapter(root),
+      close: () => root.close(),
+    });
+  },
+});
 
 const kysely = (isControlled: boolean): Row => ({
   library: 'Kysely',
@@ -158,30 +185,8 @@ export const OTHER_LIBRARIES: Record<string, Row> = {
       });
     },
   },
-  MikroORM: {
-    library: 'MikroORM',
-    isAmbient: true,
-    tracker: 'mikroOrmAdapter',
-    async connect({ place }) {
-      const schema = new EntitySchema<Account>({
-        name: 'Account',
-        properties: { id: { type: 'number', primary: true }, balance: { type: 'number' } },
-      });
-      const root = await MikroORM.init({ clientUrl: place, entities: [schema] });
-      return typed<EntityManager>({
-        root,
-        begin: (work) => root.em.fork().transactional(work),
-        read: async (em) => (await em.findOneOrFail(schema, 1)).balance,
-        // As is usual in MikroORM, the transaction flushes the change at its end.
-        write: async (em, balance) => em.assign(await em.findOneOrFail(schema, 1), { balance }),
-        derive: (em, work) => em.transactional((inner) => work(inner.fork({ keepTransactionContext: true }))),
-        clear: (em) => em.flush().then(() => em.clear()),
-        repositoryOf: (em) => em.getRepository(schema),
-        adapter: () => mikroOrmAdapter(root),
-        close: () => root.close(),
-      });
-    },
-  },
+  'MikroORM 6': mikroOrm(6),
+  'MikroORM 7': mikroOrm(7),
   Sequelize: {
     library: 'Sequelize',
     isAmbient: true,

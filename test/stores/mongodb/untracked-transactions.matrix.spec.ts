@@ -1,7 +1,6 @@
 /* Mongoose reruns a transaction after a write conflict. An idempotent call inside it would be replayed without its write. */
 import { AsyncResource } from 'node:async_hooks';
 
-import { EntitySchema, MikroORM } from '@mikro-orm/postgresql';
 import mongoose from 'mongoose';
 import { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
 
@@ -15,6 +14,7 @@ import {
   TOLERANT,
   warnings,
 } from '../../guarantees/transactions/untracked/application.js';
+import { mikroOrmPackage, unconnectedMikroOrm } from '../../orm/libraries.js';
 import { describeWithServers, startMongoReplicaSet } from '../../support/servers/index.js';
 
 describeWithServers(['mongodb'], 'a call inside a transaction of Mongoose', () => {
@@ -102,22 +102,26 @@ describeWithServers(['mongodb'], 'a call inside a transaction of Mongoose', () =
     expect([await orders(), warnings()]).toEqual([3, []]);
   });
 
-  it('gives no advice for SQL if a manager of MikroORM has the session', async () => {
-    const { accounts } = await start();
-    const entities = [
-      new EntitySchema<{ id: number }>({
-        name: 'Order',
-        properties: { id: { type: 'number', primary: true } },
-      }),
-    ];
-    const em = MikroORM.initSync({ entities, dbName: 'unused', connect: false }).em.fork();
-    await connection.transaction((session) => {
-      em.setTransactionContext(session); // as its driver for MongoDB does
-      return accounts.locked(em, nothing);
-    });
-    expect(warnings()).toEqual([expect.stringContaining('of MongoDB')]);
-    expect(warnings()[0]).not.toContain('mikroOrmAdapter');
-  });
+  it.each([6, 7] as const)(
+    'gives no advice for SQL if a manager of MikroORM %i has the session',
+    async (version) => {
+      const { EntitySchema } = await mikroOrmPackage(version);
+      const { accounts } = await start();
+      const entities = [
+        new EntitySchema<{ id: number }>({
+          name: 'Order',
+          properties: { id: { type: 'number', primary: true } },
+        }),
+      ];
+      const em = (await unconnectedMikroOrm(version, entities)).em.fork();
+      await connection.transaction((session) => {
+        em.setTransactionContext(session); // as its driver for MongoDB does
+        return accounts.locked(em, nothing);
+      });
+      expect(warnings()).toEqual([expect.stringContaining('of MongoDB')]);
+      expect(warnings()[0]).not.toContain('mikroOrmAdapter');
+    },
+  );
 
   it('accepts the session of a fenced transaction', async () => {
     const { accounts, locks } = await start();
