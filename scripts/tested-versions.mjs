@@ -60,7 +60,11 @@ export const INTEGRATED_PACKAGES = {
 };
 
 /**
- * Sets of packages that are installed together, by name. The `newer` releases are not locked, because they need Node 22.
+ * Sets of packages that are installed together, by name. The `newer` releases cannot be locked:
+ *
+ * - `better-sqlite3`: libsql stands in for it in the other specs.
+ * - `mongodb`: TypeORM and Mongoose accept only version 7 of the driver.
+ * - `prisma`: version 8 consists of other packages than `@prisma/client` 7.
  *
  * @typedef {Record<'older' | 'newer', Record<string, Record<string, string>>>} OtherVersions
  */

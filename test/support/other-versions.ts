@@ -31,10 +31,6 @@ export function installVersions(set: string, prepare?: (folder: string) => void)
 export function describeWithVersions(sets: readonly string[], define: () => void): void {
   const releases = sets.flatMap((set) => Object.entries(versionsOf(set)));
   const title = `With ${releases.map((release) => release.join(' ')).join(', ')}`;
-  if (parseInt(process.versions.node) < 22 && sets.some((set) => set in OTHER_VERSIONS.newer)) {
-    it.todo(`${title}: needs Node 22`);
-    return;
-  }
   const files = sets.flatMap(installModules);
   for (const { name, file } of files) jest.doMock(lockedName(name), () => jest.requireActual<object>(file));
   describe(title, () => {
