@@ -4,6 +4,7 @@ const ES_MODULES = [
   '@mikro-orm/',
   '@nestjs/',
   '.cache/swagger-',
+  'fast-check/',
   'kysely/',
   'kysely-postgres-js/',
   'p-queue/',

@@ -3,7 +3,7 @@
 import { Test } from '@nestjs/testing';
 import { ClsPluginTransactional, getTransactionHostToken } from '@nestjs-cls/transactional';
 import { TransactionalAdapterPrisma } from '@nestjs-cls/transactional-adapter-prisma';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { ClsModule } from 'nestjs-cls';
 import {
   DistributedLockModule,

@@ -1,6 +1,6 @@
 /* Generates and runs programs of `@Transactional()` calls, for transactional-programs.matrix.spec.ts. */
 import { Propagation, Transactional, type TransactionHost } from '@nestjs-cls/transactional';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { IdempotencyService, LockService } from 'nestjs-distributed-lock';
 
 import { gate } from './bank.js';

@@ -2,7 +2,7 @@
 import { AsyncResource } from 'node:async_hooks';
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { Idempotent, Locked } from 'nestjs-distributed-lock';
 
 import {
@@ -159,9 +159,11 @@ describeOnDatabases(['postgres'], 'generated programs', (start) => {
 
     it('follow the model', async () => {
       const seed = Math.floor(seededRandom(name)() * 2 ** 31);
-      const cases = fc
-        .sample(programsFor(row), { seed, numRuns: PROGRAMS, unbiased: true })
-        .map((program, index) => ({ program, type: serviceOf(program, `Service${index}`, client) }));
+      const programs = await fc.sample(fc.noBias(programsFor(row)), { seed, numRuns: PROGRAMS });
+      const cases = programs.map((program, index) => ({
+        program,
+        type: serviceOf(program, `Service${index}`, client),
+      }));
       const providers = cases.map(({ type }) => type);
       const { module } = await startApplication({ client: client.root, providers });
       const results = [];

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { LockInsideTransactionError } from 'nestjs-distributed-lock';
 import { installWriteTriggerSql } from 'nestjs-distributed-lock/orm';
 import { withExpectedLockToken } from 'nestjs-distributed-lock/typeorm';
@@ -129,7 +129,8 @@ export function writeTrigger(bank: Bank): void {
           { within, steps: ['stray update', write] },
         ]),
       );
-      for (const program of [...afterRollback, ...fc.sample(programs, { numRuns: PROGRAMS, seed: SEED })]) {
+      const generated = await fc.sample(programs, { numRuns: PROGRAMS, seed: SEED });
+      for (const program of [...afterRollback, ...generated]) {
         const { actual, expected } = await runProgram(bank, replica, program);
         expect(actual).toEqual(expected);
       }

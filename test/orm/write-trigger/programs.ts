@@ -1,7 +1,7 @@
 /* Generates transactions with inner locks, received tokens, savepoints and parallel branches, and runs them beside a model. */
 import { AsyncResource } from 'node:async_hooks';
 
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { withExpectedLockToken } from 'nestjs-distributed-lock/typeorm';
 
 import type { Bank, Replica } from '../bank.js';

@@ -2,7 +2,7 @@ import { AsyncResource } from 'node:async_hooks';
 import { join } from 'node:path';
 
 import { Test } from '@nestjs/testing';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { ClientSession, Document } from 'mongodb';
 import mongoose from 'mongoose';
 import {
@@ -197,7 +197,7 @@ describeWithServers(['mongodb'], 'a fenced transaction on MongoDB', () => {
         maxLength: 5,
       });
       const faults = fc.constantFrom('none', 'throw', 'successor', 'conflict');
-      const programs = fc.sample(fc.tuple(writes, faults, fc.nat()), {
+      const programs = await fc.sample(fc.tuple(writes, faults, fc.nat()), {
         seed: SEED + layer.length,
         numRuns: 25,
       });

@@ -1,6 +1,6 @@
 import { AsyncResource } from 'node:async_hooks';
 
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { ClientSession, Document } from 'mongodb';
 import mongoose from 'mongoose';
 import { type Attempt, lockKey, UndoneError } from 'nestjs-distributed-lock';
@@ -56,7 +56,7 @@ describeWithServers(['mongodb'], 'attempt.transaction() on MongoDB', () => {
     });
     const succeed = AsyncResource.bind((on: Bank) => on.expire(id).then(() => on.deposit(id, 0)));
     let turn = 0;
-    for (const given of fc.sample(program, { seed: SEED, numRuns: 15 })) {
+    for (const given of await fc.sample(program, { seed: SEED, numRuns: 15 })) {
       id = await bank.create(String((serial += 1)));
       const faults = [...given.faults];
       const charge = jest.fn();
