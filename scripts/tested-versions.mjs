@@ -64,6 +64,7 @@ export const INTEGRATED_PACKAGES = {
  *
  * - `better-sqlite3`: libsql stands in for it in the other specs.
  * - `mongodb`: TypeORM and Mongoose accept only version 7 of the driver.
+ * - `nestjs-cls`: its TypeORM adapter accepts only version 3 of `@nestjs-cls/transactional`.
  * - `prisma`: version 8 consists of other packages than `@prisma/client` 7.
  *
  * @typedef {Record<'older' | 'newer', Record<string, Record<string, string>>>} OtherVersions
