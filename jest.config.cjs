@@ -8,6 +8,7 @@ const ES_MODULES = [
   'kysely/',
   'kysely-postgres-js/',
   'p-queue/',
+  'p-queue-9/',
   'p-timeout/',
   'postgres/',
   'promise-breaker/',

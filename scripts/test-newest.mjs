@@ -30,6 +30,7 @@ const SPECS = {
   'test:matrix': [
     'test/(?:nest|hooks)/',
     'test/guarantees/(?:deploys|messages)/',
+    'test/orm/kysely-statements',
     'test/stores/(?:mongodb/|mysql/conformance|redis/own-client|sql/drivers)',
   ],
   'test:full': [
@@ -79,11 +80,15 @@ function copyOfClone() {
   return folder;
 }
 
+/** @param {string} name @returns {string} */
+function newestOf(name) {
+  return run(...npmCommand(['view', name, 'dist-tags.latest'])).trim();
+}
+
 function raiseNewerSets() {
   const list = otherVersions();
   for (const set of Object.values(list.newer))
-    for (const name of Object.keys(set))
-      set[name] = run(...npmCommand(['view', name, 'dist-tags.latest'])).trim();
+    for (const name of Object.keys(set)) set[name] = newestOf(name);
   writeFileSync(join(copy, OTHER_VERSIONS_FILE), JSON.stringify(list));
 }
 
@@ -101,6 +106,10 @@ function lockNewest(folder) {
   for (const name of Object.keys(manifest.devDependencies))
     if ((name.startsWith('@nestjs/') || integrated.includes(name)) && !inNewerSets.includes(name))
       manifest.devDependencies[name] = 'latest';
+  // Each driver of MikroORM needs the core of exactly its version, and may be published after it.
+  for (const name of Object.keys(manifest.devDependencies))
+    if (/^@mikro-orm\/(?!nestjs)/.test(name))
+      manifest.devDependencies[name] = newestOf('@mikro-orm/postgresql');
   writeFileSync(file, JSON.stringify(manifest));
   rmSync(join(folder, 'package-lock.json'));
   npm(

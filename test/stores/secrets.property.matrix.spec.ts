@@ -3,7 +3,7 @@ import { connect, createServer, type AddressInfo } from 'node:net';
 import { pipeline } from 'node:stream';
 import { inspect } from 'node:util';
 
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { parseStoreAddress, storesAt, type LockStore, type StoreUrlOptions } from 'nestjs-distributed-lock';
 import { consulStore } from 'nestjs-distributed-lock/consul';
 import { etcdStore } from 'nestjs-distributed-lock/etcd';
@@ -81,7 +81,6 @@ async function expectTls(
       seed: SEED + i,
       numRuns: form === plain ? 1 : 3,
       endOnFailure: true,
-      includeErrorInReport: true,
     });
   }
 }
@@ -161,7 +160,7 @@ describe.each([
   });
 });
 
-it('masks a password that is not percent-encoded, in URLs and in other connection strings', () => {
+it('masks a password that is not percent-encoded, in URLs and in other connection strings', async () => {
   const schemes = [
     'redis://',
     'redis+sentinel://',
@@ -187,5 +186,5 @@ it('masks a password that is not percent-encoded, in URLs and in other connectio
     }
     return !shown.includes('s3cret');
   });
-  expect(fc.check(property, { seed: SEED, numRuns: 500 }).counterexample).toBeNull();
+  await expect(fc.assert(property, { seed: SEED, numRuns: 500 })).resolves.toBeUndefined();
 });

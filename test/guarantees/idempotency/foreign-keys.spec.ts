@@ -4,7 +4,7 @@ import { Injectable, type INestApplicationContext } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import { DistributedLockModule, Idempotent, IdempotencyKey, Locked } from 'nestjs-distributed-lock';
 import { redisIdempotencyStore, redisStore } from 'nestjs-distributed-lock/redis';
-import PQueue from 'p-queue';
+import PQueue from 'p-queue-9';
 
 import { describeWithServers, startRedis, type RedisServer } from '../../support/servers/index.js';
 

@@ -7,7 +7,7 @@ import {
   managerOf,
   typeormIdempotencyStore,
 } from 'nestjs-distributed-lock/typeorm';
-import PQueue from 'p-queue';
+import PQueue from 'p-queue-9';
 import type { EntityManager } from 'typeorm';
 
 import { gate, openCrossing, type Starter } from '../requests/starters.js';

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 
 import { tokenizer, tokTypes } from 'acorn';
 import { transformSync } from 'esbuild';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import { SEED } from '../../support/seed.js';
 import { patternSteps } from './pattern-steps.js';
@@ -74,8 +74,8 @@ describe('the work to classify SQL', () => {
       expect(LONG_STATEMENTS.filter((shape) => !holds(shape))).toEqual([]);
     });
 
-    it('grows linearly with generated text', () => {
-      fc.assert(
+    it('grows linearly with generated text', async () => {
+      await fc.assert(
         fc.property(shapesOf(SQL), (shape) => void expect(holds(shape)).toBe(true)),
         RUNS,
       );
@@ -91,7 +91,7 @@ it.each([
   'typeorm/guard/resume/resumed-calls.ts',
   'typeorm/guard/writes/builder-guards.ts',
   'typeorm/guard/writes/write-access.ts',
-])('the work of the patterns in %s grows linearly with the SQL', (file) => {
+])('the work of the patterns in %s grows linearly with the SQL', async (file) => {
   const { code } = transformSync(readFileSync(join(SOURCES, file), 'utf8'), { loader: 'ts' });
   const patterns = [...tokenizer(code, { ecmaVersion: 'latest' })]
     .filter(({ type }) => type === tokTypes.regexp)
@@ -108,10 +108,10 @@ it.each([
     expect(patterns.filter((pattern) => !holds(pattern))).toEqual([]);
   };
   expect(patterns).not.toEqual([]);
-  fc.assert(fc.property(shapesOf(SQL), check), { ...RUNS, examples });
+  await fc.assert(fc.property(shapesOf(SQL), check), { ...RUNS, examples });
 });
 
-it('the work to parse, render and match a key template grows linearly with its text', () => {
+it('the work to parse, render and match a key template grows linearly with its text', async () => {
   const stepsOf = countingSteps(`
     import { matchKey, parseKeyTemplate, renderKey } from './core/keys/key-template.js';
 
@@ -127,7 +127,7 @@ it('the work to parse, render and match a key template grows linearly with its t
     }`);
   const shapes = shapesOf(['<a>:', '<a.b>', '<0>', '.a', '%20', 'e\u0301', ...'<>:-a1{}$ ']);
   // Shorter text is not searched for UUIDs.
-  fc.assert(
+  await fc.assert(
     fc.property(shapes, (shape) => void expect(isLinear(stepsOf, shape, 36)).toBe(true)),
     { ...RUNS, examples: [[['<a>', '1', '']]] },
   );

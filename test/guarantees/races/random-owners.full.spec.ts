@@ -1,6 +1,6 @@
 import { setImmediate as tick } from 'node:timers/promises';
 
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { DataSource } from 'typeorm';
 
 import type { Lease } from 'nestjs-distributed-lock';
@@ -159,7 +159,8 @@ describeOnEachDatabase('Two owners at random', (start, dialect) => {
     const property = fc.asyncProperty(sequences, async (steps) => {
       expect(await play(steps, (owner, _path, lease) => stampUnchecked(owner, lease))).toEqual([]);
     });
-    const { failed } = await fc.check(property, { seed: 1, numRuns: 300, endOnFailure: true });
-    expect(failed).toBe(true);
+    await expect(fc.assert(property, { seed: 1, numRuns: 300, endOnFailure: true })).rejects.toThrow(
+      'Property failed after',
+    );
   });
 });

@@ -10,7 +10,8 @@ import Bottleneck from 'bottleneck';
 import fastq from 'fastq';
 import { keepContext, LockContext, Locked } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
-import PQueue from 'p-queue';
+import PQueue10 from 'p-queue';
+import PQueue from 'p-queue-9';
 import { isObservable, map, mergeMap, Subject } from 'rxjs';
 
 type Work = () => Promise<void>;
@@ -174,6 +175,17 @@ describe('keepContext()', () => {
       },
     );
   });
+
+  it.each([
+    ['with', keepContext],
+    ['without', asItIs],
+  ] as [string, Keep][])(
+    'p-queue 10 runs each function in the context of its caller, %s it',
+    async (_, keep) => {
+      const queue = keep(new PQueue10({ concurrency: 1 }));
+      expect(await seenBy((work) => queue.add(work))).toEqual(itsOwn);
+    },
+  );
 
   describe.each(Object.entries(emitters))('%s', (_name, open) => {
     async function seenByHandlers(emitter: Emitter): Promise<unknown> {

@@ -5,7 +5,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { queue as asyncQueue } from 'async';
 import Bottleneck from 'bottleneck';
 import fastq from 'fastq';
-import PQueue from 'p-queue';
+import PQueue from 'p-queue-9';
 import { mergeMap, Subject } from 'rxjs';
 
 /** Runs a job for its caller, sooner or later. */

@@ -1,6 +1,6 @@
 // Three replicas in processes of their own, on real stores. Their wall clocks are manual, so weeks pass in seconds. The
 // stores' clocks are real, so no marker expires here: test/nest/job-history.spec.ts covers that.
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import { LAST_RELEASE, Replica } from '../../compatibility/releases.js';
 import { eventually } from '../../support/eventually.js';
@@ -99,7 +99,9 @@ describe.each(lockServers.filter(({ kind }) => ['redis', 'postgres', 'mariadb', 
           /** The next tick that the store expects to run. A boot, or the start of a tick, records the following tick as expected. */
           let expectedMs: number | undefined;
 
-          for (const [i, step] of fc.sample(round, { seed: SEED + cron.length, numRuns: ROUNDS }).entries()) {
+          for (const [i, step] of (
+            await fc.sample(round, { seed: SEED + cron.length, numRuns: ROUNDS })
+          ).entries()) {
             const tickMs = tickAt(i);
             let state: string | undefined;
             let isNextExpected = false;

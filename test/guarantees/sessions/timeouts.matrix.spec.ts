@@ -1,7 +1,7 @@
 // What a pool does after a timeout, as the server sees it.
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { LockStore } from 'nestjs-distributed-lock';
 import { sqlStore, type SqlStoreOptions } from 'nestjs-distributed-lock/sql';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
@@ -94,7 +94,10 @@ function onPostgres(start: () => Promise<TestDatabase>) {
       timeoutMs: fc.integer({ min: 1, max: 1_500 }),
       isSlow: fc.boolean(),
     });
-    const programs = fc.sample(fc.array(call, { minLength: 40, maxLength: 80 }), { seed: SEED, numRuns: 3 });
+    const programs = await fc.sample(fc.array(call, { minLength: 40, maxLength: 80 }), {
+      seed: SEED,
+      numRuns: 3,
+    });
     const stores = programs.map((_, i) => storeWith({ poolSize: i + 1 }));
     const slots = 3 + 4 + 5;
     await Promise.all(

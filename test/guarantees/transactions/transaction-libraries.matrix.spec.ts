@@ -5,7 +5,7 @@ import { Transactional as ClsTransactional, ClsPluginTransactional } from '@nest
 import { TransactionHost } from '@nestjs-cls/transactional';
 import { TransactionalAdapterTypeOrm } from '@nestjs-cls/transactional-adapter-typeorm';
 import { ClsModule } from 'nestjs-cls';
-import PQueue from 'p-queue';
+import PQueue from 'p-queue-9';
 import { DataSource, Repository } from 'typeorm';
 import {
   addTransactionalDataSource,

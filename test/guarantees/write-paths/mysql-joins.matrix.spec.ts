@@ -1,5 +1,5 @@
 /* Generates DELETEs of joined tables, and compares the tables that our reader names with those in which the server deletes. */
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { DataSource } from 'typeorm';
 
 import { classify } from '../../../libs/distributed-lock/test/fence-internals.js';

@@ -1,7 +1,7 @@
 // The rules of `onUnavailable: 'run'`, with faults at exact commands. store-outages.full.spec.ts has real servers.
 import { Controller, Injectable, Logger, Post } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import {
   CurrentAttempt,
   IdempotencyKey,

@@ -2,7 +2,7 @@
 import { setImmediate as nextTurn } from 'node:timers/promises';
 
 import { Test } from '@nestjs/testing';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { didNotRun, DistributedLockModule, Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
 
 import { SEED } from '../../support/seed.js';

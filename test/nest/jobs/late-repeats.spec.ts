@@ -1,5 +1,5 @@
 import { Cron } from '@nestjs/schedule';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import {
   CurrentAttempt,
   IdempotencyService,
@@ -212,13 +212,12 @@ const deploy = fc.record({
   failsAt: fc.constantFrom(...CUSTOMERS),
   repeats: fc.integer({ min: 1, max: 2 }),
 });
-it.each(
-  fc
-    .sample(fc.array(deploy, { minLength: 1, maxLength: 4 }), { seed: SEED, numRuns: 15 })
-    .map((one) => [one]),
-)(
+const STORIES = 15;
+it.each(Array.from({ length: STORIES }, (_, story) => story))(
   'generated deploys and concurrent repeats bill each customer once, and need no confirmation (%#)',
-  async (deploys) => {
+  async (story) => {
+    const stories = fc.array(deploy, { minLength: 1, maxLength: 4 });
+    const deploys = (await fc.sample(stories, { seed: SEED, numRuns: STORIES }))[story]!;
     await failHalfway(2);
     for (const [index, { afterMs, retentionMs, failsAt, repeats }] of deploys.entries()) {
       await cluster.stop();

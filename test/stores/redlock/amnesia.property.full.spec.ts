@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import { describeWithServers } from '../../support/servers/index.js';
 import { runAmnesia } from './amnesia-world.js';
@@ -23,7 +23,7 @@ describeWithServers(['redis'], 'tokens of Redlock while servers lose their data'
     const raw = useServersWithStoppedClocks(size);
 
     it('never repeat and never fall, not even without the clocks of the servers', async () => {
-      const seeds = fc.sample(fc.nat(), { seed: SEED, numRuns: WORLDS });
+      const seeds = await fc.sample(fc.nat(), { seed: SEED, numRuns: WORLDS });
       const setting = { servers: raw, odds: ODDS, rewrite: withoutClock };
       const outcomes = await runAmnesia(setting, seeds, RUN_MS);
       expect(outcomes.filter(({ faults }) => faults.length > 0)).toEqual([]);

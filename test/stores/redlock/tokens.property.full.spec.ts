@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import { describeWithServers } from '../../support/servers/index.js';
 import { lateRaises } from './directed-histories.js';
@@ -53,7 +53,7 @@ describeWithServers(['redis'], 'tokens of Redlock under a timeless adversary', (
       for (let batch = 0; batch < MOST_BATCHES && (batch < BATCHES || acquired < ENOUGH); batch += 1) {
         const outcomes = await runTokens(
           { servers: raw, odds },
-          fc.sample(fc.nat(), { seed: SEED + batch, numRuns: TOGETHER }),
+          await fc.sample(fc.nat(), { seed: SEED + batch, numRuns: TOGETHER }),
         );
         expect(outcomes.filter(({ faults }) => faults.length > 0)).toEqual([]);
         for (const outcome of outcomes) acquired += outcome.acquired;
@@ -74,7 +74,7 @@ describeWithServers(['redis'], 'tokens of Redlock under a timeless adversary', (
         const setting = { servers: raw, odds: CROWDED, rewrite: withoutOwner };
         const outcomes = await runTokens(
           setting,
-          fc.sample(fc.nat(), { seed: SEED + batch, numRuns: TOGETHER }),
+          await fc.sample(fc.nat(), { seed: SEED + batch, numRuns: TOGETHER }),
         );
         faulty += outcomes.filter(({ faults }) => faults.length > 0).length;
       }

@@ -1,6 +1,6 @@
 // Runs our own SQL connections and the real `pg.Pool` on a model of a server, in virtual time. `PROGRAMS` and `SEED`
 // choose the schedules of faults. A failure prints its shortest schedule.
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import { SEED, seededRandom } from '../../../support/seed.js';
 import { programCount } from '../../../support/suites.js';
@@ -26,10 +26,10 @@ describe('Under generated faults, our connections', () => {
   const numRuns = programCount({ short: 25, full: 600 });
 
   it('break no rule', async () => {
-    const holds = fc.asyncProperty(schedules, async (schedule) => {
+    const holds = fc.asyncProperty(fc.noBias(schedules), async (schedule) => {
       expect(brokenRules(await playBoth(schedule))).toEqual([]);
     });
-    await fc.assert(holds, { seed: SEED, numRuns, unbiased: true });
+    await fc.assert(holds, { seed: SEED, numRuns });
   });
 });
 

@@ -1,5 +1,5 @@
 // Generates a pool's settings, its load, and the faults of its server and network.
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 export const TIMED_FAULTS = [
   'refused logins',

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import { memoryStore } from '../../stores/memory/index.js';
 import { LockService } from '../locks/lock-service.js';
@@ -30,32 +30,31 @@ function render(template: string, values: readonly unknown[]): string {
 }
 
 describe('a rendered key', () => {
-  it('tells any two lists of values apart, whatever they contain', () => {
+  it('tells any two lists of values apart, whatever they contain', async () => {
     const property = fc.property(templates, text, text, text, text, (template, a, b, c, d) => {
       const same = canonicalText(a) === canonicalText(c) && canonicalText(b) === canonicalText(d);
       expect(render(template, [a, b]) === render(template, [c, d])).toBe(same);
     });
-    fc.assert(property, { seed, numRuns: 400 });
+    await fc.assert(property, { seed, numRuns: 400 });
     expect(render('<a>:<b>', ['x:y', 'z'])).not.toBe(render('<a>:<b>', ['x', 'y:z']));
   });
 
-  it('can be parsed back into its values', () => {
+  it('can be parsed back into its values', async () => {
     const property = fc.property(templates, text, text, (template, a, b) => {
       expect(matchKey(parseKeyTemplate(template), render(template, [a, b]))).toEqual(
         [a, b].map(canonicalText),
       );
     });
-    fc.assert(property, { seed, numRuns: 400 });
+    await fc.assert(property, { seed, numRuns: 400 });
   });
 
-  it('is the only text that matches its template with these values', () => {
+  it('is the only text that matches its template with these values', async () => {
     const near = fc.string({ maxLength: 16, unit: fc.constantFrom(...':%0123456789abcdefABCDEF3xé.~-') });
-    const matches = fc
-      .sample(fc.tuple(templates, near), { seed, numRuns: 1_000 })
-      .flatMap(([template, key]) => {
-        const values = matchKey(parseKeyTemplate(template), key);
-        return values ? [{ key, rendered: render(template, values) }] : [];
-      });
+    const samples = await fc.sample(fc.tuple(templates, near), { seed, numRuns: 1_000 });
+    const matches = samples.flatMap(([template, key]) => {
+      const values = matchKey(parseKeyTemplate(template), key);
+      return values ? [{ key, rendered: render(template, values) }] : [];
+    });
     expect(matches.length).toBeGreaterThan(10);
     expect(matches.filter(({ key, rendered }) => key !== rendered)).toEqual([]);
   });
@@ -158,7 +157,7 @@ describe('one row', () => {
     expect(labelledKey(`row:${one}`)).toEqual(labelledKey(`row:${other}`));
   });
 
-  it('keeps the key that it has today, unless it had two', () => {
+  it('keeps the key that it has today, unless it had two', async () => {
     const values = fc.oneof(
       fc.uuid(),
       fc.string({ minLength: 1, unit: fc.constantFrom(...'aZ09-:é漢😀ড়神') }),
@@ -171,10 +170,10 @@ describe('one row', () => {
       expect(lockKey('row:<id>')({ id })).toBe(`row:${today}`);
       expect(labelledKey(`row:${id}`).key).toBe(`row:${id}`);
     });
-    fc.assert(property, { seed, numRuns: 400 });
+    await fc.assert(property, { seed, numRuns: 400 });
   });
 
-  it('is found in the database however it spells its value there', () => {
+  it('is found in the database however it spells its value there', async () => {
     expect(spellingsOf(uuid)).toEqual([uuid, UUID]);
     expect(spellingsOf('Zoë')).toEqual(['Zoë', 'Zoe\u0308']);
     expect(spellingsOf('42')).toEqual(['42']);
@@ -182,7 +181,7 @@ describe('one row', () => {
       for (const spelling of spellingsOf(canonicalText(id)))
         expect(canonicalText(spelling)).toBe(canonicalText(id));
     });
-    fc.assert(property, { seed, numRuns: 400 });
+    await fc.assert(property, { seed, numRuns: 400 });
   });
 
   it('causes a warning when a hand-written key spells it differently from a template', () => {
@@ -301,13 +300,13 @@ describe('a qualified key', () => {
   const words = fc.string({ minLength: 1, maxLength: 3, unit: fc.constantFrom(...'a:~') });
   const scopes = fc.option(words, { nil: null });
 
-  it('tells namespaces, tenants and keys apart, whatever they contain', () => {
+  it('tells namespaces, tenants and keys apart, whatever they contain', async () => {
     const parts = fc.tuple(words, scopes, words);
     const property = fc.property(parts, parts, ([ns1, t1, k1], [ns2, t2, k2]) => {
       const same = ns1 === ns2 && t1 === t2 && k1 === k2;
       expect(qualifyKey(k1, ns1, t1) === qualifyKey(k2, ns2, t2)).toBe(same);
     });
-    fc.assert(property, { seed, numRuns: 3_000 });
+    await fc.assert(property, { seed, numRuns: 3_000 });
   });
 
   it('reads as people write it', () => {

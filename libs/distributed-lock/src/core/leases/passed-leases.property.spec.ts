@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import { lockBench, outcomeOf, settled, type LockBench } from '../../../test/lock-bench.js';
 import { isLockError } from '../errors/errors.js';

@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import { gate, ManualClock, outcomeOf } from '../../../test/lock-bench.js';
 import { after } from '../../../test/scripted-store.js';

@@ -7,7 +7,7 @@ const bare = new KeySpace({});
 const idOf = (call: IdempotentCall, scope = bare): string => identify(call, scope).id;
 
 describe('the identity of a call', () => {
-  it('is shared by no two calls that differ in key, operation or caller, whatever delimiters are in them', () => {
+  it('is shared by no two calls that differ in key, operation or caller, whatever delimiters are in them', async () => {
     const text = fc.oneof(
       fc.constantFrom('a', 'b', ':', '#', '","', 'a","b', '\\', '"', 'null', '~', '%'),
       fc.string({ minLength: 1 }),
@@ -16,7 +16,7 @@ describe('the identity of a call', () => {
     const call = fc.record({ key: text, operation: part, caller: part });
     const equal = (a: object, b: object): boolean =>
       JSON.stringify(Object.entries(a).sort()) === JSON.stringify(Object.entries(b).sort());
-    fc.assert(
+    await fc.assert(
       fc.property(call, call, (one, other) => {
         fc.pre(!/[\ud800-\udfff]/.test(JSON.stringify([one, other])));
         expect(idOf(one as IdempotentCall) === idOf(other as IdempotentCall)).toBe(equal(one, other));

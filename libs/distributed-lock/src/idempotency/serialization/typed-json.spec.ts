@@ -88,7 +88,7 @@ describe('a stored result', () => {
     expect(shown(roundTrip({ deep: [{ value }] }))).toBe(shown({ deep: [{ value }] }));
   });
 
-  it('comes back as it was, whatever plain data it is', () => {
+  it('comes back as it was, whatever plain data it is', async () => {
     const leaf = fc.oneof(
       fc.anything({
         withBigInt: true,
@@ -102,7 +102,7 @@ describe('a stored result', () => {
         noNullPrototype: true,
       }),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(leaf, (value) => expect(shown(roundTrip(value))).toBe(shown(value))),
       { seed: Number(process.env.SEED ?? 1), numRuns: 500 },
     );
@@ -192,7 +192,7 @@ describe('a stored result', () => {
     expect(texts).toEqual(['{"a":2,"b":1}', '{"b":1,"a":2}', '{"a":2,"b":1}']);
   });
 
-  it('keeps any graph of objects, with its cycles and shared parts', () => {
+  it('keeps any graph of objects, with its cycles and shared parts', async () => {
     class Node {}
     const graphClasses = { Node: { type: Node } };
     const kinds = [
@@ -204,7 +204,7 @@ describe('a stored result', () => {
       () => new Node(),
     ];
     const edge = fc.tuple(fc.nat(), fc.nat());
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.array(fc.constantFrom(...kinds), { minLength: 1 }),
         fc.array(edge, { maxLength: 25 }),

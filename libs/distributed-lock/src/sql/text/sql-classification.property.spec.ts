@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import type { Dialect } from './dialect.js';
 import { classify } from './sql-classification.js';
@@ -132,15 +132,15 @@ function answersFor(dialect: Dialect, text: string) {
 }
 
 describe.each(['postgres', 'mysql', 'sqlite'] as const)('The classification on %s', (dialect) => {
-  it('is the same with other comments, letter case and white space', () => {
+  it('is the same with other comments, letter case and white space', async () => {
     const texts = fc
       .array(fc.constantFrom(...STATEMENTS[dialect]), { minLength: 1, maxLength: 3 })
       .map((statements) => statements.join(' ; '));
-    fc.assert(
+    await fc.assert(
       fc.property(
         texts,
-        fc.infiniteStream(gapOf(dialect)),
-        fc.infiniteStream(fc.boolean()),
+        fc.iterator(gapOf(dialect), { minLength: Infinity }),
+        fc.iterator(fc.boolean(), { minLength: Infinity }),
         (sql, gaps, cases) => {
           const respelled = respell(sql, gaps, cases);
           expect({ respelled, ...answersFor(dialect, respelled) }).toEqual({
