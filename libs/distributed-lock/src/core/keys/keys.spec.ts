@@ -5,7 +5,7 @@ import { LockService } from '../locks/lock-service.js';
 import { qualifyKey } from './key-space.js';
 import { matchKey, parseKeyTemplate, renderKey, type KeyPart } from './key-template.js';
 import { canonicalText, spellingsOf } from './key-text.js';
-import { exactKey, labelledKey, lockKey, type KeyInput } from './keys.js';
+import { exactKey, labelledKey, lockKey } from './keys.js';
 import { warningsIn } from '../../../test/spied-warnings.js';
 
 const seed = Number(process.env.SEED ?? 1);
@@ -100,7 +100,7 @@ describe('a rendered key', () => {
     expect(lockKey('invoice:<id>')({ id: value as KeyPart })).toBe(key);
   });
 
-  it.each([
+  it.each<[string, unknown]>([
     ['undefined', undefined],
     ['null', null],
     ['an empty string', ''],
@@ -264,9 +264,7 @@ describe('a key argument', () => {
   });
 
   it('is rejected as a template that has to be rendered first', () => {
-    expect(() => labelledKey(lockKey('invoice:<id>') as unknown as KeyInput)).toThrow(
-      'Pass the key that it makes: Key({ id: … })',
-    );
+    expect(() => labelledKey(lockKey('invoice:<id>'))).toThrow('Pass the key that it makes: Key({ id: … })');
   });
 
   it.each([

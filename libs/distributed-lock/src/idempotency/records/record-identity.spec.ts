@@ -19,7 +19,7 @@ describe('the identity of a call', () => {
     await fc.assert(
       fc.property(call, call, (one, other) => {
         fc.pre(!/[\ud800-\udfff]/.test(JSON.stringify([one, other])));
-        expect(idOf(one as IdempotentCall) === idOf(other as IdempotentCall)).toBe(equal(one, other));
+        expect(idOf(one) === idOf(other)).toBe(equal(one, other));
       }),
       { seed: Number(process.env.SEED ?? 1), numRuns: 2_000 },
     );

@@ -51,7 +51,7 @@ describe('the key of a call', () => {
     expect(keyOf((id: string) => ({ key: id, template: '<id>' }), ['42'])).toBe('42');
   });
 
-  it.each([
+  it.each<[string, unknown]>([
     ['undefined', undefined],
     ['null', null],
     ['an empty string', ''],
