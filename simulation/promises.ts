@@ -141,6 +141,11 @@ export class SimPromise {
     return promise;
   }
 
+  static withResolvers(): { promise: SimPromise } & ReturnType<typeof endsOf> {
+    const promise = new SimPromise();
+    return { promise, ...endsOf(promise) };
+  }
+
   static all(all: Iterable<unknown>): SimPromise {
     return new SimPromise((resolveAll, reject) => {
       const values: unknown[] = [];
