@@ -40,6 +40,12 @@ export const withoutUnused: Plugin = {
         export const errorFieldsOf = (error) => error ?? {};`,
       loader: 'ts',
     }));
+    // The page's key is valid.
+    bundler.onLoad({ filter: pathFilter(/keys\/key-text\.ts$/) }, async ({ path }) => ({
+      contents: `${(await readFile(path, 'utf8')).replace('export function requireKey', 'function unused')}
+        export const requireKey = (key) => key;`,
+      loader: 'ts',
+    }));
     // The page's key has one spelling.
     bundler.onLoad({ filter: pathFilter(/locks\/second-keys\.ts$/) }, () => ({
       contents:
@@ -92,6 +98,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   Execution: 'unlessTerminated onTerminate terminate afterFirstTtl',
   Fences:
     'checkKey setupMistakes guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks ' +
+    'countIfLost requireWritable noteCounted count ' +
     'probe outerTransaction resetForTest observedBy beforeClaim requireOutside isInTransaction warnIfLate',
   Hold: 'resume',
   KeySpace: 'withinVerbatim qualify owns hasTenants tenantOf',
@@ -114,6 +121,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   Renewals: 'renewAfresh',
   ReplicaClock: 'goBack',
   SharedTimer: 'add remove arm fire',
+  SimPromise: 'withResolvers',
   StoreLocks:
     'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn raiseDelayMs keyForPermit ' +
     'waitToRetry reportFailure localKey lastAttempt holds busy',
@@ -161,6 +169,7 @@ export function withoutProse(code: string): string {
       return void texts.push({ start: one.value.body.start + 1, end: one.value.body.end - 1 });
     if (one.type === 'PropertyDefinition' && one.value && isUnused(className, nameOf(one.key)))
       return void texts.push(one.value);
+    if (one.type === 'Property' && nameOf(one.key) === 'advice') return look(one.value, true, className);
     if (one.type === 'VariableDeclarator') className = nameOf(one.id); // esbuild writes `var Name = class`
     const isCall = one.type === 'NewExpression' || one.type === 'CallExpression';
     const owner = isCall ? one.callee : one.type === 'VariableDeclarator' ? one.id : undefined;

@@ -40,7 +40,7 @@ export class NewProject {
     this.#folder = join(tools, name);
     this.#versions = versions;
     const cli = join(REPOSITORY, 'node_modules/@nestjs/cli/bin/nest.js');
-    const options = ['--collection', `nest-${versions.nest}`, '--package-manager', 'npm'];
+    const options = ['--collection', `nest-${versions.nest}`, '--package-manager', 'npm', '--no-observe'];
     run(process.execPath, [cli, 'new', name, '--skip-git', '--skip-install', ...options], tools);
     const settings = JSON.parse(readFileSync(join(this.#folder, 'package.json'), 'utf8'));
     for (const each of Object.keys(settings.devDependencies)) {

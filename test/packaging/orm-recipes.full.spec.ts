@@ -183,7 +183,7 @@ describeWithServers(['postgres', 'redis'], 'a new Nest project with the packed l
     const nest = join(REPOSITORY, 'node_modules/@nestjs/cli/bin/nest.js');
     run(
       process.execPath,
-      [nest, 'new', 'recipes', '--skip-git', '--skip-install', '--package-manager', 'npm'],
+      [nest, 'new', 'recipes', '--skip-git', '--skip-install', '--no-observe', '--package-manager', 'npm'],
       library.folder,
     );
     const manifest = { ...JSON.parse(read(project, 'package.json')), devDependencies: {} };

@@ -78,15 +78,14 @@ const APPLICATION = `
   const { locks } = (await check('sql')).details;
   const outage = await check('broken').catch((error) => [error.getStatus(), error.getResponse().error.locks.status]);
   const measured = /hold_duration_seconds_count.* [1-9]/.test(await register.metrics());
-  let warnsOfReplicas = false;
-  app.useLogger({ log() {}, error() {}, warn: (message) => (warnsOfReplicas ||= message.includes('defaultMode')) });
   const replication = { master: { url: process.env.DATABASE }, slaves: [], defaultMode: 'master' };
   const replicated = await new DataSource({ type: 'postgres', replication, entities: [Invoice] }).initialize();
-  guardDataSource(replicated, app.get(LockService));
+  const guard = async () => void guardDataSource(replicated, app.get(LockService));
+  const replicas = await guard().then(() => 'accepted', (error) => /ignores replication.defaultMode/.test(error.message) && error.code);
   await app.close();
   await replicated.destroy();
   await dataSource.destroy();
-  console.log(JSON.stringify({ responses, charges, stale, claimed, health: locks.status, outage, measured, warnsOfReplicas }));
+  console.log(JSON.stringify({ responses, charges, stale, claimed, health: locks.status, outage, measured, replicas }));
 `;
 
 /** What the application prints if all is well. */
@@ -98,7 +97,7 @@ export const PAID_ONCE = {
   health: 'up',
   outage: [503, 'down'],
   measured: true,
-  warnsOfReplicas: false,
+  replicas: 'accepted',
 };
 
 const VERSIONS = {
@@ -145,7 +144,7 @@ export function describePeerRanges(packed: () => PackedLibrary): void {
           await payWith(peersAt(end, packed()), packed(), opened, { npmFlags: ['--legacy-peer-deps'] }),
         ).toEqual({
           ...PAID_ONCE,
-          warnsOfReplicas: end === 'lowest',
+          replicas: end === 'lowest' ? 'LOCK_CONFIG_INVALID' : 'accepted',
         });
       },
     );
