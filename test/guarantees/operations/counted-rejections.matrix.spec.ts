@@ -1,5 +1,7 @@
 // Each rejection of a stale owner counts once, whether the database or the owner's own process rejects it.
 
+import type { Duplex } from 'node:stream';
+
 import {
   type Attempt,
   IdempotencyService,
@@ -8,6 +10,7 @@ import {
 } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { fencedTransaction } from 'nestjs-distributed-lock/typeorm';
+import type { Client } from 'pg';
 import type { EntityManager } from 'typeorm';
 
 import { describeOnDatabases } from '../../support/databases.js';
@@ -117,15 +120,25 @@ describeOnDatabases(['sqlite', 'postgres', 'mariadb'], 'A stale owner', (start) 
   );
 });
 
+function holdUntilNextWrite(stream: Duplex): void {
+  const write = jest.spyOn(stream.pause(), 'write').mockImplementation((...args) => {
+    write.mockRestore();
+    return stream.resume().write(...args);
+  });
+}
+
 describeOnDatabases(['postgres'], 'A transaction whose session is terminated', (start) => {
   let owners: Owners;
   let ids = 0;
   beforeAll(async () => void (owners = await Owners.on(await start())));
   afterAll(() => owners.stop());
 
+  /** The server's notice then arrives as the error of that statement. */
+  const UNAWARE = 'writes before it has read the notice';
   const ENDINGS: Record<string, (pay: () => Promise<unknown>) => unknown> = {
     commits: () => undefined,
     'writes again': (pay) => pay(),
+    [UNAWARE]: (pay) => pay(),
     hangs: () => new Promise(() => undefined),
   };
   const CAUSES = [
@@ -158,11 +171,17 @@ describeOnDatabases(['postgres'], 'A transaction whose session is terminated', (
           const pay = () => manager.update(Invoice, { id }, { paid: 1 });
           await pay();
           const [{ pid }] = await manager.query('SELECT pg_backend_pid() AS pid');
-          await (terminated = elsewhere(() => terminate(lease, pid)));
+          const { stream } = ((await manager.queryRunner!.connect()) as Client).connection;
+          const closed = new Promise((resolve) => stream.once('close', resolve));
+          if (ending === UNAWARE) holdUntilNextWrite(stream);
+          terminated = elsewhere(() => terminate(lease, pid));
+          await terminated;
+          if (ending !== UNAWARE) await closed;
           await ENDINGS[ending]!(pay);
         }),
       );
-      await expect(call).rejects.toThrow(count === 0 ? /session/ : /was lost/);
+      const ofSession = ending === UNAWARE ? /terminating connection/ : /session/;
+      await expect(call).rejects.toThrow(count === 0 ? ofSession : /was lost/);
       await terminated;
       expect(await other.repository(Invoice).findOneByOrFail({ id })).toMatchObject({ paid: 0 });
       await Promise.all([owner.stop(), other.stop()]);

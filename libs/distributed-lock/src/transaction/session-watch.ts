@@ -18,6 +18,7 @@ export interface WatchedConnection extends EventEmitter {
 }
 
 const POSTGRES_IDLE_TIMEOUT = '25P03';
+const POSTGRES_TERMINATED = '57P01';
 /** MySQL rounds the limit to whole seconds. */
 const ROUNDING_MS = 500;
 
@@ -47,6 +48,9 @@ export class SessionWatch {
     };
     const onMessage = (cause: unknown): void => {
       if (driverCode(cause) === POSTGRES_IDLE_TIMEOUT) onError(cause);
+      // The running statement fails with this error, and its ROLLBACK is sent before the socket closes.
+      else if (driverCode(cause) === POSTGRES_TERMINATED && !isReported && transaction.isActive)
+        for (const lease of transaction.owners) void countIfStale(lease, transaction);
     };
     connection.on('error', onError);
     protocol?.on('errorMessage', onMessage);
