@@ -118,33 +118,45 @@ async function ownServer(app: INestApplication) {
     });
 }
 
+/** Does not learn of a shutdown before it is closed, so only the library can end its connections. */
+class KeepAliveAdapter extends FastifyAdapter {
+  override beforeClose(): void {}
+}
+
 describe("Nest's HTTP server", () => {
   it.each([
-    ['Express', ExpressAdapter],
-    ['Fastify', FastifyAdapter],
-  ])('stops listening, and closes an open connection after its next response (%s)', async (_, Adapter) => {
-    const app = await boot({}, new Adapter());
-    await app.listen(0, '127.0.0.1');
-    const url = `${await app.getUrl()}/end`;
-    const agent = new Agent({ keepAlive: true, maxSockets: 1 });
-    cleanUps.push(() => agent.destroy());
-    const post = async () => {
-      const sent = request(url, { method: 'POST', agent }).end();
-      const [response] = (await once(sent, 'response')) as [IncomingMessage];
-      await response.toArray();
-      return `${response.statusCode} ${response.headers.connection}`;
-    };
-    const early = gate();
-    guard = early.opened;
-    const first = post();
-    await until('the request is in its guard', () => !guard);
-    const responses = await inDrain(app, async () => {
-      early.open();
-      return [await first, await post().catch(({ code }) => code)];
-    });
-    expect(responses).toEqual(['201 close', 'ECONNREFUSED']);
-    expect(app.get(Meters)).toMatchObject({ accepted: 1, closed: 1 });
-  });
+    // Nest's adapters already close the connection of a request that is in flight.
+    ['Express', ExpressAdapter, ['201 close']],
+    ['Fastify', FastifyAdapter, ['201 close']],
+    ['an adapter that keeps connections open', KeepAliveAdapter, ['201 keep-alive', '201 close']],
+  ])(
+    'stops listening, and closes an open connection after its next response (%s)',
+    async (_, Adapter, served) => {
+      const app = await boot({}, new Adapter());
+      await app.listen(0, '127.0.0.1');
+      const url = `${await app.getUrl()}/end`;
+      const agent = new Agent({ keepAlive: true, maxSockets: 1 });
+      cleanUps.push(() => agent.destroy());
+      const post = async () => {
+        const sent = request(url, { method: 'POST', agent }).end();
+        const [response] = (await once(sent, 'response')) as [IncomingMessage];
+        await response.toArray();
+        return `${response.statusCode} ${response.headers.connection}`;
+      };
+      const early = gate();
+      guard = early.opened;
+      const first = post();
+      await until('the request is in its guard', () => !guard);
+      const responses = await inDrain(app, async () => {
+        early.open();
+        const all = [await first];
+        while (all.length <= served.length) all.push(await post().catch(({ code }) => code));
+        return all;
+      });
+      expect(responses).toEqual([...served, 'ECONNREFUSED']);
+      expect(app.get(Meters)).toMatchObject({ accepted: served.length, closed: served.length });
+    },
+  );
 });
 
 describe('a handler for which a late request has made a call', () => {
