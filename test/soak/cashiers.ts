@@ -32,7 +32,7 @@ export interface Cashier {
 export class SavingCashier implements Cashier {
   constructor(@InjectRepository(Account) private readonly accounts: Repository<Account>) {}
 
-  @Idempotent('payment:<payment.id>', { onCrash: 'rerun' })
+  @Idempotent('payment:<payment.id>', { onCrash: 'rerun', sharedKey: true })
   @Locked('account:<payment.accountId>')
   async pay(payment: Payment): Promise<Receipt> {
     const account = await this.accounts.findOneByOrFail({ id: payment.accountId });
@@ -75,7 +75,7 @@ export class FencingCashier implements Cashier {
 /** Record and account are written in one transaction, so nothing here looks whether the payment has been made. */
 @Injectable()
 export class TransactionalCashier implements Cashier {
-  @Idempotent('payment:<payment.id>', { transactional: true })
+  @Idempotent('payment:<payment.id>', { transactional: true, sharedKey: true })
   @Locked('account:<payment.accountId>')
   async pay(payment: Payment, @CurrentManager() manager?: EntityManager): Promise<Receipt> {
     if (!manager) throw new Error('the library fills it');

@@ -30,7 +30,7 @@ export class WorkerSlot {
   /** The process that waits at a fault point. A wake-up for any other would cut its next pause short. */
   #struck: ChildProcess | undefined;
   #isReady = false;
-  #onReady: (() => void)[] = [];
+  #onReady: PromiseWithResolvers<void>[] = [];
   #onStruck: (() => void) | undefined;
   #stopped = false;
 
@@ -40,14 +40,17 @@ export class WorkerSlot {
     private readonly news: WorkerNews,
   ) {}
 
-  /** Resolves once the process takes payments. */
+  /** Resolves once the process takes payments. Rejects if its boot fails in a way that no restart can mend. */
   async start(): Promise<void> {
     this.#run();
     await this.ready();
   }
 
   ready(): Promise<void> {
-    return new Promise((resolve) => (this.#isReady ? resolve() : this.#onReady.push(resolve)));
+    if (this.#isReady) return Promise.resolve();
+    const waiter = Promise.withResolvers<void>();
+    this.#onReady.push(waiter);
+    return waiter.promise;
   }
 
   /** Never resolves when the process dies: the sender gets no response. */
@@ -103,7 +106,7 @@ export class WorkerSlot {
     switch (message.kind) {
       case 'ready':
         this.#isReady = true;
-        return this.#onReady.splice(0).forEach((notify) => notify());
+        return this.#onReady.splice(0).forEach(({ resolve }) => resolve());
       case 'response':
         this.#pending.get(message.request)?.(message.response);
         return void this.#pending.delete(message.request);
@@ -115,6 +118,8 @@ export class WorkerSlot {
       case 'begun':
         return this.news.begun(message.paymentId, message.attempt);
       case 'broken':
+        for (const { reject } of this.#onReady.splice(0))
+          reject(new Error(`${this.name}: ${message.reason}`));
         return this.news.broken(`${this.name}: ${message.reason}`);
     }
   }
