@@ -1,6 +1,8 @@
 // An operator moves the primary while it is healthy. Under Sentinel, the old one goes on accepting writes for about ten
 // seconds, and then discards them.
 
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Redis } from 'ioredis';
@@ -8,6 +10,8 @@ import { IdempotencyService } from 'nestjs-distributed-lock';
 import { redisIdempotencyStore, redisStore } from 'nestjs-distributed-lock/redis';
 import { createCluster, createSentinel } from 'redis';
 
+import { connectTo } from '../../../libs/distributed-lock/src/stores/redis/server/index.js';
+import type { ManagedSentinelConnection } from '../../../libs/distributed-lock/src/stores/redis/server/sentinel-connection.js';
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { eventually, until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
@@ -90,6 +94,59 @@ describeWithServers(['redis'], 'a planned failover', () => {
         host,
         String(port),
       ]);
+    });
+
+    describe('while the process stalls, and so reads the announcement late,', () => {
+      const promoted = () =>
+        redis.servers.find(({ folder }) =>
+          readFileSync(join(folder, 'server.log'), 'utf8').includes('MASTER MODE enabled'),
+        );
+      async function stallUntilPromotion(): Promise<void> {
+        await untilSubscribed();
+        await eventually(() => redisCommand(redis.sentinels[2]!.port, 'SENTINEL', 'FAILOVER', redis.name));
+        for (let waitedMs = 0; !promoted() && waitedMs < 30_000; waitedMs += 5)
+          Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);
+      }
+      const retried = (key: string) => callsOn({ url: promoted()!.url }).runOnce(key, {}, () => 'paid again');
+
+      it('claims a call on the new primary', async () => {
+        const calls = callsOn(target);
+        await calls.runOnce('first', {}, ignore);
+        await stallUntilPromotion();
+        expect(await calls.runOnce('payment', {}, () => 'paid')).toBe('paid');
+        expect(await retried('payment')).toBe('paid');
+      });
+
+      it('stores a result on the new primary', async () => {
+        const pay = () => stallUntilPromotion().then(() => 'paid');
+        expect(await callsOn(target).runOnce('payment', {}, pay)).toBe('paid');
+        expect(await retried('payment')).toBe('paid');
+      });
+
+      it('gives a lock one holder', async () => {
+        const locks = opened.service(redisStore(target));
+        await locks.withLock('first', ignore);
+        await stallUntilPromotion();
+        await locks.acquire('account');
+        const other = opened.service(redisStore({ url: promoted()!.url }));
+        await expect(other.acquire('account', { waitMs: 0 })).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
+      });
+    });
+
+    it.each([
+      ['has reached the new primary', failOver],
+      ['is followed by no promotion', () => Promise.resolve()],
+    ])('keeps the reply to a command that meets the announcement, and %s', async (_, goOn) => {
+      const connection = connectTo(target, 'redisStore') as ManagedSentinelConnection;
+      opened.atEnd(() => connection.close());
+      const count = () =>
+        connection.send(60_000, (client) => client.eval("return redis.call('INCR', 'n')", 0));
+      await count();
+      await untilSubscribed();
+      const counting = count();
+      connection.onPromoting();
+      const [reply] = await Promise.all([counting, goOn()]);
+      expect([reply, await count()]).toEqual([2, 3]);
     });
 
     it('gives a lock one holder beside a dead sentinel, prints nothing, and leaves no connection', async () => {

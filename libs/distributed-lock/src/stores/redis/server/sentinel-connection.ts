@@ -1,8 +1,11 @@
 // Moves a store's own connection to the new master as soon as a sentinel announces it. connect.ts creates it.
 
+import { setImmediate as nextTurn } from 'node:timers/promises';
+
 import type { Redis } from 'ioredis';
 
 import { pause, systemClock } from '../../../core/index.js';
+import { parseInfo, type ServerInfo } from './boot-check.js';
 import type { RedisAddress, RedisClient, RedisSubscriber } from './connection.js';
 import { driver } from './driver.js';
 import { Connecting, listed, ManagedConnection, OWN_CLIENT } from './managed-connections.js';
@@ -40,12 +43,14 @@ export class ManagedSentinelConnection extends ManagedConnection implements Fail
     });
   }
 
-  override send<T>(timeoutMs: number, command: (client: RedisClient) => Promise<T>): Promise<T> {
-    if (!this.#failover) return super.send(timeoutMs, command);
-    return pause(systemClock, { timeoutMs, signals: [this.#failover.signal] }).then(() => {
-      if (this.#failover) throw new Error(`a failover is in progress at ${this.address}`);
-      return super.send(timeoutMs, command);
-    });
+  override async send<T>(timeoutMs: number, command: (client: RedisClient) => Promise<T>): Promise<T> {
+    if (this.#failover) await this.#outlastFailover(timeoutMs);
+    const reply = await super.send(timeoutMs, command);
+    // After a stall of this process, an announcement may still be unread. Between two turns, the event loop reads all sockets.
+    await nextTurn();
+    await nextTurn();
+    if (this.#failover) await this.#requireReplicated(timeoutMs);
+    return reply;
   }
 
   override openSubscriber(): RedisSubscriber | undefined {
@@ -76,6 +81,22 @@ export class ManagedSentinelConnection extends ManagedConnection implements Fail
     // ioredis gives up for good if it is disconnected while it asks a sentinel.
     if (status === 'ready') this.#reconnect();
     else this.#whenReady = () => this.#reconnect();
+  }
+
+  async #outlastFailover(timeoutMs: number): Promise<void> {
+    if (this.#failover) await pause(systemClock, { timeoutMs, signals: [this.#failover.signal] });
+    if (this.#failover) throw new Error(`a failover is in progress at ${this.address}`);
+  }
+
+  /** @throws unless the master after the failover has all that the present one has confirmed so far */
+  async #requireReplicated(timeoutMs: number): Promise<void> {
+    const readInfo = (): Promise<ServerInfo | undefined> =>
+      super.send(timeoutMs, (client) => client.info()).then(parseInfo, () => undefined);
+    const before = await readInfo();
+    await this.#outlastFailover(timeoutMs);
+    const after = await readInfo();
+    if (!before || !after || !hasWritesOf(before, after))
+      throw new Error(`a failover at ${this.address} may have lost the command`);
   }
 
   #reconnect(): void {
@@ -122,4 +143,13 @@ export class ManagedSentinelConnection extends ManagedConnection implements Fail
     this.#releaseCommands();
     return Promise.all(this.#sentinels.splice(0).map((sentinel) => sentinel.close()));
   }
+}
+
+/** A promoted replica keeps the replication id of its former master, and the first offset that it has not received. */
+function hasWritesOf(old: ServerInfo, master: ServerInfo): boolean {
+  if (master['master_replid'] === old['master_replid']) return true;
+  return (
+    master['master_replid2'] === old['master_replid'] &&
+    Number(master['second_repl_offset']) > Number(old['master_repl_offset'])
+  );
 }
