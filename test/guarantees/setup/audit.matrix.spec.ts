@@ -1,14 +1,19 @@
 /* `audit` reports each error with which the boot would fail, in the same words. */
-import { Injectable, Module, type ModuleMetadata } from '@nestjs/common';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import { Injectable, Module, type ModuleMetadata, Scope } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
+import { Interval, ScheduleModule } from '@nestjs/schedule';
 import { TypeOrmModule } from '@nestjs/typeorm';
 import { MongoClient } from 'mongodb';
 import {
   type Attempt,
   CurrentAttempt,
+  CurrentManager,
   DistributedLockModule,
   type DistributedLockOptions,
   Idempotent,
+  Leading,
   Locked,
 } from 'nestjs-distributed-lock';
 import { sqlIdempotencyStore, sqlStore } from 'nestjs-distributed-lock/sql';
@@ -16,6 +21,7 @@ import { createLockTables, DistributedLockTypeOrmModule } from 'nestjs-distribut
 
 import { reportOn } from '../../../libs/distributed-lock/src/cli/audit.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
+import { until } from '../../support/eventually.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { Opened } from '../../support/opened.js';
 import { describeWithServers, startMongoDb } from '../../support/servers/index.js';
@@ -75,6 +81,77 @@ class Payments {
 it('reports two methods with different permits for one key', () =>
   expectSameError(() => ({ providers: [Reports] }), /has 3 permits/));
 
+@Injectable()
+class Bookings {
+  @Idempotent('booking:<id>', { transactional: true })
+  async book(id: string, @CurrentManager() manager?: object) {
+    return { id, hasManager: manager !== undefined };
+  }
+}
+
+it('reports different classes that would share their records', () => {
+  const mailer = () => {
+    class Mailer {
+      @Idempotent() async send(_to: string) {}
+    }
+    return Mailer;
+  };
+  return expectSameError(() => ({ providers: [mailer(), mailer()] }), /different classes have this method/);
+});
+
+it('reports a method that cannot be recovered', () => {
+  class Refunds {
+    @Idempotent('refund:<_id>', { recover: true }) async refund(_id: string) {}
+  }
+  return expectSameError(() => ({ providers: [Refunds] }), /Refunds.refund cannot have recover/);
+});
+
+it('reports a request-scoped leader, unless the process does not campaign', async () => {
+  @Injectable({ scope: Scope.REQUEST })
+  class Relay {
+    @Leading('relay') async run() {}
+  }
+  await expectSameError(() => ({ providers: [Relay] }), /@Leading on Relay.run/);
+  expect(await auditErrors(() => ({ providers: [Relay], options: { campaign: false } }))).toEqual([]);
+});
+
+describe('scheduled methods', () => {
+  const scheduled = (provider: new () => object) => () => ({
+    imports: [ScheduleModule.forRoot()],
+    providers: [provider],
+  });
+  let runs = 0;
+  class Billing {
+    @Interval(1)
+    @Locked('billing')
+    async bill() {
+      runs += 1;
+    }
+  }
+
+  it('accepts a locked job, and does not run it', async () => {
+    expect(await auditErrors(scheduled(Billing))).toEqual([]);
+    expect(runs).toBe(0);
+  });
+
+  it('reports an override that would run on every replica', () => {
+    class RegionalBilling extends Billing {
+      @Interval(60_000)
+      override async bill() {}
+    }
+    return expectSameError(scheduled(RegionalBilling), /RegionalBilling.bill is scheduled, but will not run/);
+  });
+
+  it('reports an interval whose later runs would be replayed', () => {
+    class Reminders {
+      @Interval(60_000)
+      @Idempotent()
+      async remind() {}
+    }
+    return expectSameError(scheduled(Reminders), /key is the same in every run/);
+  });
+});
+
 describeOnDatabases(['postgres', 'mariadb'], 'audit', (start) => {
   let database: TestDatabase;
   const run = async (sql: string) => (await database.connect()).query(sql);
@@ -133,8 +210,66 @@ describeOnDatabases(['postgres', 'mariadb'], 'audit', (start) => {
 
   it('reports a missing journal of steps', async () => {
     await createLockTables(await database.connect());
-    await run('DROP TABLE IF EXISTS idempotency_journal');
     await expectSameError(() => ({ providers: [Payments], options: stores() }), /journal.* cannot be used/);
+  });
+
+  it('accepts a transactional method whose records are in the guarded database', async () => {
+    await createLockTables(await database.connect());
+    expect(await auditErrors(() => ({ ...guard(), providers: [Bookings], options: stores() }))).toEqual([]);
+  });
+
+  it('reports a transactional method without a guarded database, or without a manager', async () => {
+    class Fees {
+      @Idempotent('fee:<_id>', { transactional: true }) async charge(_id: string) {}
+    }
+    await createLockTables(await database.connect());
+    await expectSameError(
+      () => ({ providers: [Bookings], options: stores() }),
+      /transactional needs records/,
+    );
+    await expectSameError(() => ({ ...guard(), providers: [Fees], options: stores() }), /takes no manager/);
+  });
+
+  it('recovers no unfinished call', async () => {
+    const leaseMs = 1_000;
+    let hasFailed = false;
+    let isAudited = false;
+    const charged: string[] = [];
+    @Injectable()
+    class Payouts {
+      @Idempotent('payout:<id>', { recover: true, leaseMs })
+      async pay(id: string, @CurrentAttempt() attempt?: Attempt) {
+        await attempt!.step('charge', id, (input) => input, { onUnknown: 'reject' });
+        if (hasFailed) return void charged.push(id);
+        hasFailed = true;
+        throw new Error('The database is down.');
+      }
+
+      /** Keeps the audited application open for several sweeps. */
+      async onModuleDestroy() {
+        if (isAudited) await sleep(3 * leaseMs);
+      }
+    }
+    await createLockTables(await database.connect());
+    await createLockTables(await database.connect(), { only: 'journal' });
+    const application = () => ({ providers: [Payouts], options: stores() });
+    const boot = (options?: { script: true }) =>
+      NestFactory.createApplicationContext(
+        rootOf(() => ({ providers: [Payouts], options: { ...stores(), ...options } })),
+        { logger: false },
+      );
+    const script = await boot({ script: true });
+    const paying = script.get(Payouts).pay('1');
+    await expect(paying.finally(() => script.close())).rejects.toMatchObject({
+      code: 'IDEMPOTENCY_UNFINISHED',
+    });
+
+    isAudited = true;
+    expect(await auditErrors(application)).toEqual([]);
+    isAudited = false;
+    expect(charged).toEqual([]);
+    const second = await boot();
+    await until('the next boot recovers the call', () => charged.length > 0).finally(() => second.close());
   });
 
   it('goes on after a store that cannot be opened', async () => {

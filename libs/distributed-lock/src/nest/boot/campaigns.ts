@@ -18,7 +18,7 @@ import {
 import { EscapingLogger } from '../framework/loggers.js';
 import { providersOf, type NestProvider } from '../framework/nest-core.js';
 import { prototypeOf } from '../framework/unless-it-throws.js';
-import { leadingMethodsOf } from '../locked/leading.js';
+import { leadingMethodsOf, type LeadingMethod } from '../locked/leading.js';
 import { chainOf } from '../methods/method-source.js';
 import { instanceIdOf } from '../methods/provider-identity.js';
 import { labelOf } from '../methods/wrap-method.js';
@@ -26,6 +26,10 @@ import { labelOf } from '../methods/wrap-method.js';
 const logger = new EscapingLogger('LeaderElection');
 
 type Work = (lease: Lease) => Promise<unknown>;
+
+interface Leader extends Omit<LeadingMethod, 'name'> {
+  readonly work: Work;
+}
 
 @Injectable()
 export class Campaigns implements OnApplicationBootstrap {
@@ -41,33 +45,40 @@ export class Campaigns implements OnApplicationBootstrap {
   }
 
   onApplicationBootstrap(): void {
-    if (!this.isEnabled) return;
-    // Keeps an election from starting twice, because one instance may be registered under several provider tokens.
-    const begun = new Set<unknown>();
-    for (const provider of providersOf(this.modules)) {
-      const instance: unknown = provider.instance;
-      if (typeof instance !== 'object' || instance === null) continue;
-      const owners = chainOf(prototypeOf(instance)).filter((one) => leadingMethodsOf(one).length > 0);
-      if (owners.length === 0 || begun.has(instanceIdOf(instance))) continue;
-      begun.add(instanceIdOf(instance));
-      this.#begin(provider, instance, owners);
-    }
+    for (const { role, work, options } of this.#leaders()) this.elections.lead(role, work, options);
   }
 
-  #begin(provider: NestProvider, instance: object, owners: readonly object[]): void {
-    for (const owner of owners) {
-      for (const { name, role, options } of leadingMethodsOf(owner)) {
-        if (!provider.isDependencyTreeStatic()) {
-          throw new LockConfigInvalidError(
-            `@Leading on ${labelOf(owner, name)}: the object is created for each request, and a leader has none. ` +
-              'Move the method to a provider with the default scope.',
-          );
-        }
-        const method = (instance as Record<string | symbol, Work>)[name];
-        this.elections.lead(role, async (lease) => method?.call(instance, lease), options);
-      }
-    }
+  /** @throws {LockConfigInvalidError} a `@Leading` method cannot campaign */
+  check(): void {
+    this.#leaders();
   }
+
+  #leaders(): Leader[] {
+    if (!this.isEnabled) return [];
+    // Keeps an election from starting twice, because one instance may be registered under several provider tokens.
+    const seen = new Set<unknown>();
+    return providersOf(this.modules).flatMap((provider) => {
+      const instance: unknown = provider.instance;
+      if (typeof instance !== 'object' || instance === null) return [];
+      const owners = chainOf(prototypeOf(instance)).filter((one) => leadingMethodsOf(one).length > 0);
+      if (owners.length === 0 || seen.has(instanceIdOf(instance))) return [];
+      seen.add(instanceIdOf(instance));
+      return owners.flatMap((owner) => leadersOf(owner, instance, provider));
+    });
+  }
+}
+
+function leadersOf(owner: object, instance: object, provider: NestProvider): Leader[] {
+  return leadingMethodsOf(owner).map(({ name, role, options }) => {
+    if (!provider.isDependencyTreeStatic()) {
+      throw new LockConfigInvalidError(
+        `@Leading on ${labelOf(owner, name)}: the object is created for each request, and a leader has none. ` +
+          'Move the method to a provider with the default scope.',
+      );
+    }
+    const method = (instance as Record<string | symbol, Work>)[name];
+    return { role, options, work: async (lease) => method?.call(instance, lease) };
+  });
 }
 
 function logTerms(event: LockEvent): void {

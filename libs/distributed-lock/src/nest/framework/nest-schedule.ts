@@ -1,5 +1,6 @@
 // Reads the private metadata of `@nestjs/schedule`, and hooks into its explorer and its registry.
 
+import type { OnModuleInit } from '@nestjs/common';
 import type { ModulesContainer } from '@nestjs/core';
 
 import { wrapMethod } from '../../core/index.js';
@@ -73,6 +74,11 @@ export function enabledSchedules(modules: ModulesContainer): ScheduleKind[] {
   return (['cronJobs', 'intervals'] as const).filter((kind) =>
     explorers.some((explorer) => !explorer?.moduleOptions || explorer.moduleOptions[kind]),
   );
+}
+
+/** For `audit`: lets the scheduler find its methods. Their timers start only in `onApplicationBootstrap()`. */
+export async function findScheduled(modules: ModulesContainer): Promise<void> {
+  for (const { instance } of explorersOf(modules)) await (instance as OnModuleInit).onModuleInit();
 }
 
 function hasScheduleModule(modules: ModulesContainer): boolean {
