@@ -3,18 +3,25 @@
 import { join } from 'node:path';
 
 import { NestFactory } from '@nestjs/core';
+import { createLockTables } from 'nestjs-distributed-lock/typeorm';
 
 import { eventually } from '../../support/eventually.js';
 import { runCommand } from '../../support/processes/command-line.js';
-import { describeWithServers, startRedis, type RedisServer } from '../../support/servers/index.js';
+import { databaseAt } from '../../support/store-places.js';
+import { describeOn, type RecordPlace } from '../../support/stores.js';
+import * as tenants from './tenant-ticks-application.js';
 import { AppModule, setup } from './ticks-application.js';
 
 const cli = (...args: string[]) => runCommand([...args, '--app', join(__dirname, 'ticks-application.ts')]);
 
-describeWithServers(['redis'], 'Ticks on the command line', () => {
-  let redis: RedisServer;
-  beforeAll(async () => void (setup.url = (redis = await startRedis()).url));
-  afterAll(() => redis.stop());
+describeOn(['redis', 'postgres'], 'Ticks on the command line', (start) => {
+  let server: RecordPlace;
+  beforeAll(async () => {
+    server = await start();
+    setup.url = tenants.setup.url = server.place!;
+    if (!setup.url.startsWith('redis:')) await createLockTables(databaseAt(setup.url));
+  });
+  afterAll(() => server.stop());
 
   it('are listed, repeated by their log line, and marked as handled', async () => {
     const work = (setup.work = jest.fn().mockRejectedValue(new Error('no paper')));
@@ -31,7 +38,7 @@ describeWithServers(['redis'], 'Ticks on the command line', () => {
     const listed = async () => (await cli('ticks')).said;
     expect(await listed()).toMatch(new RegExp(`report +${first} +failed +Error: no paper`));
 
-    const shown = await runCommand(['show', failures()[0]!, '--store', redis.url]);
+    const shown = await runCommand(['show', failures()[0]!, '--store', setup.url]);
     expect(shown.said).toContain('nestjs-distributed-lock ticks --app');
 
     work.mockClear();
@@ -53,5 +60,41 @@ describeWithServers(['redis'], 'Ticks on the command line', () => {
     });
     expect(await listed()).not.toMatch(new RegExp(`${first}|${second}`));
     expect(work.mock.calls).toEqual([[new Date(first)], [new Date(first)]]);
+  });
+
+  it('are settled for one tenant, and stay open for the others', async () => {
+    const JOBS = ['acme', 'globex', 'own'];
+    const work = jest.fn((job: string, _plannedAt: Date): unknown => Promise.reject(new Error(`no ${job}`)));
+    tenants.setup.work = work;
+    const app = await NestFactory.createApplicationContext(tenants.AppModule, { logger: false });
+    const at = await eventually(() => {
+      const times = work.mock.calls.map(([, plannedAt]) => plannedAt.toISOString());
+      const ofAll = times.find((time) => times.filter((one) => one === time).length === JOBS.length);
+      expect(ofAll).toBeDefined();
+      return ofAll!;
+    }).finally(() => app.close());
+
+    const run = (...args: string[]) =>
+      runCommand([...args, '--app', join(__dirname, 'tenant-ticks-application.ts')]);
+    const settle = (command: string, job: string) => run(command, job, '--at', at, '--reason', 'Checked');
+    const open = async () =>
+      JSON.parse((await run('ticks', '--json')).said).ticks.filter(
+        ({ plannedAt }: { plannedAt: string }) => plannedAt === at,
+      );
+    const failed = (...jobs: string[]) =>
+      jobs.map((name) => ({ name, plannedAt: at, state: 'failed', error: `Error: no ${name}` }));
+    expect(await open()).toEqual(failed(...JOBS));
+
+    work.mockReset();
+    expect(await settle('repeat', 'globex')).toMatchObject({ code: 0 });
+    expect(await open()).toEqual(failed('acme', 'own'));
+    expect(await settle('mark-handled', 'acme')).toMatchObject({ code: 0 });
+    expect(await open()).toEqual(failed('own'));
+    expect(await settle('repeat', 'own')).toMatchObject({ code: 0 });
+    expect(await open()).toEqual([]);
+    expect(work.mock.calls).toEqual([
+      ['globex', new Date(at)],
+      ['own', new Date(at)],
+    ]);
   });
 });
