@@ -25,6 +25,23 @@ const { encryption } = createRequire(__filename)(ENCRYPTION);
 const addressOf = (place: string) =>
   place.includes('://') ? place.replace('mariadb:', 'mysql:') : `sqlite:${place}`;
 
+/** Runs the suggested command below `title`, with its placeholders filled in. */
+function followAt(place: string, said: string, title: string, result = '') {
+  const line = said.split(title)[1]!.split('\n')[1]!;
+  const words = [...line.matchAll(/'([^']*)'|(\S+)/g)].map(([, text, word]) => text ?? word!);
+  return runCommand(
+    words.slice(2).map((word) => ({ JSON: result, '': 'asked the bank' })[word] ?? word),
+    addressOf(place),
+  );
+}
+
+const crashOn = (service: IdempotencyService, key: string | IdempotentCall) =>
+  service
+    .runOnce(key, {}, () => Promise.reject(Object.assign(new Error('lost'), { outcome: 'unknown' })))
+    .catch(() => undefined);
+const retryOn = (service: IdempotencyService, key: string | IdempotentCall) =>
+  service.runOnce(key, { onCrash: 'reject' }, () => 'ran').catch((error: { code: string }) => error.code);
+
 describeOn(
   ['redis', 'postgres', 'mariadb', 'sqlite', 'mongodb'],
   'Settling calls on the command line',
@@ -64,15 +81,7 @@ describeOn(
     const change = async (command: string, key: string, ...args: string[]) =>
       cli(command, key, ...args, '--revision', await revisionOf(key), '--reason', 'asked the bank');
 
-    /** Runs the suggested command below `title`, with its placeholders filled in. */
-    function follow(said: string, title: string, result = '') {
-      const line = said.split(title)[1]!.split('\n')[1]!;
-      const words = [...line.matchAll(/'([^']*)'|(\S+)/g)].map(([, text, word]) => text ?? word!);
-      return runCommand(
-        words.slice(2).map((word) => ({ JSON: result, '': 'asked the bank' })[word] ?? word),
-        addressOf(place),
-      );
-    }
+    const follow = (said: string, title: string, result?: string) => followAt(place, said, title, result);
 
     const timeout = (message = 'timeout') =>
       jest.fn((_input: unknown, _key: string): Promise<unknown> => Promise.reject(new Error(message)));
@@ -90,12 +99,8 @@ describeOn(
           }),
         }))
         .catch((error: { code: string }) => error.code);
-    const crash = (key: string | IdempotentCall) =>
-      service
-        .runOnce(key, {}, () => Promise.reject(Object.assign(new Error('lost'), { outcome: 'unknown' })))
-        .catch(() => undefined);
-    const retry = (key: string | IdempotentCall, on = service) =>
-      on.runOnce(key, { onCrash: 'reject' }, () => 'ran').catch((error: { code: string }) => error.code);
+    const crash = (key: string | IdempotentCall) => crashOn(service, key);
+    const retry = (key: string | IdempotentCall, on = service) => retryOn(on, key);
 
     it('lists an unfinished call, and lets it go on with the result of its step', async () => {
       const charge = timeout();
@@ -486,6 +491,84 @@ describeOn(
     });
   },
 );
+
+describeOn(['redis', 'postgres'], 'The command line with 500 stopped calls of two tenants', (start) => {
+  const KEYS = Array.from({ length: 250 }, (_, i) => `payout:${String(i).padStart(3, '0')}`);
+  const CALLS = KEYS.flatMap((key) => ['acme', 'globex'].map((tenant) => ({ key, tenant })));
+  type Named = (typeof CALLS)[number];
+  const namesOf = (calls: Named[]) => calls.map(({ key, tenant }) => `${key} ${tenant}`).toSorted();
+
+  let records: RecordPlace;
+  let namespace: string;
+  let service: IdempotencyService;
+  let tests = 0;
+
+  beforeAll(async () => {
+    records = await start();
+    if (!records.place!.startsWith('redis:')) await createLockTables(databaseAt(records.place!));
+  });
+  afterAll(() => records.stop());
+  beforeEach(async () => {
+    namespace = `shop${(tests += 1)}`;
+    service = new IdempotencyService({ store: records.connect(), namespace, tenant: () => undefined });
+    const warn = jest.spyOn(process, 'emitWarning').mockImplementation();
+    for (let i = 0; i < CALLS.length; i += 50)
+      await Promise.all(CALLS.slice(i, i + 50).map((call) => crashOn(service, call)));
+    await service.unfinished(); // It waits until each call is logged.
+    warn.mockRestore();
+  });
+  afterEach(() => service.close({ graceMs: 0 }));
+
+  const cli = (...args: string[]) => runCommand([...args, '--namespace', namespace], records.place!);
+  const json = async (...args: string[]) => JSON.parse((await cli(...args, '--json')).said);
+  const follow = (said: string, title: string, result?: string) =>
+    followAt(records.place!, said, title, result);
+  const retry = (call: Named) => retryOn(service, call);
+
+  async function pages() {
+    const all = [await json('calls')];
+    while (all.at(-1).next) all.push(await json('calls', '--after', all.at(-1).next));
+    return all.map(({ calls }) => calls as Named[]);
+  }
+
+  it('lists them in five pages', async () => {
+    const listed = await pages();
+    expect(listed.map(({ length }) => length)).toEqual([100, 100, 100, 100, 100]);
+  });
+
+  it('searches all of them, and says if it may have left some out', async () => {
+    const found = await json('calls', 'out:24');
+    expect(namesOf(found.calls)).toEqual(namesOf(CALLS.slice(-20)));
+    expect(found.mayHaveMore).toBe(false);
+    expect((await cli('calls', 'out:24')).said).not.toContain('More calls may match');
+
+    expect(await json('calls', 'globex')).toMatchObject({
+      calls: Array(100).fill({ tenant: 'globex' }),
+      mayHaveMore: true,
+    });
+    const { said } = await cli('calls', 'globex');
+    expect((await follow(said, 'More calls may match')).said).toContain('Next page: ');
+  });
+
+  it('resolves and forgets the latest, and leaves the other tenant alone', async () => {
+    const key = KEYS.at(-1)!;
+    const [ofAcme, ofGlobex] = CALLS.slice(-2) as [Named, Named];
+    const shown = async (tenant: string) => (await cli('show', key, '--tenant', tenant)).said;
+    expect(namesOf((await json('show', key)).calls)).toEqual(namesOf([ofAcme, ofGlobex]));
+
+    expect(await follow(await shown('acme'), 'If the work was done', '"paid"')).toMatchObject({
+      code: 0,
+    });
+    expect((await json('show', key)).calls).toMatchObject([ofGlobex]);
+    expect(await follow(await shown('globex'), 'To let the next call')).toMatchObject({ code: 0 });
+    expect((await pages()).flat()).toHaveLength(498);
+    expect([await retry(ofAcme), await retry(ofGlobex), await retry(CALLS[0]!)]).toEqual([
+      'paid',
+      'ran',
+      'IDEMPOTENCY_OUTCOME_UNKNOWN',
+    ]);
+  });
+});
 
 describeOnDatabases(
   ['postgres', 'mariadb', 'sqlite'],

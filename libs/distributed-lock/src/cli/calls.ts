@@ -45,7 +45,9 @@ async function list(args: CliArgs, idempotency: IdempotencyService): Promise<Com
   const { calls, next } = args.key
     ? { calls: await idempotency.inspector.search(args.key, PAGE_SIZE), next: '' }
     : await idempotency.inspector.page(args.after ?? '', PAGE_SIZE);
-  const data = { calls, next: next || null };
+  // A search has no next page, and stops at its limit.
+  const mayHaveMore = Boolean(args.key) && calls.length >= PAGE_SIZE;
+  const data = { calls, next: next || null, ...(args.key && { mayHaveMore }) };
   const nextPage = next
     ? [`Next page: ${shellCommand('calls', undefined, { ...locationFlags(args), after: next })}`]
     : [];
@@ -80,6 +82,11 @@ async function list(args: CliArgs, idempotency: IdempotencyService): Promise<Com
     `More about one of them, and how to settle it: ${show}`,
     ...nextPage,
   ];
+  if (mayHaveMore)
+    text.push(
+      'More calls may match. Search for a longer text, or list all calls in pages:',
+      `  ${shellCommand('calls', undefined, locationFlags(args))}`,
+    );
   if (calls.some(({ key, record }) => key === '' && record)) text.push(UNNAMED_HINT);
   if (calls.some(({ key }) => key === '')) text.push(ENCRYPTION_HINT);
   return { text: text.join('\n'), data, isFine: true };
