@@ -531,9 +531,18 @@ describeOn(['redis', 'postgres'], 'The command line with 500 stopped calls of tw
     return all.map(({ calls }) => calls as Named[]);
   }
 
-  it('lists them in five pages', async () => {
+  it('lists each of them once, in five pages', async () => {
     const listed = await pages();
     expect(listed.map(({ length }) => length)).toEqual([100, 100, 100, 100, 100]);
+    expect(namesOf(listed.flat())).toEqual(namesOf(CALLS));
+  });
+
+  it('skips none on the next page, after calls of the first one were settled', async () => {
+    const [first, second] = (await pages()) as [Named[], Named[]];
+    const { next } = await json('calls');
+    for (const { key, tenant } of [first[0]!, second[0]!, first[1]!]) await service.forget({ key, tenant });
+    const { calls } = await json('calls', '--after', next);
+    expect(namesOf(calls.slice(0, -1))).toEqual(namesOf(second.slice(1)));
   });
 
   it('searches all of them, and says if it may have left some out', async () => {

@@ -36,6 +36,11 @@ export interface StoppedCall {
   readonly ageMs: number;
 }
 
+/** Sorts a call in lists, and marks the start of a page. Unlike `ageMs`, it does not depend on when the record was read. */
+export function positionOf({ record, name }: StoppedCall): string {
+  return `${String(record.fence).padStart(FENCE_DIGITS, '0')}-${name.id}`;
+}
+
 interface Dependencies {
   readonly store: IdempotencyStore;
   readonly journals: Journals;
@@ -49,6 +54,7 @@ interface Dependencies {
 /** The timeout of each request of a scan. It is long, because one request may read a whole table. */
 export const SCAN_TIMEOUT_MS = 60_000;
 const READS_AT_ONCE = 50;
+const FENCE_DIGITS = String(Number.MAX_SAFE_INTEGER).length;
 /** The result of a scan is reused for this many times its duration. */
 const SCAN_REUSE = 50;
 /** A caller that asks once gets a new scan, unless the last one took longer than this. */
@@ -121,7 +127,9 @@ export class StoppedCalls {
     const found: (StoppedCall | undefined)[] = [];
     for (let first = 0; first < ids.length; first += READS_AT_ONCE)
       found.push(...(await Promise.all(ids.slice(first, first + READS_AT_ONCE).map((id) => this.#look(id)))));
-    return found.filter((call) => call !== undefined).sort((one, next) => next.ageMs - one.ageMs);
+    return found
+      .filter((call) => call !== undefined)
+      .sort((one, next) => (positionOf(one) < positionOf(next) ? -1 : 1));
   }
 
   /** As {@link list}, for a page that asks each second. A long list may be some seconds old, so {@link confirm} what is shown. */
