@@ -4,7 +4,7 @@ import { Module } from '@nestjs/common';
 import { Cron, ScheduleModule } from '@nestjs/schedule';
 import { DistributedLockModule, Locked } from 'nestjs-distributed-lock';
 
-export const setup = { url: '', work: (_plannedAt: Date): unknown => undefined };
+export const setup = { url: '', options: {}, work: (_plannedAt: Date): unknown => undefined };
 
 class Reports {
   @Cron('* * * * * *', { name: 'report' })
@@ -17,7 +17,7 @@ class Reports {
 @Module({
   imports: [
     ScheduleModule.forRoot(),
-    DistributedLockModule.forRootAsync({ useFactory: () => ({ store: setup.url }) }),
+    DistributedLockModule.forRootAsync({ useFactory: () => ({ store: setup.url, ...setup.options }) }),
   ],
   providers: [Reports],
 })

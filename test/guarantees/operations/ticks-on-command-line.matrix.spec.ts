@@ -1,6 +1,7 @@
 // An operator lists failed ticks on the command line, and repeats them or marks them as handled.
 
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 import { NestFactory } from '@nestjs/core';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
@@ -22,6 +23,7 @@ describeOn(['redis', 'postgres'], 'Ticks on the command line', (start) => {
     if (!setup.url.startsWith('redis:')) await createLockTables(databaseAt(setup.url));
   });
   afterAll(() => server.stop());
+  afterEach(() => void (setup.options = {}));
 
   it('are listed, repeated by their log line, and marked as handled', async () => {
     const work = (setup.work = jest.fn().mockRejectedValue(new Error('no paper')));
@@ -60,6 +62,32 @@ describeOn(['redis', 'postgres'], 'Ticks on the command line', (start) => {
     });
     expect(await listed()).not.toMatch(new RegExp(`${first}|${second}`));
     expect(work.mock.calls).toEqual([[new Date(first)], [new Date(first)]]);
+  });
+
+  it('are repeated after a shutdown has interrupted one, and the next was missed', async () => {
+    const work = (setup.work = jest.fn((_plannedAt: Date): unknown => new Promise(() => undefined)));
+    const boot = () => NestFactory.createApplicationContext(AppModule, { logger: false });
+    setup.options = { namespace: 'interrupted', shutdownGraceMs: 0 };
+    const stopped = await boot();
+    await eventually(() => expect(work).toHaveBeenCalled()).finally(() => stopped.close());
+    const interrupted = work.mock.calls[0]![0].toISOString();
+    await sleep(3_000);
+
+    work.mockReset();
+    const successor = await boot();
+    const open = async (): Promise<{ plannedAt: string; state: string }[]> =>
+      JSON.parse((await cli('ticks', '--json')).said).ticks;
+    const missed = await eventually(async () => {
+      const ticks = await open();
+      expect(ticks).toContainEqual(expect.objectContaining({ plannedAt: interrupted, state: 'interrupted' }));
+      return ticks.find(({ state }) => state === 'missed')!.plannedAt;
+    }, 20_000).finally(() => successor.close());
+
+    work.mockReset();
+    for (const at of [interrupted, missed])
+      expect(await cli('repeat', 'report', '--at', at, '--reason', 'Checked')).toMatchObject({ code: 0 });
+    expect(work.mock.calls).toEqual([[new Date(interrupted)], [new Date(missed)]]);
+    expect((await open()).filter(({ plannedAt }) => [interrupted, missed].includes(plannedAt))).toEqual([]);
   });
 
   it('are settled for one tenant, and stay open for the others', async () => {
