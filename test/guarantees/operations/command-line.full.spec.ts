@@ -254,4 +254,9 @@ describe('audit', () => {
     const ending = await runProgram(['audit', join(__dirname, 'failing-application.mjs')]);
     expect(ending).toMatchObject({ code: 1, complained: expect.stringContaining('GATEWAY_URL is not set.') });
   });
+
+  it('runs no shutdown hook of an application that it has not started', async () => {
+    const ending = await runProgram(['audit', join(__dirname, 'polling-application.mjs')]);
+    expect(ending).toMatchObject({ code: 0, said: '\nNothing to warn of.\n' });
+  });
 });

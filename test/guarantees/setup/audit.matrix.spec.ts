@@ -18,6 +18,7 @@ import {
 } from 'nestjs-distributed-lock';
 import { sqlIdempotencyStore, sqlStore } from 'nestjs-distributed-lock/sql';
 import { createLockTables, DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
+import { DataSource } from 'typeorm';
 
 import { reportOn } from '../../../libs/distributed-lock/src/cli/audit.js';
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
@@ -216,6 +217,22 @@ describeOnDatabases(['postgres', 'mariadb'], 'audit', (start) => {
   it('accepts a transactional method whose records are in the guarded database', async () => {
     await createLockTables(await database.connect());
     expect(await auditErrors(() => ({ ...guard(), providers: [Bookings], options: stores() }))).toEqual([]);
+  });
+
+  it('accepts a transactional method whose DataSource connects in a start-up hook', async () => {
+    await createLockTables(await database.connect());
+    const { options } = database.source({ entities: [Invoice, InvoiceLine, Label], synchronize: true });
+    const connection = {
+      provide: 'connection',
+      inject: [DataSource],
+      useFactory: (source: DataSource) => ({ onModuleInit: () => source.initialize() }),
+    };
+    const application = () => ({
+      imports: [TypeOrmModule.forRoot({ ...options, manualInitialization: true })],
+      providers: [Bookings, connection],
+      options: stores(),
+    });
+    expect(await auditErrors(application)).toEqual([]);
   });
 
   it('reports a transactional method without a guarded database, or without a manager', async () => {

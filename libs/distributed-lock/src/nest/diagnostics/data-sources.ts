@@ -16,6 +16,10 @@ export function dataSourcesOf(modules: ModulesContainer): NamedSource[] {
   return dataSourcesAmong(providersOf(modules));
 }
 
+export function isConnected(dataSource: object): boolean {
+  return (dataSource as { readonly isInitialized?: boolean }).isInitialized === true;
+}
+
 /**
  * Returns a function that does what {@link dataSourcesOf} does, for calls that ask often. It reads all providers again
  * only when a lazy module has added some. Call it after the providers of the boot have been created.
