@@ -1,7 +1,9 @@
 // An operator moves the primary while it is healthy. Under Sentinel, the old one goes on accepting writes for about ten
 // seconds, and then discards them.
 
+import { once } from 'node:events';
 import { readFileSync } from 'node:fs';
+import { connect, type Socket } from 'node:net';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 
@@ -10,8 +12,6 @@ import { IdempotencyService } from 'nestjs-distributed-lock';
 import { redisIdempotencyStore, redisStore } from 'nestjs-distributed-lock/redis';
 import { createCluster, createSentinel } from 'redis';
 
-import { connectTo } from '../../../libs/distributed-lock/src/stores/redis/server/index.js';
-import type { ManagedSentinelConnection } from '../../../libs/distributed-lock/src/stores/redis/server/sentinel-connection.js';
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { eventually, until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
@@ -76,6 +76,11 @@ describeWithServers(['redis'], 'a planned failover', () => {
     const untilSubscribed = () =>
       until('the store listens', async () => (await subscribersAt(redis.sentinels[2]!)) > 0);
 
+    async function forbidPromotion(): Promise<void> {
+      for (const { port } of redis.servers)
+        await redisCommand(port, 'ACL', 'SETUSER', 'default', '-slaveof', '-replicaof');
+    }
+
     it('forgets no confirmed payment', async () => {
       expect(await forgottenPayments(target, failOver)).toEqual([]);
       expect(warningsIn(warn, 'FAILOVER_NOT_FOLLOWED')).toEqual([]);
@@ -97,16 +102,23 @@ describeWithServers(['redis'], 'a planned failover', () => {
     });
 
     describe('while the process stalls, and so reads the announcement late,', () => {
-      const promoted = () =>
-        redis.servers.find(({ folder }) =>
-          readFileSync(join(folder, 'server.log'), 'utf8').includes('MASTER MODE enabled'),
-        );
-      async function stallUntilPromotion(): Promise<void> {
-        await untilSubscribed();
-        await eventually(() => redisCommand(redis.sentinels[2]!.port, 'SENTINEL', 'FAILOVER', redis.name));
-        for (let waitedMs = 0; !promoted() && waitedMs < 30_000; waitedMs += 5)
+      const hasLogged = ({ folder }: { readonly folder: string }, text: string) =>
+        readFileSync(join(folder, 'server.log'), 'utf8').includes(text);
+      const promoted = () => redis.servers.find((server) => hasLogged(server, 'MASTER MODE enabled'));
+      let sentinel: Socket;
+      beforeEach(async () => {
+        await once((sentinel = connect(redis.sentinels[2]!.port, '127.0.0.1')), 'connect');
+        opened.atEnd(async () => void sentinel.on('error', ignore).destroy());
+      });
+
+      /** The command is repeated, because the sentinel rejects it until it has fresh data about a replica. */
+      function failOverAndStall(isOver: () => unknown): void {
+        for (let waitedMs = 0; !isOver() && waitedMs < 30_000; waitedMs += 5) {
+          if (waitedMs % 100 === 0) sentinel.write(`SENTINEL FAILOVER ${redis.name}\r\n`);
           Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);
+        }
       }
+      const stallUntilPromotion = () => untilSubscribed().then(() => failOverAndStall(promoted));
       const retried = (key: string) => callsOn({ url: promoted()!.url }).runOnce(key, {}, () => 'paid again');
 
       it('claims a call on the new primary', async () => {
@@ -131,22 +143,24 @@ describeWithServers(['redis'], 'a planned failover', () => {
         const other = opened.service(redisStore({ url: promoted()!.url }));
         await expect(other.acquire('account', { waitMs: 0 })).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
       });
-    });
 
-    it.each([
-      ['has reached the new primary', failOver],
-      ['is followed by no promotion', () => Promise.resolve()],
-    ])('keeps the reply to a command that meets the announcement, and %s', async (_, goOn) => {
-      const connection = connectTo(target, 'redisStore') as ManagedSentinelConnection;
-      opened.atEnd(() => connection.close());
-      const count = () =>
-        connection.send(60_000, (client) => client.eval("return redis.call('INCR', 'n')", 0));
-      await count();
-      await untilSubscribed();
-      const counting = count();
-      connection.onPromoting();
-      const [reply] = await Promise.all([counting, goOn()]);
-      expect([reply, await count()]).toEqual([2, 3]);
+      it.each([
+        ['has reached the new primary', () => Promise.resolve()],
+        ['is followed by no promotion', forbidPromotion],
+      ])('keeps the reply to an earlier command that %s', async (_, prepare) => {
+        await prepare();
+        const store = redisIdempotencyStore(target);
+        opened.atEnd(() => store.close());
+        const terms = { fingerprint: '', label: '', leaseMs: 60_000, keepMs: 60_000, maxAttempts: 1 };
+        const claim = (id: string, ownerId: string) =>
+          store.claim({ id, ownerId, ...terms, takeOver: false }, 60_000);
+        await claim('first', 'a');
+        await untilSubscribed();
+        const claiming = claim('payment', 'a');
+        failOverAndStall(() => hasLogged(redis.sentinelServers[2]!, '+selected-slave'));
+        expect(await claiming).toMatchObject({ kind: 'claimed' });
+        expect(await claim('payment', 'b')).toMatchObject({ kind: 'running' });
+      });
     });
 
     it('gives a lock one holder beside a dead sentinel, prints nothing, and leaves no connection', async () => {
@@ -172,8 +186,7 @@ describeWithServers(['redis'], 'a planned failover', () => {
 
     it('goes on with the old primary if no replica can be promoted', async () => {
       const { url } = await redis.master();
-      for (const { port } of redis.servers)
-        await redisCommand(port, 'ACL', 'SETUSER', 'default', '-slaveof', '-replicaof');
+      await forbidPromotion();
       const tryToFailOver = async () => {
         await eventually(() => redisCommand(redis.sentinels[0]!.port, 'SENTINEL', 'FAILOVER', redis.name));
         await sleep(1_000);
