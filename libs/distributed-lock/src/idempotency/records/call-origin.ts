@@ -60,6 +60,10 @@ export class CallOrigin {
     this.#own = this.#stored = parts.late ? { ...digests, late: true } : digests;
   }
 
+  static hasParts(parts: OriginParts): boolean {
+    return COMPARED.some((name) => parts[name] !== undefined);
+  }
+
   /** Adds the tick of a job whose calls must not replay those of the day before. */
   inTick(job: string, plannedAt: Date): this {
     this.#own = this.#stored = { ...this.#own, job: digestOf(job), tick: plannedAt.getTime() };

@@ -48,12 +48,17 @@ export function withName(
   requestKey: string | undefined,
 ): string {
   // Only ASCII, because the database may have an encoding that lacks a character of the key.
-  const name = JSON.stringify({ key, operation, caller, tenant, requestKey }).replace(
+  const named = inAscii(JSON.stringify({ key, operation, caller, tenant, requestKey })) + NAME_END + label;
+  return named.length <= MAX_LABEL_LENGTH ? named : label;
+}
+
+function inAscii(json: string): string {
+  // A replacement with a function is slow even if nothing matches.
+  if (!/[^ -~]/.test(json)) return json;
+  return json.replace(
     /[^ -~]/g,
     (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
   );
-  const named = name + NAME_END + label;
-  return named.length <= MAX_LABEL_LENGTH ? named : label;
 }
 
 /** Undefined if the label has no name: the record is done, or its claim came from 1.7 or with `encryption`. */

@@ -41,16 +41,19 @@ export function originOf(
   const hasTenant = locks.hasTenants || options.tenant !== undefined || options.caller === 'anybody';
   const hasArgumentKey = !keyOf && !facts.hasClientKey && options.fingerprint === undefined;
   const requestKey = facts.hasClientKey ? undefined : defaultKeyHeaderOf(request);
+  const ofUser = options.caller || mayBeFinishedByOthers ? undefined : userOf(facts, request, app);
   const parts: OriginParts = {
-    ...(!options.caller && !mayBeFinishedByOthers && userOf(facts, request, app)),
+    user: ofUser?.user,
+    issuer: ofUser?.issuer,
     tenant: hasTenant || isInSteps ? undefined : tenantOf(claimsOf(request)),
     key: hasArgumentKey && !isInSteps ? requestKey : undefined,
     guest: guestOf(facts, request, app),
     path: facts.data.request && originalPathOf(facts.data.request),
     host: locks.hasTenants || options.tenant !== undefined ? undefined : hostOf(facts),
-    ...ofClass,
+    class: ofClass?.class,
+    late: ofClass?.late,
   };
-  return requestKey || Object.values(parts).some((part) => part !== undefined)
+  return requestKey || CallOrigin.hasParts(parts)
     ? new CallOrigin(parts, keyOf !== undefined, requestKey)
     : undefined;
 }

@@ -31,7 +31,8 @@ export function withFormerIds(
   const equivalentFingerprints = isByArguments
     ? address.equivalentFingerprints
     : (): Iterable<string | undefined> => withFormerFingerprints(address, identity, hashes);
-  return Object.assign({}, address, { call, equivalentFingerprints });
+  const { fingerprint, isBoundToCredentials, fingerprintFor } = address;
+  return { call, fingerprint, equivalentFingerprints, isBoundToCredentials, fingerprintFor };
 }
 
 function* withFormerFingerprints(
