@@ -133,8 +133,8 @@ async function publish(tables) {
 /** @param {string} measurement @returns {string} */
 function fileOf(measurement) {
   if (REQUESTS.includes(measurement)) return './requests.mjs';
-  const [name] = measurement.split('@');
-  return name in SUITES ? './side-by-side.mjs' : `./${name}.mjs`;
+  const [name, release] = measurement.split('@');
+  return release && name in SUITES ? './side-by-side.mjs' : `./${name}.mjs`;
 }
 
 /** @param {import('./setup/results.mjs').Result} result @param {string} remark @returns {Promise<void>} */
