@@ -61,7 +61,7 @@ let calls = 0;
 const app = await NestFactory.create(AppModule, { logger: false, abortOnError: false });
 const lifecycle = app.get(LockLifecycle);
 noteCalls(lifecycle, 'afterBootstrap');
-noteCalls(lifecycle.shutdown, 'stopLeaders', 'drain', 'finish', 'close');
+noteCalls(lifecycle.shutdown, 'begin', 'drain', 'finish', 'close');
 await app.listen(0, '127.0.0.1');
 await app.close();
 console.log(JSON.stringify({ nest: import.meta.resolve('@nestjs/core'), seen, steps: [...steps] }));

@@ -9,7 +9,7 @@ import { buildSync } from 'esbuild';
 import { REPOSITORY } from '../../architecture/repository-files.js';
 import { installVersions } from '../../support/other-versions.js';
 
-const STEPS = ['afterBootstrap', 'stopLeaders', 'drain', 'finish', 'close'];
+const STEPS = ['afterBootstrap', 'begin', 'drain', 'finish', 'close'];
 const AT_EACH_HOOK = {
   onApplicationBootstrap: { begun: [], call: 'done', isListening: false },
   onModuleDestroy: { begun: STEPS.slice(0, 2), call: 'done', isListening: true },

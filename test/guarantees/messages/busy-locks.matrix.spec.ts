@@ -1,6 +1,8 @@
 // A job or an event that nobody retries waits for its lock. The queues and brokers are real. The locks are in memory, on
 // a manual clock, so that a wait of a minute takes no time.
 
+import { setTimeout as sleep } from 'node:timers/promises';
+
 import * as Bull from '@nestjs/bull';
 import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq';
 import { Controller, Inject, Injectable, type INestApplicationContext } from '@nestjs/common';
@@ -25,6 +27,7 @@ import { freePort } from '../../support/servers/free-port.js';
 import { describeWithServers, startRedis, type TestServer } from '../../support/servers/index.js';
 import { TRANSPORTS, type MessageTransport } from '../deploys/editor-deploy.js';
 
+const GRACE_MS = 400;
 const opened = new Opened();
 let effects: string[];
 beforeEach(() => void (effects = []));
@@ -55,7 +58,7 @@ function stores() {
   const [store, records] = [memoryStore({ clock }), memoryIdempotencyStore({ clock })];
   const dead = new LockService({ stores: { default: store }, clock: new ManualClock() });
   const deadCalls = new IdempotencyService({ store: records, clock: new ManualClock() });
-  const options = { store, clock, idempotency: { store: records }, shutdownGraceMs: 400 };
+  const options = { store, clock, idempotency: { store: records }, shutdownGraceMs: GRACE_MS };
   /** Lets this much time pass, once a call waits for its lock. */
   async function wait(app: INestApplicationContext, forMs: number) {
     await until('a call waits', () => app.get(LockService).overview().waiting.length > 0);
@@ -72,9 +75,15 @@ describeWithServers(['redis'], 'a queue job', () => {
 
   describe.each(['BullMQ', 'Bull'])('of %s', (library) => {
     type Kind = 'decorated' | 'deposit' | 'depositOnce' | 'depositOrElse';
+    type Hook = (consumer: Consumer) => Promise<unknown>;
+    /** BullMQ's worker, or Bull's queue. */
+    type Consumer = Record<'close' | 'pause', (...args: unknown[]) => Promise<void>>;
 
-    /** @param kind a processor with our decorators, or one that has an effect and then calls this method */
-    async function boot(kind: Kind) {
+    /**
+     * @param kind a processor with our decorators, or one that has an effect and then calls this method
+     * @param hook the application's `onModuleDestroy`
+     */
+    async function boot(kind: Kind, hook?: Hook) {
       const name = `deposits-${(queues += 1)}`;
       class Plain extends WorkerHost {
         @Inject(Accounts) accounts!: Accounts;
@@ -103,10 +112,15 @@ describeWithServers(['redis'], 'a queue job', () => {
             ? Bull.BullModule.registerQueue({ name, url: redis.url })
             : BullModule.registerQueue({ name, connection: { url: redis.url } }),
         ],
-        providers: [processor, Accounts],
+        providers: [
+          processor,
+          Accounts,
+          { provide: 'hook', useValue: { onModuleDestroy: (): unknown => hook?.(consumer) } },
+        ],
       }).compile();
       app.useLogger(false);
       await app.init();
+      const consumer = library === 'Bull' ? app.get(getQueueToken(name)) : app.get(processor).worker;
       await app.get(getQueueToken(name)).getJobCounts();
       let closed: Promise<void> | undefined;
       const close = () => (closed ??= app.close());
@@ -130,7 +144,7 @@ describeWithServers(['redis'], 'a queue job', () => {
           return { state: await state(), attempts: (await queue.getJob(id))!.attemptsMade };
         };
       }
-      return { ...parts, app, add, close };
+      return { ...parts, app, add, close, consumer: consumer as Consumer };
     }
 
     it.each(['decorated', 'deposit'] as const)('outlasts the lock of a killed replica (%s)', async (kind) => {
@@ -193,17 +207,38 @@ describeWithServers(['redis'], 'a queue job', () => {
       expect(await ending()).toMatchObject({ state: library === 'Bull' ? 'failed' : 'completed' });
     });
 
-    it.each([
-      ['goes back to its queue if it has run nothing', 'decorated', /waiting|delayed/, 0],
-      ['fails if it may have had an effect', 'deposit', /failed/, 1],
-    ] as const)('that a shutdown rejects %s', async (_, kind, state, attempts) => {
-      const { app, add, dead, wait, close } = await boot(kind);
-      await dead.acquire('account:1', { ttlMs: 600_000 });
+    // `pause(true)` of Bull pauses only this process. That of BullMQ would not wait for the jobs.
+    const pause = (consumer: Consumer) => consumer.pause(library === 'Bull');
+
+    describe.each<[string, Hook | undefined]>([
+      ['a shutdown', undefined],
+      ['a shutdown whose hook closes the consumer', (consumer) => consumer.close()],
+      ['a shutdown whose hook pauses the consumer', pause],
+    ])('that %s rejects', (_, hook) => {
+      it.each([
+        ['goes back to its queue if it has run nothing', 'decorated', /waiting|delayed/, 0],
+        ['fails if it may have had an effect', 'deposit', /failed/, 1],
+      ] as const)('%s', async (_, kind, state, attempts) => {
+        const { app, add, dead, wait, close } = await boot(kind, hook);
+        await dead.acquire('account:1', { ttlMs: 600_000 });
+        const ending = await add();
+        await wait(app, 10_000);
+        await close();
+        expect(await ending()).toEqual({ state: expect.stringMatching(state), attempts });
+        expect(effects).not.toContain('booked 1');
+      });
+    });
+
+    it('keeps its long wait while the consumer is paused outside a shutdown', async () => {
+      const { app, add, dead, wait, consumer } = await boot('deposit');
+      await dead.acquire('account:1');
       const ending = await add();
       await wait(app, 10_000);
-      await close();
-      expect(await ending()).toEqual({ state: expect.stringMatching(state), attempts });
-      expect(effects).not.toContain('booked 1');
+      const paused = pause(consumer);
+      await sleep(GRACE_MS);
+      await wait(app, 6_000);
+      await paused;
+      expect(await ending()).toMatchObject({ state: 'completed' });
     });
   });
 });

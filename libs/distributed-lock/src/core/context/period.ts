@@ -9,6 +9,8 @@ import type { Wait } from '../runtime/wait.js';
 export class Period {
   readonly closing = new AbortController();
   readonly halfOver = new AbortController();
+  /** Ends the long waits of queue jobs. It aborts with `halfOver` at the latest. */
+  readonly jobWaitsOver = new AbortController();
   readonly graceOver = new AbortController();
   /** Aborts at the end of a shutdown, after the wait for running work and the cleanup. */
   readonly ended = new AbortController();
@@ -22,6 +24,10 @@ export class Period {
   active = 0;
   idle: Wait | undefined;
   drained: Promise<void> | undefined;
+
+  constructor() {
+    this.halfOver.signal.addEventListener('abort', () => this.jobWaitsOver.abort());
+  }
 
   readonly leave = (): void => {
     this.active -= 1;

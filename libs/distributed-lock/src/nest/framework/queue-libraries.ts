@@ -34,8 +34,9 @@ export interface BullMqWorker {
   /** The job processor. It is a protected member in BullMQ, which the worker reads anew for each job. */
   processFn?: Handler;
   emit: Handler;
-  /** Resolves when the running jobs have ended. */
+  /** Both resolve when the running jobs have ended. */
   close(): Promise<void>;
+  pause(): Promise<void>;
 }
 
 export interface BullQueue {
@@ -44,7 +45,8 @@ export interface BullQueue {
   /** The job processors, by job name. It is an undocumented member in Bull, which the queue reads anew for each job. */
   handlers?: Record<string, Handler | undefined>;
   emit: Handler;
-  /** Resolves when the running jobs have ended. */
+  /** Both resolve when the running jobs have ended. */
+  close(): Promise<void>;
   pause(isLocal: true): Promise<void>;
 }
 
