@@ -25,14 +25,15 @@ export class Period {
   idle: Wait | undefined;
   drained: Promise<void> | undefined;
 
-  constructor() {
-    this.halfOver.signal.addEventListener('abort', () => this.jobWaitsOver.abort());
-  }
-
   readonly leave = (): void => {
     this.active -= 1;
     if (this.active === 0) this.idle?.wake();
   };
+
+  endFirstHalf(): void {
+    this.halfOver.abort();
+    this.jobWaitsOver.abort();
+  }
 }
 
 /** The rules of a drain that admits new calls. They must make it end although calls keep coming. */
@@ -45,6 +46,6 @@ export interface DrainPolicy {
   timeWork(kindOf: () => string): () => void;
   /** True if the last work of this kind took longer than the time that the shutdown has left. */
   isTooSlow(kindOf: () => string): boolean;
-  /** Waits up to `graceMs` for the work of `period`, and aborts its `halfOver` halfway. */
+  /** Waits up to `graceMs` for the work of `period`, and calls its `endFirstHalf()` halfway. */
   waitForWork(period: Period, graceMs: number): Promise<void>;
 }
