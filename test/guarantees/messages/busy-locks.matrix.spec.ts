@@ -229,6 +229,16 @@ describeWithServers(['redis'], 'a queue job', () => {
       });
     });
 
+    if (library === 'Bull')
+      it('does not connect again after a hook has closed its queue', async () => {
+        const { add, close, consumer } = await boot('deposit', (consumer) => consumer.close());
+        const ending = await add();
+        await ending();
+        await close();
+        const { clients } = consumer as unknown as BullQueue.Queue;
+        expect(clients.map(({ status }) => status)).toEqual(['end', 'end', 'end']);
+      });
+
     it('keeps its long wait while the consumer is paused outside a shutdown', async () => {
       const { app, add, dead, wait, consumer } = await boot('deposit');
       await dead.acquire('account:1');

@@ -42,6 +42,8 @@ export interface BullMqWorker {
 export interface BullQueue {
   readonly name: string;
   readonly settings?: StallSettings;
+  /** Set once `close()` has been called. */
+  readonly closing?: Promise<void>;
   /** The job processors, by job name. It is an undocumented member in Bull, which the queue reads anew for each job. */
   handlers?: Record<string, Handler | undefined>;
   emit: Handler;
