@@ -9,6 +9,8 @@ export const SETTINGS_VARIABLE = 'DEMO_BILLING_SETTINGS';
 /** For an unhandled error: sysexits.h calls it "internal software error". */
 const EXIT_UNHANDLED = 70;
 
+let wokenAtMs = -Infinity;
+
 /** What the parent wants this process to know. */
 export function ownSettings<Settings>(): Settings {
   const text = process.env[SETTINGS_VARIABLE];
@@ -31,6 +33,11 @@ export function sendToParent(message: object): Promise<void> {
 export function freezeUntilWoken(): void {
   const isParentGone = readSync(WAKE_FD, Buffer.alloc(1)) === 0;
   if (isParentGone) process.exit(0);
+  wokenAtMs = performance.now();
+}
+
+export function wasFrozenWithin(spanMs: number): boolean {
+  return performance.now() - wokenAtMs < spanMs;
 }
 
 /**

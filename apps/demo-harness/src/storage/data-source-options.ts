@@ -5,6 +5,7 @@ import type { DataSourceOptions } from 'typeorm';
 
 import { sqliteConnection } from '../../../demo-billing/src/database/connection.js';
 import { SCHEMA } from '../../../demo-billing/src/database/schema.js';
+import { wasFrozenWithin } from '../processes/child-side.js';
 import type { DatabaseSettings, ServerDatabase } from './storage-settings.js';
 
 const CONNECTIONS = 4;
@@ -87,6 +88,10 @@ function openSocket({
   const socket = config.socketPath
     ? connect(config.socketPath)
     : connect(config.port, config.host).setNoDelay(true);
-  // With an error, mysql2 marks the connection as failed. Without one, closing its TLS layer would crash the process.
-  return socket.setTimeout(QUERY_TIMEOUT_MS, () => socket.destroy(new Error('the database did not respond')));
+  return socket.setTimeout(QUERY_TIMEOUT_MS).on('timeout', () => {
+    // A paused worker needs its connections when it wakes, or its stale write would never reach the database.
+    if (wasFrozenWithin(QUERY_TIMEOUT_MS)) socket.setTimeout(QUERY_TIMEOUT_MS);
+    // With an error, mysql2 marks the connection as failed. Without one, closing its TLS layer would crash the process.
+    else socket.destroy(new Error('the database did not respond'));
+  });
 }
