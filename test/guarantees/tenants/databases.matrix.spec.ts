@@ -139,8 +139,16 @@ describeWithServers(['postgres', 'mongodb'], 'The databases of tenants', () => {
     );
 
   it.each(ALL)('add no wrapper, storage or look-up to the calls of others: %s', async (layer) => {
+    // Background work, such as a purge, reads contexts too. So only the reads of the measured call count.
+    const measured = new AsyncLocalStorage<{ contextReads: number }>();
+    const measure = measured.run.bind(measured);
+    const { getStore } = AsyncLocalStorage.prototype;
     const run = jest.spyOn(AsyncLocalStorage.prototype, 'run');
-    const reads = jest.spyOn(AsyncLocalStorage.prototype, 'getStore');
+    jest.spyOn(AsyncLocalStorage.prototype, 'getStore').mockImplementation(function (this: unknown) {
+      const counts = getStore.call(measured);
+      if (counts) counts.contextReads += 1;
+      return getStore.call(this);
+    });
     const qualify = jest.spyOn(locks, 'qualify');
     const acme = await open(layer, 'acme');
     const storages = new Set<unknown>();
@@ -148,8 +156,12 @@ describeWithServers(['postgres', 'mongodb'], 'The databases of tenants', () => {
       await current.run('acme', () => pay(acme));
       for (const storage of run.mock.contexts) storages.add(storage);
       jest.clearAllMocks();
-      await calls.runOnce(`note:${(lastId += 1)}`, {}, () => locks.withLock('note:1', () => undefined));
-      const [wrappers, contextReads] = [run.mock.calls.length, reads.mock.calls.length];
+      const counts = { contextReads: 0 };
+      await measure(counts, () =>
+        calls.runOnce(`note:${(lastId += 1)}`, {}, () => locks.withLock('note:1', () => undefined)),
+      );
+      const [wrappers, contextReads] = [run.mock.calls.length, counts.contextReads];
+      expect(contextReads).toBeGreaterThan(0);
       await pay(acme);
       return { storages: storages.size, wrappers, contextReads, keys: qualify.mock.calls.length };
     };
