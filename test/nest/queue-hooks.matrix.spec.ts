@@ -6,7 +6,7 @@ import { BullModule, BullRegistrar, Processor, WorkerHost } from '@nestjs/bullmq
 import type { ModuleMetadata } from '@nestjs/common';
 import { Test, type TestingModule } from '@nestjs/testing';
 import Bull from 'bull';
-import { Worker } from 'bullmq';
+import { Queue, Worker } from 'bullmq';
 import { DistributedLockModule } from 'nestjs-distributed-lock';
 
 import { TESTED_VERSIONS } from '../../libs/distributed-lock/test/setup-internals.js';
@@ -19,18 +19,27 @@ const hide = <T extends object>(object: T, member: string) => Object.assign(obje
 describeWithServers(['redis'], 'The hooks in queue libraries', () => {
   let server: RedisServer;
   let logged: string[];
+  /** BullMQ 5 throws an uncaught error if it is closed while it connects. So `close()` waits for these. */
+  const connecting: Promise<unknown>[] = [];
 
   beforeAll(async () => void (server = await startRedis()));
   beforeEach(() => void (logged = []));
   afterAll(() => server.stop());
   const opened = new Opened();
-  afterEach(() => void (BullModule.workerClass = Worker));
+  afterEach(() => void Object.assign(BullModule, { queueClass: Queue, workerClass: Worker }));
 
   function bullMq(missing?: string, manualRegistration = false): ModuleMetadata {
     let worker: Worker | undefined;
+    BullModule.queueClass = class extends Queue {
+      constructor(...args: ConstructorParameters<typeof Queue>) {
+        super(...args);
+        connecting.push(this.waitUntilReady());
+      }
+    };
     BullModule.workerClass = class extends Worker {
       constructor(...args: ConstructorParameters<typeof Worker>) {
         super(...args);
+        connecting.push(this.waitUntilReady());
         worker = missing === 'processFn' ? hide(this, missing) : this;
       }
     };
@@ -77,7 +86,8 @@ describeWithServers(['redis'], 'The hooks in queue libraries', () => {
    * Closes an application whose boot may have failed. It clears `initializationPromise` first, because `close()` would
    * otherwise rethrow the boot's error and close nothing.
    */
-  function close(app: TestingModule) {
+  async function close(app: TestingModule) {
+    await Promise.all(connecting.splice(0));
     return Object.assign(app, { initializationPromise: undefined }).close();
   }
 
