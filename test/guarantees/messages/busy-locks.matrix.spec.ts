@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import * as Bull from '@nestjs/bull';
 import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq';
 import { Controller, Inject, Injectable, type INestApplicationContext } from '@nestjs/common';
-import { ClientProxyFactory, EventPattern, type MicroserviceOptions } from '@nestjs/microservices';
+import { ClientProxyFactory, EventPattern, Transport, type MicroserviceOptions } from '@nestjs/microservices';
 import { Test } from '@nestjs/testing';
 import { Queue, type Job, type JobsOptions } from 'bullmq';
 import BullQueue from 'bull';
@@ -25,6 +25,7 @@ import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import { freePort } from '../../support/servers/free-port.js';
 import { describeWithServers, startRedis, type TestServer } from '../../support/servers/index.js';
+import { gate } from '../deploys/draining.js';
 import { TRANSPORTS, type MessageTransport } from '../deploys/editor-deploy.js';
 
 const GRACE_MS = 400;
@@ -46,9 +47,29 @@ class Accounts {
     effects.push(`booked ${id}`);
   }
 
+  @Locked('account:<id>', { waitMs: 20_000 })
+  async depositPatiently(id: string) {
+    effects.push(`booked ${id}`);
+  }
+
   @Locked('account:<id>', { onBusy: () => void effects.push('busy') })
   async depositOrElse(id: string) {
     effects.push(`booked ${id}`);
+  }
+}
+
+@Controller()
+class Events {
+  @Inject(Accounts) accounts!: Accounts;
+
+  @EventPattern('deposited')
+  async deposited(id: string) {
+    await this.accounts.deposit(id).catch(({ code }) => effects.push(code));
+  }
+
+  @EventPattern('forgotten')
+  forgotten(id: string) {
+    this.accounts.deposit(id).catch(({ code }) => effects.push(code));
   }
 }
 
@@ -74,16 +95,17 @@ describeWithServers(['redis'], 'a queue job', () => {
   afterAll(() => redis.stop());
 
   describe.each(['BullMQ', 'Bull'])('of %s', (library) => {
-    type Kind = 'decorated' | 'deposit' | 'depositOnce' | 'depositOrElse';
+    type Kind = 'decorated' | 'deposit' | 'depositOnce' | 'depositOrElse' | 'depositPatiently';
     type Hook = (consumer: Consumer) => Promise<unknown>;
     /** BullMQ's worker, or Bull's queue. */
-    type Consumer = Record<'close' | 'pause', (...args: unknown[]) => Promise<void>>;
+    type Consumer = Record<'close' | 'pause' | 'resume', (...args: unknown[]) => Promise<void>>;
 
     /**
      * @param kind a processor with our decorators, or one that has an effect and then calls this method
      * @param hook the application's `onModuleDestroy`
+     * @param port where the application also takes events over TCP
      */
-    async function boot(kind: Kind, hook?: Hook) {
+    async function boot(kind: Kind, hook?: Hook, port?: number) {
       const name = `deposits-${(queues += 1)}`;
       class Plain extends WorkerHost {
         @Inject(Accounts) accounts!: Accounts;
@@ -105,7 +127,8 @@ describeWithServers(['redis'], 'a queue job', () => {
       (library === 'Bull' ? Bull.Processor : Processor)(name)(processor);
       if (library === 'Bull') processor.prototype.onApplicationShutdown = () => undefined as never;
       const parts = stores();
-      const app = await Test.createTestingModule({
+      const module = await Test.createTestingModule({
+        controllers: [Events],
         imports: [
           parts.module,
           library === 'Bull'
@@ -118,8 +141,10 @@ describeWithServers(['redis'], 'a queue job', () => {
           { provide: 'hook', useValue: { onModuleDestroy: (): unknown => hook?.(consumer) } },
         ],
       }).compile();
-      app.useLogger(false);
-      await app.init();
+      module.useLogger(false);
+      const server = port ? module.createNestMicroservice({ options: { port }, logger: false }) : undefined;
+      const app = server ?? module;
+      await (server ? server.listen() : module.init());
       const consumer = library === 'Bull' ? app.get(getQueueToken(name)) : app.get(processor).worker;
       await app.get(getQueueToken(name)).getJobCounts();
       let closed: Promise<void> | undefined;
@@ -229,6 +254,58 @@ describeWithServers(['redis'], 'a queue job', () => {
       });
     });
 
+    it('keeps its own waitMs while a shutdown hook closes the consumer', async () => {
+      const { app, add, dead, wait, close } = await boot('depositPatiently', (consumer) => consumer.close());
+      await dead.acquire('account:1');
+      const ending = await add();
+      await wait(app, 10_000);
+      const closed = close();
+      await sleep(GRACE_MS);
+      await wait(app, 6_000);
+      await closed;
+      expect(await ending()).toMatchObject({ state: 'completed' });
+      expect(effects).toEqual(['began', 'booked 1']);
+    });
+
+    it('keeps its long wait after a shutdown hook has paused and resumed the consumer', async () => {
+      const [resumed, hookEnd] = [gate(), gate()];
+      const { app, add, dead, wait, close } = await boot('deposit', async (consumer) => {
+        await pause(consumer);
+        await consumer.resume(true);
+        resumed.open();
+        await hookEnd.opened;
+      });
+      opened.atEnd(async () => hookEnd.open());
+      await dead.acquire('account:1');
+      void close();
+      await resumed.opened;
+      const ending = await add();
+      await wait(app, 10_000);
+      await sleep(GRACE_MS);
+      await wait(app, 6_000);
+      expect(await ending()).toMatchObject({ state: 'completed' });
+    });
+
+    it('does not end the long wait of an event with its own', async () => {
+      const [port, hookEnd] = [await freePort(), gate()];
+      const hook: Hook = (consumer) => consumer.close().then(() => hookEnd.opened);
+      const { app, add, dead, clock, close } = await boot('deposit', hook, port);
+      opened.atEnd(async () => hookEnd.open());
+      const client = ClientProxyFactory.create({ transport: Transport.TCP, options: { port } });
+      opened.atEnd(async () => client.close());
+      await Promise.all([dead.acquire('account:1'), dead.acquire('account:2')]);
+      client.emit('deposited', '2');
+      const ending = await add();
+      await until('both calls wait', () => app.get(LockService).overview().waiting.length === 2);
+      await clock.advance(10_000);
+      client.close();
+      void close();
+      expect(await ending()).toMatchObject({ state: 'failed' });
+      await clock.advance(6_000);
+      await until('the handler has ended', () => effects.length > 1);
+      expect(effects).toEqual(['began', 'booked 2']);
+    });
+
     if (library === 'Bull')
       it('does not connect again after a hook has closed its queue', async () => {
         const { add, close, consumer } = await boot('deposit', (consumer) => consumer.close());
@@ -254,21 +331,6 @@ describeWithServers(['redis'], 'a queue job', () => {
 });
 
 describeWithServers(['redis', 'nats', 'rabbitmq'], 'an event behind the lock of a killed replica', () => {
-  @Controller()
-  class Events {
-    @Inject(Accounts) accounts!: Accounts;
-
-    @EventPattern('deposited')
-    async deposited(id: string) {
-      await this.accounts.deposit(id).catch(({ code }) => effects.push(code));
-    }
-
-    @EventPattern('forgotten')
-    forgotten(id: string) {
-      this.accounts.deposit(id).catch(({ code }) => effects.push(code));
-    }
-  }
-
   it.each([
     ['TCP', 'deposited', {}, 'booked 1'],
     ['Redis', 'deposited', {}, 'booked 1'],
