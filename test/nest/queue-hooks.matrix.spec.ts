@@ -123,6 +123,15 @@ describeWithServers(['redis'], 'The hooks in queue libraries', () => {
     expect(logged).toEqual([expect.stringContaining('bullmq has no processFn')]);
   });
 
+  it('needs no hooks in a worker that a test has mocked', async () => {
+    const application = bullMq();
+    BullModule.workerClass = class {
+      async close() {}
+    };
+    await boot(application);
+    expect(logged).toEqual([]);
+  });
+
   it('needs no hooks in a queue that a test has mocked', async () => {
     const useValue = { add: jest.fn(), process: jest.fn(), emit: jest.fn() };
     await boot({ providers: [{ provide: getQueueToken('letters'), useValue }] });

@@ -2,6 +2,7 @@
 
 import * as Bull from '@nestjs/bull';
 import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq';
+import type { Provider } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import type { JobsOptions, Queue } from 'bullmq';
 import { DistributedLockModule, IdempotencyService, LockService } from 'nestjs-distributed-lock';
@@ -22,13 +23,13 @@ describeWithServers(['redis'], 'a failed queue job', () => {
   afterAll(() => redis.stop());
 
   describe.each(['BullMQ', 'Bull'])('of %s', (library) => {
-    async function boot() {
+    async function boot(providersFor: (name: string) => Provider[] = () => []) {
       const name = `payouts-${(queues += 1)}`;
-      let work: () => Promise<unknown>;
+      let work: () => unknown;
       @Processor(name)
       class OfBullMq extends WorkerHost {
         process() {
-          return work();
+          return work() as Promise<unknown>;
         }
       }
       @Bull.Processor(name)
@@ -45,7 +46,7 @@ describeWithServers(['redis'], 'a failed queue job', () => {
             ? Bull.BullModule.registerQueue({ name, url: redis.url })
             : BullModule.registerQueue({ name, connection: { url: redis.url } }),
         ],
-        providers: [library === 'Bull' ? OfBull : OfBullMq],
+        providers: [library === 'Bull' ? OfBull : OfBullMq, ...providersFor(name)],
       }).compile();
       const log = jest.fn();
       app.useLogger({ log() {}, warn: log, error: log });
@@ -82,6 +83,19 @@ describeWithServers(['redis'], 'a failed queue job', () => {
         state: 'failed',
         lost: [expect.stringMatching(/job 1 of the queue "payouts-\d+".*LOCK_TIMEOUT.*waitMs.*backoff/)],
       });
+    });
+
+    it('is logged once if its queue has a second token', async () => {
+      const { run, pay, leaveLock } = await boot((name) => [
+        { provide: getQueueToken('alias'), useExisting: getQueueToken(name) },
+      ]);
+      await leaveLock(600_000);
+      expect((await run(pay)).lost).toHaveLength(1);
+    });
+
+    it('is not reported for a processor that returns no promise', async () => {
+      const { run } = await boot();
+      expect(await run(() => 'paid')).toEqual({ state: 'completed', lost: [] });
     });
 
     it('is logged if the processor has wrapped the error', async () => {

@@ -56,9 +56,17 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     "if (typeof type !== 'function')":
       'It narrows a type. A call without its object was rejected before, and an instance has a constructor.',
   },
+  'nest/queue-workers.ts': {
+    'if (this.#stops.has(connection))':
+      'It saves a second wrapper for a connection that two providers list. Each message would be tracked twice, for the same time.',
+  },
   'sql/connections/several-servers.ts': {
     "if (database.dialect === 'sqlite')":
       'It saves a statement that would fail on SQLite, which also gives false.',
+  },
+  'stores/redis/server/sentinel-connection.ts': {
+    'if (!subscriber)':
+      "It narrows a type. The store's own client is an ioredis client, which can be duplicated.",
   },
   'typeorm/guard/fence/commit-fences.ts': {
     'if (!requesting && transaction.fences.unpinned.length === 0)':

@@ -144,16 +144,52 @@ describeWithServers(['redis'], 'a planned failover', () => {
         await expect(other.acquire('account', { waitMs: 0 })).rejects.toMatchObject({ code: 'LOCK_TIMEOUT' });
       });
 
+      /** When the sentinel has replied, it has also sent its announcements so far. */
+      const untilAnnounced = (index: number) => redisCommand(redis.sentinels[index]!.port, 'PING');
+      function claims() {
+        const store = redisIdempotencyStore(target);
+        opened.atEnd(() => store.close());
+        const terms = { fingerprint: '', label: '', leaseMs: 60_000, keepMs: 60_000, maxAttempts: 1 };
+        return (id: string, ownerId: string, timeoutMs = 60_000) =>
+          store.claim({ id, ownerId, ...terms, takeOver: false }, timeoutMs);
+      }
+
+      it('sends nothing to the old primary during the promotion', async () => {
+        await forbidPromotion();
+        const claim = claims();
+        await claim('first', 'a');
+        await untilSubscribed();
+        failOverAndStall(() => hasLogged(redis.sentinelServers[2]!, '+selected-slave'));
+        await untilAnnounced(2);
+        await expect(claim('payment', 'a', 50)).rejects.toThrow('a failover is in progress');
+        expect(await claim('payment', 'b')).toMatchObject({ kind: 'claimed' });
+      });
+
+      it('keeps its connection to the new primary when further sentinels announce it', async () => {
+        const claim = claims();
+        await claim('first', 'a');
+        await stallUntilPromotion();
+        let claimed = 0;
+        const connectionId = () =>
+          eventually(async () => {
+            await claim(`payment:${(claimed += 1)}`, 'a');
+            const clients = String(await redisCommand(promoted()!.port, 'CLIENT', 'LIST'));
+            return /^id=(\d+) .* cmd=eval/m.exec(clients)![1];
+          });
+        const first = await connectionId();
+        for (const [index, server] of redis.sentinelServers.entries()) {
+          await until('the sentinel has switched', () => hasLogged(server, '+switch-master'));
+          await untilAnnounced(index);
+        }
+        expect(await connectionId()).toBe(first);
+      });
+
       it.each([
         ['has reached the new primary', () => Promise.resolve()],
         ['is followed by no promotion', forbidPromotion],
       ])('keeps the reply to an earlier command that %s', async (_, prepare) => {
         await prepare();
-        const store = redisIdempotencyStore(target);
-        opened.atEnd(() => store.close());
-        const terms = { fingerprint: '', label: '', leaseMs: 60_000, keepMs: 60_000, maxAttempts: 1 };
-        const claim = (id: string, ownerId: string) =>
-          store.claim({ id, ownerId, ...terms, takeOver: false }, 60_000);
+        const claim = claims();
         await claim('first', 'a');
         await untilSubscribed();
         const claiming = claim('payment', 'a');
