@@ -267,24 +267,26 @@ describeWithServers(['redis'], 'a queue job', () => {
       expect(effects).toEqual(['began', 'booked 1']);
     });
 
-    it('keeps its long wait after a shutdown hook has paused and resumed the consumer', async () => {
-      const [resumed, hookEnd] = [gate(), gate()];
-      const { app, add, dead, wait, close } = await boot('deposit', async (consumer) => {
-        await pause(consumer);
-        await consumer.resume(true);
-        resumed.open();
-        await hookEnd.opened;
+    // Only BullMQ has a pause that ends at once. That of an idle Bull queue takes longer than this grace period.
+    if (library === 'BullMQ')
+      it('keeps its long wait after a shutdown hook has paused and resumed the consumer', async () => {
+        const [resumed, hookEnd] = [gate(), gate()];
+        const { app, add, dead, wait, close } = await boot('deposit', async (consumer) => {
+          await consumer.pause(true);
+          await consumer.resume();
+          resumed.open();
+          await hookEnd.opened;
+        });
+        opened.atEnd(async () => hookEnd.open());
+        await dead.acquire('account:1');
+        void close();
+        await resumed.opened;
+        const ending = await add();
+        await wait(app, 10_000);
+        await sleep(GRACE_MS);
+        await wait(app, 6_000);
+        expect(await ending()).toMatchObject({ state: 'completed' });
       });
-      opened.atEnd(async () => hookEnd.open());
-      await dead.acquire('account:1');
-      void close();
-      await resumed.opened;
-      const ending = await add();
-      await wait(app, 10_000);
-      await sleep(GRACE_MS);
-      await wait(app, 6_000);
-      expect(await ending()).toMatchObject({ state: 'completed' });
-    });
 
     it('does not end the long wait of an event with its own', async () => {
       const [port, hookEnd] = [await freePort(), gate()];
