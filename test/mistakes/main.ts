@@ -8,6 +8,7 @@ import { join } from 'node:path';
 import { text } from 'node:stream/consumers';
 
 import { ROTATED_MISTAKES } from '../../scripts/ci-plan.mjs';
+import { fetchMissingServers } from '../../scripts/fetch-servers.mjs';
 import { suiteOf } from '../../scripts/suites.cjs';
 import { inRotation } from '../support/rotation.js';
 import { PLANTED_MISTAKES, type PlantedMistake } from './mistakes.js';
@@ -25,6 +26,7 @@ type Suite = keyof typeof SUITES;
 /** Each run has its own process and servers, and keeps one core busy. */
 const RUNS_AT_ONCE = 2;
 
+fetchMissingServers(console.log);
 console.log(`Planting ${selected.length} mistakes, each in a run of its own`);
 const found: Record<Suite, PlantedMistake[]> = { short: [], matrix: [] };
 const waiting = [...selected];
