@@ -25,11 +25,6 @@ export {
   ScheduledJobs,
 } from 'nestjs-distributed-lock';
 
-/** The options in the release's README, besides the store and the namespace. load-release.ts defines them. */
-declare const README_OPTIONS: object;
-/** True for release 1.7, whose jobs have no `onCrash`. */
-declare const ALWAYS_RERUNS: boolean;
-
 /** The world outside the application. `onRun` and `charge` throw where the story says so. */
 export interface Outside {
   onRun(tickMs: number): void;
@@ -45,7 +40,7 @@ export function createApplication(
   options: DistributedLockOptions,
 ): Promise<INestApplicationContext> {
   @Module({
-    imports: [ScheduleModule.forRoot(), DistributedLockModule.forRoot({ ...options, ...README_OPTIONS })],
+    imports: [ScheduleModule.forRoot(), DistributedLockModule.forRoot(options)],
     providers: [billingOf(story, outside)],
   })
   class Application {}
@@ -76,7 +71,7 @@ function billingOf(story: TickStory, outside: Outside): Type {
       ? Interval(PERIOD_MS)
       : Cron(schedule === 'daily' ? '0 6 * * *' : `*/${PERIOD_MS / 1_000} * * * * *`, { timeZone: 'UTC' });
   const retentionMs = story.isRepairLate ? MINUTE_MS : HOUR_MS;
-  const crashRule = ALWAYS_RERUNS || story.onCrash === 'stop' ? {} : { onCrash: story.onCrash };
+  const crashRule = story.onCrash === 'stop' ? {} : { onCrash: story.onCrash };
   const charge = async (bill: string): Promise<void> => {
     outside.charge(bill);
     await new Promise((resolve) => setTimeout(resolve, story.callMs));

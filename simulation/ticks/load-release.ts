@@ -14,9 +14,7 @@ const REPOSITORY = join(import.meta.dirname, '../..');
 const BUNDLED =
   /^(?:@nestjs\/(?:common|core|schedule)\b|(?:nestjs-distributed-lock|cron|luxon|reflect-metadata|tslib|acorn|iterare)$)/;
 
-const README_OF_1_7 = { strict: '1.7', finishOnShutdown: true };
-
-/** @param root the folder with the sources of release 1.7. Default: the checkout */
+/** @param root the folder with the sources of an earlier release. Default: the checkout */
 export async function loadRelease(
   time: VirtualTime,
   { root = REPOSITORY, changes = [] }: { root?: string; changes?: readonly SourceChange[] } = {},
@@ -32,8 +30,6 @@ export async function loadRelease(
     tsconfigRaw: { compilerOptions: { experimentalDecorators: true } },
     alias: { 'nestjs-distributed-lock': join(root, 'libs/distributed-lock/src/index.ts') },
     define: {
-      README_OPTIONS: JSON.stringify(root === REPOSITORY ? {} : README_OF_1_7),
-      ALWAYS_RERUNS: String(root !== REPOSITORY),
       'Date.now': 'simulatedWallMs',
       'Math.random': 'simulatedRandom',
       'import.meta.url': JSON.stringify(join(REPOSITORY, 'package.json')),

@@ -9,8 +9,6 @@ import { Cron, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
 import { DistributedLockModule, Idempotent, Locked, ScheduledJobs } from 'nestjs-distributed-lock';
 import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
 
-import { README_OPTIONS } from './release-options.js';
-
 let nowMs = Date.now();
 Date.now = () => nowMs;
 let app: INestApplication | undefined;
@@ -52,7 +50,7 @@ const commands = {
     @Module({
       imports: [
         ScheduleModule.forRoot(),
-        DistributedLockModule.forRoot({ ...place, ...README_OPTIONS, name: 'worker-1' }),
+        DistributedLockModule.forRoot({ ...place, name: 'worker-1' }),
         LockDashboardModule.forRoot({ allowRelease: true, guards: [{ canActivate: () => true }] }),
       ],
       providers: [Billing, ...Array.from({ length: jobs - 1 }, (_, i) => dailyExport(`export-${i + 1}`))],

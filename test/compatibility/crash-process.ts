@@ -23,14 +23,12 @@ import {
 } from 'nestjs-distributed-lock';
 
 import { idempotencyStoreAt, lockStoreAt } from '../support/store-places.js';
-import { README_OPTIONS } from './release-options.js';
 
 const LEASE_MS = 3_000;
 const HOUR_MS = 3_600_000;
 const NEVER = new Promise<never>(() => undefined);
 
 let app: INestApplication;
-let place: string;
 /** Set in a process that is going to be killed. Its work never ends. */
 let hangs = false;
 const runs: string[] = [];
@@ -102,13 +100,13 @@ const records = () => app.get(IdempotencyService);
 const commands = {
   /** @param hourMs the wall clock stays just after this full hour, so that all processes mean the same tick */
   async open(options: { place: string; isEncrypted: boolean; hourMs: number; hangs?: boolean }) {
-    ({ place, hangs = false } = options);
+    const { place } = options;
+    hangs = options.hangs ?? false;
     Date.now = () => options.hourMs + 5;
     const reverse = (text: string) => [...text].reverse().join('');
     const locks = DistributedLockModule.forRoot({
       store: lockStoreAt({ place }),
       namespace: 'shop',
-      ...README_OPTIONS,
       idempotency: {
         caller: (request: { user?: { id: string } }) => request.user?.id ?? 'guest',
         store: idempotencyStoreAt(place),
@@ -167,16 +165,6 @@ const commands = {
   unfinished: async () => (await records().unfinished()).map(({ key }) => key),
   forget: (id: string) => records().forget(`payment:${id}`),
   resolve: (id: string, value: unknown) => records().resolve(`payment:${id}`, value),
-
-  /** The labels of the records that `calls --scan` reads. */
-  async scan() {
-    const store = idempotencyStoreAt(place);
-    const labels: unknown[] = [];
-    for await (const ids of store.scan?.(60_000) ?? [])
-      for (const id of ids) labels.push((await store.read(id, 60_000))?.label);
-    await store.close();
-    return labels;
-  },
 };
 export type Commands = typeof commands;
 

@@ -12,7 +12,7 @@ const STOPPED = 'IDEMPOTENCY_OUTCOME_UNKNOWN';
 const HOUR_MS = 3_600_000;
 const hourMs = Math.floor(Date.now() / HOUR_MS) * HOUR_MS;
 
-/** Requests whose result has an origin in this version. */
+/** Requests whose result has an origin. */
 const REQUESTS = [
   { name: 'an argument key', route: 'service', method: 'byArguments' },
   { name: 'a business key', route: 'service', method: 'byBusinessKey' },
@@ -41,6 +41,8 @@ for (const [store, isEncrypted] of [
 
     const runsOf = async (name: string) =>
       (await old.do('runsOf', name)) + (await present.do('runsOf', name));
+    const isListed = async (replica: Replica<Commands>, id: string) =>
+      (await replica.do('unfinished')).includes(`payment:${id}`);
     const untilWaiting = (replica: Replica<Commands>) =>
       until('the call waits for its lock', async () => (await replica.do('waiting')) > 0);
     const untilFreed = (id: string) =>
@@ -78,94 +80,77 @@ for (const [store, isEncrypted] of [
         await old.do('hold', id);
         await replicas[from].do('startPaying', id);
         await untilWaiting(replicas[from]);
-        if (from === 'present') await untilFreed(id);
+        await untilFreed(id);
         await replicas[to].do('startPaying', id);
-        if (from === 'present') await untilWaiting(old);
+        await untilWaiting(replicas[to]);
         await old.do('release', id);
         expect(await replicas[to].do('resultOf', id)).toEqual(await replicas[from].do('resultOf', id));
         expect(await runsOf(id)).toBe(1);
       });
     });
 
-    it.each(REQUESTS)(
-      'has stored an origin for $name, which a replay by the last release keeps',
-      async ({ name, route, method }) => {
-        const body = { id: `origin ${name}`.replaceAll(' ', '-'), method };
-        for (const replica of [present, old]) await replica.do('post', route, body);
-        expect((await present.do('post', route, body, { org: 'south' })).body.code).toBe(
+    describe.each(DIRECTIONS)('an origin that %s has stored', (from, to) => {
+      it.each(REQUESTS)(`keeps $name from another tenant on ${to}`, async ({ name, route, method }) => {
+        const body = { id: `origin ${name} ${from}`.replaceAll(' ', '-'), method };
+        for (const version of [from, to]) await replicas[version].do('post', route, body);
+        expect((await replicas[to].do('post', route, body, { org: 'south' })).body.code).toBe(
           'IDEMPOTENCY_KEY_REUSED',
         );
-      },
-    );
+      });
+    });
 
-    describe.each([LAST_RELEASE, 'present'] as const)('after a replica of %s was killed', (version) => {
-      const [forgotten, resolved, rerun, waiting, tick, repeatable] = ['a', 'b', 'c', 'd', 'e', 'f'].map(
+    describe.each(DIRECTIONS)('after a replica of %s was killed, %s', (version, other) => {
+      const [forgotten, resolved, waiting, tick, repeatable] = ['a', 'b', 'c', 'd', 'e'].map(
         (name) => `${name}-${version}`,
-      ) as [string, string, string, string, string, string];
+      ) as [string, string, string, string, string];
 
       beforeAll(async () => {
         const victim = await boot(version, true);
-        for (const id of [forgotten, resolved, rerun]) await victim.do('startPaying', id);
+        for (const id of [forgotten, resolved]) await victim.do('startPaying', id);
         await victim.do('tick', tick);
-        await victim.do('tick', repeatable, version === 'present' ? { onCrash: 'rerun' } : {});
-        for (const name of [forgotten, resolved, rerun, tick, repeatable])
+        await victim.do('tick', repeatable, { onCrash: 'rerun' });
+        for (const name of [forgotten, resolved, tick, repeatable])
           await until(`${name} has begun`, async () => (await victim.do('runsOf', name)) === 1);
-        if (version === 'present') {
-          await old.do('hold', waiting);
-          await victim.do('startPaying', waiting);
-          await untilWaiting(victim);
-          await untilFreed(waiting);
-        }
+        await old.do('hold', waiting);
+        await victim.do('startPaying', waiting);
+        await untilWaiting(victim);
+        await untilFreed(waiting);
         await victim.kill();
       });
 
-      it('stops a call for both releases, until the last release forgets it', async () => {
-        for (const replica of [present, old])
+      it('stops a call for both releases, until it forgets the call', async () => {
+        for (const replica of [replicas[other], replicas[version]]) {
           await expect(replica.do('pay', forgotten)).rejects.toThrow(STOPPED);
-        expect(await present.do('unfinished')).toContain(`payment:${forgotten}`);
+          await until('it is listed', () => isListed(replica, forgotten));
+        }
         expect(await runsOf(forgotten)).toBe(0);
 
-        expect(await old.do('forget', forgotten)).toBe('forgotten');
+        expect(await replicas[other].do('forget', forgotten)).toBe('forgotten');
         expect(await old.do('pay', forgotten)).toEqual(await present.do('pay', forgotten));
         expect(await runsOf(forgotten)).toBe(1);
-        expect(await present.do('unfinished')).not.toContain(`payment:${forgotten}`);
+        for (const replica of [old, present]) expect(await isListed(replica, forgotten)).toBe(false);
       });
 
-      it('hides the note of a stopped call from the last release, which can resolve the call', async () => {
-        await expect(present.do('pay', resolved)).rejects.toThrow(STOPPED);
-        expect(await present.do('unfinished')).toContain(`payment:${resolved}`);
-        expect(await old.do('unfinished')).toEqual([]);
-        const labels = await old.do('scan');
-        expect(labels).toContainEqual(expect.stringContaining('payment:<id>'));
-        expect(labels).not.toContainEqual(expect.stringContaining('stopped call'));
+      it('resolves a call that its neighbour has stopped', async () => {
+        await expect(replicas[version].do('pay', resolved)).rejects.toThrow(STOPPED);
 
-        expect(await old.do('resolve', resolved, { receipt: 'by hand' })).toBe('resolved');
-        expect(await present.do('pay', resolved)).toEqual({ receipt: 'by hand' });
-        expect(await present.do('unfinished')).not.toContain(`payment:${resolved}`);
+        expect(await replicas[other].do('resolve', resolved, { receipt: 'by hand' })).toBe('resolved');
+        for (const replica of [old, present]) {
+          expect(await replica.do('pay', resolved)).toEqual({ receipt: 'by hand' });
+          expect(await isListed(replica, resolved)).toBe(false);
+        }
       });
 
-      it('replays a call that the last release has found first, and has run again', async () => {
-        expect(await old.do('pay', rerun)).toEqual(await present.do('pay', rerun));
-        expect(await runsOf(rerun)).toBe(1);
-        expect(await present.do('unfinished')).toEqual([]);
+      it('runs a call that only waited for its lock', async () => {
+        await old.do('release', waiting);
+        expect(await replicas[other].do('pay', waiting)).toEqual(await replicas[version].do('pay', waiting));
+        expect(await runsOf(waiting)).toBe(1);
       });
 
-      if (version === 'present') {
-        it('lets the last release run a call that only waited for its lock', async () => {
-          await old.do('release', waiting);
-          expect(await old.do('pay', waiting)).toEqual(await present.do('pay', waiting));
-          expect(await runsOf(waiting)).toBe(1);
-        });
-
-        it("lets the last release take over only the tick with onCrash: 'rerun'", async () => {
-          for (const name of [repeatable, tick]) await old.do('tick', name);
-          await present.do('tick', tick);
-          expect([await runsOf(repeatable), await runsOf(tick)]).toEqual([1, 0]);
-        });
-      } else
-        it('takes over the tick', async () => {
-          await present.do('tick', tick);
-          expect(await runsOf(tick)).toBe(1);
-        });
+      it("takes over only the tick with onCrash: 'rerun'", async () => {
+        await replicas[other].do('tick', repeatable, { onCrash: 'rerun' });
+        for (const replica of [replicas[other], replicas[version]]) await replica.do('tick', tick);
+        expect([await runsOf(repeatable), await runsOf(tick)]).toEqual([1, 0]);
+      });
     });
   });

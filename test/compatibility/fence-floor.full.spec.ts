@@ -1,9 +1,9 @@
-/* The floor row of `lock_fence` has a third number while a purge is unfinished. Replicas of 1.7 work beside it. */
+/* The floor row of `lock_fence` has a third number while a purge is unfinished. The last release works beside it. */
 import { eventually } from '../support/eventually.js';
 import { Opened } from '../support/opened.js';
 import { describeWithServers } from '../support/servers/index.js';
 import { deploy } from './deployment.js';
-import { type Neighbour, Replica } from './releases.js';
+import { LAST_RELEASE, type Neighbour, Replica } from './releases.js';
 
 /** Each hundredth lock of a process checks whether a purge is due. */
 const LOCKS = 100;
@@ -11,7 +11,7 @@ const LOCKS = 100;
 describeWithServers(['postgres'], 'an unfinished purge of fences', () => {
   const opened = new Opened();
 
-  it.each(['1.7', 'present'] as const)(
+  it.each([LAST_RELEASE, 'present'] as const)(
     'is finished by %s, and stale writes are still rejected',
     async (purger) => {
       const { places, sql, migrate } = opened.server(await deploy('postgres'));
@@ -40,7 +40,7 @@ describeWithServers(['postgres'], 'an unfinished purge of fences', () => {
         Object.values(claim),
       );
 
-      const replicas = { '1.7': start('1.7'), present: start('present') };
+      const replicas = { [LAST_RELEASE]: start(LAST_RELEASE), present: start('present') };
       for (const replica of Object.values(replicas)) await replica.do('open', places);
       await replicas[purger].do('contend', 'account:busy', LOCKS);
 
@@ -56,8 +56,8 @@ describeWithServers(['postgres'], 'an unfinished purge of fences', () => {
       });
       expect(await sql.query('SELECT key, token FROM lock_fence WHERE token < 0')).toEqual([claim]);
       for (const [id, stale, next] of [
-        ['a', replicas['1.7'], replicas.present],
-        ['b', replicas.present, replicas['1.7']],
+        ['a', replicas[LAST_RELEASE], replicas.present],
+        ['b', replicas.present, replicas[LAST_RELEASE]],
       ] as const) {
         await stale.do('hold', id, { writer: 'stale', ttlMs: 1_000 });
         stale.signal('SIGSTOP');

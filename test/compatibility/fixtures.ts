@@ -2,8 +2,9 @@ import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { inspect } from 'node:util';
 
+import { eventually } from '../support/eventually.js';
 import { CALLS, deploy, type Deployment, type Store } from './deployment.js';
-import { Replica, type Release } from './releases.js';
+import { recordedSince, Replica, type Release } from './releases.js';
 
 export type Fixture = Awaited<ReturnType<typeof record>>;
 export const TICK_YEAR = 2090;
@@ -19,6 +20,8 @@ export async function fixtureOf(release: Release, store: Store): Promise<Fixture
     writeFileSync(file, withDistantExpiry(JSON.stringify(await record(release, store))));
   return JSON.parse(readFileSync(file, 'utf8'));
 }
+
+export const stopsCalls = (release: Release) => recordedSince('2.0').includes(release);
 
 export async function restore({ schema, tables, keys }: Fixture, { sql, redis, migrate }: Deployment) {
   const isTrigger = (statement: string) => /trigger/i.test(statement);
@@ -46,6 +49,7 @@ async function record(release: Release, store: Store) {
     for (const [name, call] of Object.entries(CALLS))
       responses[name] = printed(await call(replica, '1', 500));
     const providerKey = await replica.do('fail', 'failed');
+    if (stopsCalls(release)) await stopCall(release, replica, deployment);
     await replica.do('begin', 'running');
     const token = await replica.do('hold', 'released', { writer: release });
     await replica.do('resume', 'released');
@@ -62,6 +66,15 @@ async function record(release: Release, store: Store) {
     await replica.kill();
     await deployment.stop();
   }
+}
+
+/** Kills a second replica during a call. The retry that `survivor` rejects leaves the note of a stopped call. */
+async function stopCall(release: Release, survivor: Replica, { places }: Deployment) {
+  const victim = new Replica(release);
+  await victim.do('open', places);
+  await victim.do('begin', 'stopped', 1_000);
+  await victim.kill();
+  await eventually(() => expect(survivor.do('runOnce', 'stopped')).rejects.toThrow('OUTCOME_UNKNOWN'));
 }
 
 async function tablesOf({ sql }: Deployment, schema: string[]) {

@@ -6,8 +6,6 @@ import { LAST_RELEASE, Replica } from './releases.js';
 
 jest.setTimeout(180_000);
 
-const README_OF_1_7: object = { strict: '1.7', finishOnShutdown: true };
-
 describeWithServers(['redis'], 'idempotentRoutes beside the class decorator of the last release', () => {
   const opened = new Opened();
   let old: Replica<Commands>;
@@ -21,7 +19,7 @@ describeWithServers(['redis'], 'idempotentRoutes beside the class decorator of t
   it.each(ADAPTERS)('replays records in both directions, on %s', async (adapter) => {
     const store = opened.server(await startRedis()).url;
     opened.atEnd(() => Promise.all([old.do('stopAll'), present.do('stopAll')]));
-    const oldUrl = await old.do('start', adapter, { store, ...README_OF_1_7 });
+    const oldUrl = await old.do('start', adapter, { store });
     const newUrl = await present.do('start', adapter, { store, idempotentRoutes: true });
     const routes = adapter === 'Express' ? [...ORDER_ROUTES, 'POST /avatar'] : ORDER_ROUTES;
     for (const [key, first, second] of [

@@ -1,4 +1,4 @@
-// A replica with one cron job and a manual wall clock. releases.ts runs it for catch-up.full.spec.ts, also on 1.7.
+// A replica with one cron job and a manual wall clock. releases.ts runs it for catch-up.full.spec.ts, also on 2.0.
 import 'reflect-metadata';
 
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -7,8 +7,6 @@ import { Module, type INestApplicationContext } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { Cron, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
 import { DistributedLockModule, Locked, LockService, ScheduledJobs } from 'nestjs-distributed-lock';
-
-import { README_OPTIONS } from './release-options.js';
 
 export interface JobSetup {
   readonly store: string;
@@ -47,10 +45,7 @@ const commands = {
       }
     }
     @Module({
-      imports: [
-        ScheduleModule.forRoot(),
-        DistributedLockModule.forRoot({ store, namespace, ...README_OPTIONS }),
-      ],
+      imports: [ScheduleModule.forRoot(), DistributedLockModule.forRoot({ store, namespace })],
       providers: [Reports],
     })
     class App {}

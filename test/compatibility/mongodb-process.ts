@@ -3,8 +3,6 @@ import { type ClientSession, type Collection, MongoClient } from 'mongodb';
 import { LockService } from 'nestjs-distributed-lock';
 import { FencedMongoDatabase, mongodbStore } from 'nestjs-distributed-lock/mongodb';
 
-import { SERVICE_OPTIONS } from './release-options.js';
-
 let locks: LockService;
 let db: FencedMongoDatabase<ClientSession>;
 let accounts: Collection<{ _id: string; balance: number }>;
@@ -14,7 +12,6 @@ const commands = {
   async open(url: string) {
     const database = await MongoClient.connect(url);
     locks = new LockService({
-      ...SERVICE_OPTIONS,
       stores: { default: mongodbStore({ database }) },
       defaults: { ttlMs: 120_000, waitMs: 120_000 },
     });

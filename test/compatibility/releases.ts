@@ -24,11 +24,12 @@ export const COMMITS = {
   '1.5': '595458cb',
   '1.6': '300b380d',
   '1.7': '06acb479',
+  '2.0': 'fd0c0885',
 };
 export type Release = keyof typeof COMMITS;
 
 /** The one release that runs beside this version. */
-export const LAST_RELEASE = '1.7' satisfies Release;
+export const LAST_RELEASE = '2.0' satisfies Release;
 
 /** The order in which the last release and this version touch the same data: an upgrade, and a rollback. */
 export const DIRECTIONS = [
@@ -39,7 +40,7 @@ export type Neighbour = (typeof DIRECTIONS)[number][number];
 
 const SAME_FORMAT_AS_BEFORE: readonly Release[] = ['1.2', '1.4', '1.5', '1.6'];
 
-/** The releases whose stored data is tested: the first of each format, and the last release. */
+/** The releases whose stored data is tested: the first of each format, and the last of each major version. */
 export const RECORDED_RELEASES = (Object.keys(COMMITS) as Release[]).filter(
   (release) => !SAME_FORMAT_AS_BEFORE.includes(release),
 );

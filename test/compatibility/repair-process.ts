@@ -1,4 +1,4 @@
-// A replica with the billing loop of the manual, and the dashboard. Its wall clock is manual. It also runs on 1.7.
+// A replica with the billing loop of the manual, and the dashboard. Its wall clock is manual. It also runs on 2.0.
 import 'reflect-metadata';
 
 import { once } from 'node:events';
@@ -19,8 +19,6 @@ import {
   type Attempt,
 } from 'nestjs-distributed-lock';
 import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
-
-import { README_OPTIONS } from './release-options.js';
 
 export interface Faults {
   /** Customer 5 is declined, and the twenty after it meet an outage. */
@@ -95,7 +93,7 @@ const commands = {
     @Module({
       imports: [
         ScheduleModule.forRoot(),
-        DistributedLockModule.forRoot({ ...options, store, ...README_OPTIONS }),
+        DistributedLockModule.forRoot({ ...options, store }),
         LockDashboardModule.forRoot({ allowRelease: true, guards: [{ canActivate: () => true }] }),
       ],
       providers: [Billing],

@@ -42,7 +42,6 @@ import { tap } from 'rxjs';
 import { Column, Entity, PrimaryColumn, type DataSource } from 'typeorm';
 
 import { databaseAt, idempotencyStoreAt, lockStoreAt } from '../support/store-places.js';
-import { README_OPTIONS } from './release-options.js';
 
 class Amount {
   constructor(readonly cents: number) {}
@@ -195,7 +194,6 @@ const commands = {
       name: 'replica',
       store: dataSource ? typeormStore({ dataSource }) : lockStoreAt({ place: places.locks }),
       namespace: 'shop',
-      ...README_OPTIONS,
       tenant: () => 'Nord & Süd',
       idempotency: {
         caller: (request: { user?: { id: string } }) => request.user?.id ?? 'guest',
@@ -278,9 +276,9 @@ const commands = {
       .runOnce(key, {}, ({ idempotencyKey }) => Promise.reject(new Error(idempotencyKey)))
       .catch((error: Error) => error.message),
 
-  begin: (key: string) =>
+  begin: (key: string, leaseMs = HOUR_MS) =>
     untilPause<null>(key, (pause) =>
-      app.get(IdempotencyService).runOnce(key, { leaseMs: HOUR_MS }, () => pause(null).then(receipt)),
+      app.get(IdempotencyService).runOnce(key, { leaseMs }, () => pause(null).then(receipt)),
     ),
 
   /**
@@ -327,6 +325,10 @@ const commands = {
       Array.from({ length: calls }, () => app.get(LockService).withLock(key, options, work)),
     );
   },
+
+  unfinished: async () => (await app.get(IdempotencyService).unfinished()).map(({ key }) => key),
+
+  resolve: (key: string, result: unknown) => app.get(IdempotencyService).resolve(key, result),
 
   list: () => app.get(LockService).list(),
 

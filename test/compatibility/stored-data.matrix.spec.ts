@@ -1,5 +1,5 @@
 import { CALLS, deploy, describeOnEachStore, KEYED_CALLS, type Deployment } from './deployment.js';
-import { fixtureOf, printed, restore, TICK_YEAR, type Fixture } from './fixtures.js';
+import { fixtureOf, printed, restore, stopsCalls, TICK_YEAR, type Fixture } from './fixtures.js';
 import { RECORDED_RELEASES, Replica } from './releases.js';
 
 let present: Replica;
@@ -45,6 +45,15 @@ for (const release of RECORDED_RELEASES)
       await expect(present.do('runOnce', 'running')).rejects.toThrow('IDEMPOTENCY_IN_PROGRESS');
       await expect(present.do('hold', 'held')).rejects.toThrow('LOCK_TIMEOUT');
     });
+
+    if (stopsCalls(release))
+      it('keeps a call stopped and listed, until it is resolved', async () => {
+        expect(await present.do('unfinished')).toEqual(['stopped']);
+        await expect(present.do('runOnce', 'stopped')).rejects.toThrow('IDEMPOTENCY_OUTCOME_UNKNOWN');
+        await present.do('resolve', 'stopped', { receipt: 'by hand' });
+        expect(await present.do('runOnce', 'stopped')).toEqual({ receipt: 'by hand' });
+        expect(await present.do('unfinished')).toEqual([]);
+      });
 
     it('raises the same fence row, and writes through the old trigger', async () => {
       const token = await present.do('hold', 'released', { writer: 'present' });

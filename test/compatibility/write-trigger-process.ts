@@ -11,8 +11,6 @@ import { sqlDatabase } from 'nestjs-distributed-lock/sql';
 import { installWriteTriggerSql } from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
 
-import { SERVICE_OPTIONS } from './release-options.js';
-
 type Adapter = TransactionAdapter<{ query(sql: string): Promise<unknown> }>;
 
 const commands = {
@@ -31,7 +29,6 @@ const commands = {
       },
     };
     const locks = new LockService({
-      ...SERVICE_OPTIONS,
       stores: { default: memoryStore() },
       defaults: { ttlMs: 120_000 },
     });
@@ -39,8 +36,8 @@ const commands = {
       adapter,
       database: sqlDatabase(url, { createTables: true }),
       keys: ['account:<id>'],
-      // The spec also runs without a trigger, which 1.7 allows by itself.
-      ...(process.argv[2] === 'present' && { unguardedKeys: ['account:<id>'] }),
+      // The spec also runs without a trigger.
+      unguardedKeys: ['account:<id>'],
       locks,
     });
     const [key, sql] = [`account:${id}`, `UPDATE account SET balance = balance + 1 WHERE id = ${id}`];

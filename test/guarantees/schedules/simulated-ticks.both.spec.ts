@@ -4,7 +4,7 @@ import { loadRelease, type LoadedRelease } from '../../../simulation/ticks/load-
 import { play } from '../../../simulation/ticks/play.js';
 import { tickStoryOf } from '../../../simulation/ticks/story.js';
 import { VirtualTime } from '../../../simulation/ticks/time.js';
-import { sourcesOf } from '../../compatibility/releases.js';
+import { LAST_RELEASE, sourcesOf } from '../../compatibility/releases.js';
 import { inRotation } from '../../support/rotation.js';
 import { SEED } from '../../support/seed.js';
 import { leaveToMatrix, programCount } from '../../support/suites.js';
@@ -40,8 +40,8 @@ describe('the stories of jobs', () => {
 
   let old: LoadedRelease | undefined;
 
-  it.each([0, 25, 50, 75])('keep all invariants beside replicas of 1.7 (from story %i)', async (offset) => {
-    old ??= await loadRelease(time, { root: sourcesOf('1.7') });
+  it.each([0, 25, 50, 75])('keep all invariants beside the last release (from story %i)', async (offset) => {
+    old ??= await loadRelease(time, { root: sourcesOf(LAST_RELEASE) });
     const { broken, completedCalls } = await exploreTicks(
       time,
       [present, old],

@@ -2,7 +2,7 @@ import { LockService, systemClock } from 'nestjs-distributed-lock';
 import { mongodbStore } from 'nestjs-distributed-lock/mongodb';
 
 import type { Commands } from '../../compatibility/mongodb-process.js';
-import { Replica } from '../../compatibility/releases.js';
+import { LAST_RELEASE, Replica } from '../../compatibility/releases.js';
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import {
@@ -47,9 +47,9 @@ describeWithServers(['mongodb'], 'a busy key on MongoDB', () => {
     expect(Math.min(...turns)).toBeGreaterThanOrEqual(12);
   });
 
-  it('has one owner beside release 1.7, and each version fences the other out', async () => {
+  it('has one owner beside the last release, and each version fences the other out', async () => {
     const bank = await openBank(set.url);
-    const replicas = (['1.7', 'present', 'present'] as const).map(
+    const replicas = ([LAST_RELEASE, 'present', 'present'] as const).map(
       (version) => new Replica<Commands>(version, 'test/compatibility/mongodb-process.ts'),
     );
     opened.atEnd(() => Promise.all([bank.close(), ...replicas.map((one) => one.kill())]));
