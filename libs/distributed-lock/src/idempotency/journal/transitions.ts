@@ -50,9 +50,16 @@ export function done(
 /**
  * The state of a refused step. The provider may have stored the refusal under the key, so the next request gets a new
  * key.
+ *
+ * @param declinedInput the step's input, if the provider is known to have stored the refusal
  */
-export function refused(begun: SavedStep, refusal: SavedError): SavedStep {
-  return { state: 'refused', refusals: begun.refusals + 1, inner: begun.inner, refusal };
+export function refused(begun: SavedStep, refusal: SavedError, declinedInput?: string): SavedStep {
+  return { state: 'refused', refusals: begun.refusals + 1, inner: begun.inner, refusal, declinedInput };
+}
+
+/** The state before a declined request was sent. The next request repeats its key, and the provider replays the decline. */
+export function beforeDecline({ refusals, inner }: SavedStep): SavedStep {
+  return { state: 'refused', refusals: refusals - 1, inner };
 }
 
 /**
