@@ -140,6 +140,19 @@ function valueOf<T>(call: RunOnceCall<T>, outcome: StoredResult['outcome'], text
   throw resultOmitted(call, new TypeError('it is a failure, and finalErrors does not say what to throw'));
 }
 
+/** What `finalErrors` has stored for an error. Undefined if it cannot be read, which a replay then reports. */
+export async function storedErrorOf(
+  { encryption, identity, options }: RunOnceCall,
+  { codec, body }: StoredResult,
+): Promise<unknown> {
+  try {
+    const text = codec === ENCRYPTED && encryption ? await decrypted(encryption, body, identity.id) : body;
+    return fromTypedJson(splitOrigin(text)[1], options.classes);
+  } catch {
+    return undefined;
+  }
+}
+
 /** Declared async so that it always returns a promise: the user's `decrypt()` may return or throw synchronously. */
 async function decrypted(encryption: ResultEncryption, body: string, recordId: string): Promise<string> {
   const text: unknown = await encryption.decrypt(body, recordId);

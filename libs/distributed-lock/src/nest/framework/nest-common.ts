@@ -37,6 +37,8 @@ const RESPONSE_OR_NEXT = ['1', '2'];
 const DATA = ['3', '4', '5', '8', '9', '12'];
 const REQUEST_RESPONSE_OR_SESSION = ['0', '1', '7'];
 const FILES = ['8', '9'];
+const REQUEST = '0';
+const PATH_PARAMETER = '5';
 const HEADERS = '6';
 const HOST = '10';
 /** The suffix of the parameter kind of a decorator from `createParamDecorator()`. */
@@ -100,6 +102,13 @@ export function headerParametersOf(place: Place): string[] {
 /** The positions of the method's `@HostParam()` parameters. */
 export function hostParametersOf(place: Place): number[] {
   return parametersOf(place).flatMap(({ kind, index }) => (kind === HOST ? index : []));
+}
+
+/** The positions of the parameters that have the route's path: `values` of `@Param()`, and `requests` of `@Req()`. */
+export function pathParametersOf(place: Place): Record<'values' | 'requests', number[]> {
+  const ofKind = (wanted: string): number[] =>
+    parametersOf(place).flatMap(({ kind, index }) => (kind === wanted ? index : []));
+  return { values: ofKind(PATH_PARAMETER), requests: ofKind(REQUEST) };
 }
 
 /** Whether the method has `@Sse()`. */
