@@ -3,7 +3,16 @@ import { useState } from 'preact/hooks';
 
 import type { DashboardView } from '../src/dashboard/view.js';
 import { printable } from '../src/core/errors/printable.js';
-import { callHash, callName, count, duration, processName, roughDuration } from './format.js';
+import {
+  callHash,
+  callName,
+  count,
+  duration,
+  identityOf,
+  plural,
+  processName,
+  roughDuration,
+} from './format.js';
 import { state } from './state.js';
 import { KeyLink, Timeline } from './widgets.js';
 
@@ -56,7 +65,8 @@ export function Activity({ view }: { view: DashboardView }): JSX.Element {
                   </a>
                   <span class="soft small">{ago(call.agoMs)}</span>
                 </div>
-                <p class="small">{printable(call.label)}</p>
+                <p class="small">{identityOf({ ...call, method: call.label })}</p>
+                {call.others && <p class="small">and {plural(call.others.length, 'other call')}</p>}
                 <p class="small soft">{printable(`${call.change}: ${call.reason}`)}</p>
               </li>
             ))}

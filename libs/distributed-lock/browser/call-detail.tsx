@@ -4,10 +4,11 @@ import { useLayoutEffect, useRef } from 'preact/hooks';
 import type { CallView } from '../src/idempotency/index.js';
 import type { DashboardView } from '../src/dashboard/view.js';
 import { printable } from '../src/core/errors/printable.js';
+import { shortId } from '../src/core/activity/call-activity.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
-import { describeAction, factsOf } from '../src/idempotency/operator/call-texts.js';
+import { causeOf, describeAction, factsOf, isStoppedRecord } from '../src/idempotency/operator/call-texts.js';
 import { findCalls } from './api.js';
-import { Row } from './calls.js';
+import { ForgetAll, Row } from './calls.js';
 import { callName, classes, duration, lockHash, plural } from './format.js';
 import { usePolled } from './polling.js';
 import { update, type CallQuery } from './state.js';
@@ -43,7 +44,11 @@ export function CallDetail({ view, address }: { view: DashboardView; address: Ca
   for (const call of calls) shown.set(call.id, call);
   const name = useRef(readableKey(address.key));
   if (calls[0]?.key) name.current = callName(calls[0]);
-  const changes = (view.settled ?? []).filter(({ id }) => id === address.key || shown.has(id));
+  const changes = (view.settled ?? []).filter(({ id: first, others }) =>
+    [address.key, ...shown.keys()].some((id) => id === first || others?.includes(shortId(id))),
+  );
+  const settled = changes.find(({ id, key }) => id === address.key && key);
+  if (settled && !calls[0]?.key) name.current = callName(settled);
   return (
     <section id="detail" aria-labelledby="detail-key">
       <header>
@@ -54,7 +59,9 @@ export function CallDetail({ view, address }: { view: DashboardView; address: Ca
           Close
         </a>
       </header>
-      {calls.length === 0 && <p class="status-line">{describeNone(found, shown.size > 0)}</p>}
+      {calls.length === 0 && (
+        <p class="status-line">{describeNone(found, shown.size + changes.length > 0)}</p>
+      )}
       {calls.length > 1 && (
         <p class="advice look">{calls.length} calls have this key. Check the caller and the tenant.</p>
       )}
@@ -149,6 +156,7 @@ function Call({ call, view }: { call: CallView; view: DashboardView }): JSX.Elem
       )}
       <h3>Facts</h3>
       <dl class="facts">{facts.map(([name, value]) => value && [<dt>{name}</dt>, <dd>{value}</dd>])}</dl>
+      {isStoppedRecord(call) && <ForgetAll text={causeOf(call)} label="Forget all with this cause…" />}
       {requestKey && actions.includes('resolve') && <SameRequest call={call} requestKey={requestKey} />}
       {!view.mayRelease && actions.length > 0 && (
         <>

@@ -5,6 +5,7 @@ import type { CallView } from '../src/idempotency/index.js';
 import type { DashboardView } from '../src/dashboard/view.js';
 import { shellCommand } from '../src/core/activity/format.js';
 import { printable } from '../src/core/errors/printable.js';
+import { isStoppedRecord } from '../src/idempotency/operator/call-texts.js';
 import { readCalls, searchCalls } from './api.js';
 import {
   callHash,
@@ -19,7 +20,7 @@ import {
 } from './format.js';
 import { tickInLogLine } from './job-search.js';
 import { usePolled } from './polling.js';
-import { state } from './state.js';
+import { state, update } from './state.js';
 
 /** The calls that need attention, or those that match the search. */
 export function Calls({ calls }: { calls: NonNullable<DashboardView['calls']> }): JSX.Element {
@@ -78,6 +79,7 @@ function FoundCalls({ find }: { find: string }): JSX.Element {
   return (
     <section id="calls" aria-label="Calls">
       <h2>Matching calls</h2>
+      {rows.filter(isStoppedRecord).length > 1 && <ForgetAll text={find} label="Forget all that match…" />}
       <ul>
         {rows.map((call) => (
           <Row key={call.id} call={call} />
@@ -87,6 +89,23 @@ function FoundCalls({ find }: { find: string }): JSX.Element {
       {rows.length > 0 && <p class="soft small">{rows.length < FULL_SEARCH ? MAY_MISS : MAY_BE_MORE}</p>}
       <Lookup />
     </section>
+  );
+}
+
+/** Offers to forget the stopped calls that have this text. The dialog, or the command, first lists them. */
+export function ForgetAll({ text, label }: { text: string; label: string }): JSX.Element {
+  const { mayRelease, flags } = state.view ?? {};
+  return mayRelease ? (
+    <div class="acts forget-all">
+      <button class="button" onClick={() => update({ forgetting: text })}>
+        {label}
+      </button>
+    </div>
+  ) : (
+    <p class="small command">
+      {label.replace('…', ':')}
+      <code class="run">{shellCommand('forget', text, { ...flags, all: true })}</code>
+    </p>
   );
 }
 

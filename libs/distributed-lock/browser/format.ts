@@ -76,7 +76,12 @@ export const hashOfCall = ({ id, key, record }: CallView): string =>
 export const callName = ({ requestKey, key, id }: Pick<CallView, 'requestKey' | 'key' | 'id'>): string =>
   requestKey && /^\w:[\w-]{43}$/.test(key) ? printable(requestKey) : readableKey(key || id);
 
-export const identityOf = ({ method, caller, tenant, requestKey }: CallView): string =>
+export const identityOf = ({
+  method,
+  caller,
+  tenant,
+  requestKey,
+}: Pick<CallView, 'method' | 'caller' | 'tenant' | 'requestKey'>): string =>
   printable(
     [
       method,

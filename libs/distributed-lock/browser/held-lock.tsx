@@ -19,11 +19,13 @@ import { isOutdated, remainingSeconds, showToast, state, update } from './state.
 import { LeaseBar, Time } from './widgets.js';
 
 const MAX_WAITERS = 5;
+/** An owner that acquires a lock this soon after its forced release counts as the successor. */
+const TAKEOVER_MS = 60_000;
 
 export function HeldLock({ view, lock }: { view: DashboardView; lock: LockDetails }): JSX.Element {
   const { holder, condition, ttlMs } = lock;
   const isCurrent = !isOutdated();
-  const [diagnosis, advice] = diagnose(lock);
+  const [diagnosis, advice] = diagnose(lock, view);
   return (
     <>
       <p class="status-line">
@@ -63,11 +65,22 @@ export function HeldLock({ view, lock }: { view: DashboardView; lock: LockDetail
   );
 }
 
-function diagnose(lock: LockDetails): [diagnosis: string, advice: string] {
+function diagnose(lock: LockDetails, { taken }: DashboardView): [diagnosis: string, advice: string] {
   if (isOutdated())
     return [
       'This may be out of date.',
       'If the store stays unavailable, the holder is signalled to stop when its lease expires.',
+    ];
+  const release = taken.find(
+    ({ key, token, agoMs }) =>
+      key === lock.key && token !== lock.holder.token && agoMs < (lock.holder.heldMs ?? 0) + TAKEOVER_MS,
+  );
+  if (release && lock.condition !== 'silent' && lock.permits === undefined)
+    return [
+      'The lock has a new owner since its release.',
+      `${lock.recordId ? 'A recovery, a retry or another call' : 'Another caller'}` +
+        `${release.holder === lock.holder.name ? ' in the same process' : ''} holds it now. ` +
+        'If that hangs too, another release does not help. Find out what the work waits for.',
     ];
   switch (lock.condition) {
     case 'silent':

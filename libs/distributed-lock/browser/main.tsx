@@ -6,6 +6,7 @@ import { render, type JSX } from 'preact';
 
 import { Activity } from './activity.js';
 import { checkConnection, connect } from './api.js';
+import { ForgetAllDialog } from './bulk-dialogs.js';
 import { CallDetail } from './call-detail.js';
 import { callCount, Calls } from './calls.js';
 import { Detail } from './detail.js';
@@ -21,7 +22,7 @@ import { isOutdated, onUpdate, state } from './state.js';
 import { Search, Toolbar } from './toolbar.js';
 
 function Dashboard(): JSX.Element {
-  const { view, openId, openCall, releasing, settling, toast } = state;
+  const { view, openId, openCall, releasing, settling, forgetting, toast } = state;
   return (
     <>
       <Header />
@@ -56,6 +57,7 @@ function Dashboard(): JSX.Element {
       </main>
       {releasing && <ReleaseDialog lock={releasing} />}
       {settling && <SettleDialog {...settling} />}
+      {forgetting && <ForgetAllDialog text={forgetting} />}
       <div role="status">
         <div class="note" id="note" hidden={!toast}>
           {toast}

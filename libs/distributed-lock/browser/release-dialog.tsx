@@ -59,11 +59,7 @@ function Consequences({ lock: { holder, guards, waiting } }: { lock: LockDetails
     <>
       <ol>
         {guards.length > 0 && <li>{`What ${name} still writes to ${guards.join(' or ')} is rejected.`}</li>}
-        <li>
-          {waiting > 0
-            ? `One of ${plural(waiting, 'waiting caller')} gets the lock.`
-            : 'The lock is free for the next caller.'}
-        </li>
+        <li>{describeSuccessor(waiting)}</li>
         <li>
           <span>
             <b>{name}</b> learns at its next renewal that it has lost the lock.
@@ -83,11 +79,19 @@ function Consequences({ lock: { holder, guards, waiting } }: { lock: LockDetails
   );
 }
 
+function describeSuccessor(waiting: number): string {
+  if (waiting === 0) return 'The lock is free for the next caller.';
+  return waiting === 1
+    ? 'The waiting caller gets the lock.'
+    : `One of ${plural(waiting, 'waiting caller')} gets the lock.`;
+}
+
 async function release(lock: LockDetails, reason: string): Promise<string> {
   const result = await forceRelease(lock, reason);
   if (result instanceof Error) return result.message;
   const name = processName(lock.holder.name);
-  if (result.released) return `${readableKey(lock.id)} is free. ${name} has lost it.`;
+  if (result.released)
+    return `${readableKey(lock.id)} is released. ${name} has lost it, and the next caller or recovery gets it.`;
   const now = result.holder ? `${processName(result.holder.name)} holds it now.` : 'It is free.';
   return `Nothing was done: ${name} had already released it. ${now}`;
 }

@@ -24,6 +24,8 @@ interface State {
   readonly openCall?: CallQuery;
   /** The call in the confirmation dialog, as it was when the dialog opened. */
   readonly settling?: { readonly call: CallView; readonly action: CallAction };
+  /** The text that selects the calls in the dialog that forgets many. */
+  readonly forgetting?: string;
   /** Counts the actions on this page, so that what is polled is read again. */
   readonly changes: number;
   /** True from Enter in the search field until the view for that search has arrived. */

@@ -104,7 +104,14 @@ export function ReasonField(more: { placeholder?: string; autofocus?: boolean })
   );
 }
 
-export function DialogButtons({ label, isSending }: { label: string; isSending: boolean }): JSX.Element {
+/** Without a label, there is nothing to confirm. */
+export function DialogButtons({
+  label,
+  isSending,
+}: {
+  label: string | undefined;
+  isSending: boolean;
+}): JSX.Element {
   return (
     <div class="acts">
       <button
@@ -114,9 +121,11 @@ export function DialogButtons({ label, isSending }: { label: string; isSending: 
       >
         Cancel
       </button>
-      <button class="button stop" disabled={isSending}>
-        {label}
-      </button>
+      {label && (
+        <button class="button stop" disabled={isSending}>
+          {label}
+        </button>
+      )}
     </div>
   );
 }

@@ -1,7 +1,15 @@
 // The commands `ticks`, `repeat` and `mark-handled`. They need the code of the jobs, so they boot the application as a script.
 
 import { isConfirmable, rootCauseMessage, shellCommand, warn } from '../core/index.js';
-import { JOBS_IN_SCRIPT, runsOf, shownState, type JobsInScript, type ScheduledJobs } from '../nest/index.js';
+import {
+  JOBS_IN_SCRIPT,
+  markMissedTicksHandled,
+  runsOf,
+  selectMissedTicks,
+  shownState,
+  type JobsInScript,
+  type ScheduledJobs,
+} from '../nest/index.js';
 import { UsageError, type CliArgs } from './args.js';
 import { loadRootModule } from './audit.js';
 import type { CommandResult } from './commands.js';
@@ -14,7 +22,7 @@ type Command = (jobs: ScheduledJobs) => Promise<CommandResult>;
 export async function tickCommand(args: CliArgs): Promise<CommandResult> {
   if (!args.app)
     throw new UsageError('Which application? Name the compiled root module: --app dist/app.module.js');
-  const command = args.command === 'ticks' ? list(args) : change(args);
+  const command = args.command === 'ticks' ? list(args) : args.all ? markAll(args) : change(args);
   const root = await loadRootModule(args.app);
   const { NestFactory } = await import('@nestjs/core');
   const app = await NestFactory.create(root, {
@@ -50,8 +58,37 @@ function list({ app }: CliArgs): Command {
       '',
       `To run a tick again: ${suggest('repeat')}`,
       `To close it without a run: ${suggest('mark-handled')}`,
+      `To close all missed ticks of a job: ${shellCommand('mark-handled', 'JOB', { all: true, app })}`,
     ];
     return { text: text.join('\n'), data: { ticks }, isFine: true };
+  };
+}
+
+/** Without a revision, it only shows the ticks. */
+function markAll({ key: job, app, revision, reason: given }: CliArgs): Command {
+  const reason = given?.trim() ?? '';
+  if (!job) throw new UsageError('Which job? Write: npx nestjs-distributed-lock mark-handled JOB --all');
+  if (revision !== undefined && !reason)
+    throw new UsageError("Nothing was changed. Give a reason, such as --reason 'Billed by hand'.");
+  const show = async (jobs: ScheduledJobs, finding: string): Promise<CommandResult> => {
+    const { times, revision } = await selectMissedTicks(jobs, job);
+    const data = { changed: false, job, times, revision };
+    if (times.length === 0) return { text: `${finding} "${job}" has no missed tick.`, data, isFine: false };
+    const command = shellCommand('mark-handled', job, { all: true, app, revision });
+    const text = [
+      ...times,
+      '',
+      `${finding} These ticks of "${job}" were missed. Repeat those whose work is still needed.`,
+      `To close exactly these without a run:\n  ${command} --reason ''`,
+    ];
+    return { text: text.join('\n'), data, isFine: false };
+  };
+  return async (jobs) => {
+    if (revision === undefined) return show(jobs, 'Nothing was changed yet.');
+    const report = await markMissedTicksHandled(jobs, job, { revision, reason });
+    if (report.outcome === 'moved-on') return show(jobs, report.message);
+    const changed = report.outcome === 'changed';
+    return { text: report.message, data: { changed, job, ...report, reason }, isFine: changed };
   };
 }
 

@@ -2,7 +2,12 @@
 
 import { didNotRun, hasCode, isConfirmable, isLockError, warn, type Clock } from '../core/index.js';
 import { errorLine } from '../idempotency/index.js';
-import { escapingLogger, type ScheduledJobs } from '../nest/index.js';
+import {
+  escapingLogger,
+  markMissedTicksHandled,
+  selectMissedTicks,
+  type ScheduledJobs,
+} from '../nest/index.js';
 
 type Body = Readonly<Record<string, unknown>>;
 type Reply = [status: number, body: object];
@@ -29,8 +34,19 @@ export class JobActions {
     });
   }
 
+  missedTicks(query: Body): Promise<Reply> {
+    return replyOf(async () => [200, await selectMissedTicks(this.jobs, nameIn(query))]);
+  }
+
+  /** With the `revision` of {@link missedTicks} in place of a planned time, it marks all those ticks. */
   markHandled(body: Body): Promise<Reply> {
     return replyOf(async () => {
+      const { revision } = body;
+      if (typeof revision === 'string')
+        return [
+          200,
+          await markMissedTicksHandled(this.jobs, nameIn(body), { revision, reason: reasonIn(body) }),
+        ];
       const [job, plannedAt, reason] = [nameIn(body), plannedAtIn(body), reasonIn(body)];
       await this.jobs.markHandled(job, plannedAt);
       warn('RUN_HANDLED', { job, plannedAt: plannedAt.toISOString(), reason });

@@ -5,7 +5,7 @@
 export interface ReportedRecord {
   readonly id: string;
   readonly label: string;
-  /** Empty if it may be personal data: a client's key, or any key with `encryption`. */
+  /** Empty with `encryption`. Except in a {@link SettledCall}, also empty for a client's key, which may be personal data. */
   readonly key: string;
 }
 
@@ -16,12 +16,24 @@ export interface UnknownOutcome extends ReportedRecord {
 
 /** A change that an operator made to a record or to its steps. */
 export interface SettledCall extends ReportedRecord {
+  /** The other parts of its name. With `encryption`, they are absent, and the key is empty. 2.0 does not report them. */
+  readonly operation?: string | undefined;
+  readonly caller?: string | undefined;
+  readonly tenant?: string | null | undefined;
+  readonly requestKey?: string | undefined;
+  /** The {@link shortId} of each other call that was changed in the same step. */
+  readonly others?: readonly string[];
   /** What was done, in words. */
   readonly change: string;
   readonly reason: string;
   /** True if the process that made the change has logged it. The command line has no access to the log. */
   readonly isLogged?: boolean;
   readonly agoMs: number;
+}
+
+/** Tells the calls of one report apart, and keeps a report of thousands small. */
+export function shortId(id: string): string {
+  return id.slice(0, 8);
 }
 
 /** The name under which the reports of all processes count the retries of a record. */

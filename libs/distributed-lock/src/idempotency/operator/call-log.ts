@@ -10,6 +10,7 @@ import {
   readableKey,
   runOutside,
   shellCommand,
+  shortId,
   warn,
   warningOf,
   WarnOnce,
@@ -23,7 +24,7 @@ import { applicationError, errorLine } from '../outcomes/error-line.js';
 import type { IdempotencyHappening } from '../outcomes/idempotency-events.js';
 import { describeWait } from './call-advice.js';
 import type { CallReports, NamedRecord } from './call-reports.js';
-import { callCommand } from './call-view.js';
+import { callCommand, type CallName } from './call-view.js';
 
 /**
  * The call that an event is about. An attempt's event has the call's identity. A recovery sweep's event has the
@@ -47,7 +48,7 @@ type Logged =
  * times are from the monotonic clock.
  */
 interface Watch {
-  readonly key: string;
+  readonly name: CallName;
   /**
    * Operator changes made before this time are ignored: they are already logged, or they respond to an earlier warning.
    */
@@ -111,15 +112,21 @@ export class CallLog {
   }
 
   /** @param reason undefined for a change from code, which needs nobody's attention */
-  noteChange({ key, id }: Pick<NamedRecord, 'key' | 'id'>, change: string, reason: string | undefined): void {
-    const values = { key: readableKey(key || id), change, reason: reason ?? 'from code' };
+  noteChange(name: CallName, change: string, reason: string | undefined): void {
+    const values = settledValues(name, change, reason, this.flags);
     if (reason === undefined) inform('log', 'CALL_SETTLED', values);
     else warn('CALL_SETTLED', values);
   }
 
-  noteStoredChanges({ key, unlogged = [] }: SavedCall): void {
+  noteStoredChanges({ key, operation, caller, tenant, unlogged = [] }: SavedCall): void {
     for (const { id, change, reason } of unlogged)
-      if (this.#storedChanges.isFirst(id)) this.noteChange({ key, id: '' }, change, reason);
+      if (this.#storedChanges.isFirst(id))
+        this.noteChange({ id: '', key, operation, caller, tenant }, change, reason);
+  }
+
+  /** Call it when this process has logged a stopped call. It then also logs a change from the command line. */
+  noteStopped(name: CallName): void {
+    this.#watch({ ...name, label: '' });
   }
 
   stop(): void {
@@ -143,7 +150,12 @@ export class CallLog {
     const isNews = !logged || (logged.state === 'continued' && logged.busyAttempt !== attempt);
     const report = (): void => {
       this.reports.noteTakeover(call.label);
-      if (isNews) warn('CALL_TAKEN_OVER', { label: call.label, key: readableKey(call.key) });
+      if (isNews)
+        warn('CALL_TAKEN_OVER', {
+          label: call.label,
+          key: readableKey(call.key),
+          command: this.#command(call),
+        });
     };
     if (takenOver && attempt > 1) {
       if (mayStop) this.#takeovers.set(nameOf(call), report);
@@ -235,7 +247,8 @@ export class CallLog {
 
   #finished(call: Subject, outcome: string): void {
     if (this.#calls.size === 0 || !this.#calls.delete(nameOf(call))) return;
-    const log = (): void => inform('log', 'CALL_FINISHED', { key: readableKey(call.key), outcome });
+    const values = { key: readableKey(call.key), outcome, lookUp: lookUpOf({ id: '', ...call }, this.flags) };
+    const log = (): void => inform('log', 'CALL_FINISHED', values);
     const watch = this.#watched.get(call.id ?? '');
     if (!watch) return log();
     // An operator may have ended the call from the command line, which publishes a change only after making it. So poll
@@ -258,11 +271,12 @@ export class CallLog {
    * Polling is needed because a change that ends the call leaves no journal entry from which a replica could log the
    * change.
    */
-  #watch({ id, key }: Subject): void {
+  #watch({ id, key, operation, caller, tenant }: Subject): void {
     if (id === undefined) return;
     const nowMs = this.clock.monotonicMs();
     const sinceMs = this.#watched.get(id)?.sinceMs ?? nowMs;
-    this.#watched.set(id, { key, sinceMs, alarmAtMs: nowMs, untilMs: nowMs + REMINDER_MS });
+    const name = { id, key, operation, caller, tenant };
+    this.#watched.set(id, { name, sinceMs, alarmAtMs: nowMs, untilMs: nowMs + REMINDER_MS });
     limit(this.#watched);
     this.#planLook();
   }
@@ -287,14 +301,35 @@ export class CallLog {
   async #logRemoteChanges(): Promise<void> {
     const changes = await this.reports.readChanges();
     const nowMs = this.clock.monotonicMs();
-    for (const { id, change, reason, agoMs, isLogged } of changes) {
-      const watch = this.#watched.get(id);
-      if (!watch || nowMs - agoMs < watch.sinceMs) continue;
-      if (nowMs - agoMs < watch.alarmAtMs) watch.sinceMs = watch.alarmAtMs;
-      else this.#watched.delete(id);
-      if (!isLogged) this.noteChange({ id, key: watch.key }, change, reason);
+    for (const { id: firstId, others, change, reason, agoMs, isLogged } of changes) {
+      const otherIds = new Set(others);
+      const alike = others ? [...this.#watched.keys()].filter((id) => otherIds.has(shortId(id))) : [];
+      for (const id of [firstId, ...alike]) {
+        const watch = this.#watched.get(id);
+        if (!watch || nowMs - agoMs < watch.sinceMs) continue;
+        if (nowMs - agoMs < watch.alarmAtMs) watch.sinceMs = watch.alarmAtMs;
+        else this.#watched.delete(id);
+        if (!isLogged) this.noteChange(watch.name, change, reason);
+      }
     }
   }
+}
+
+/** The values of the log line `CALL_SETTLED`. Without a reason, the change comes from code. */
+export function settledValues(
+  name: CallName,
+  change: string,
+  reason: string | undefined,
+  flags: CommandFlags,
+): Readonly<Record<'key' | 'change' | 'reason' | 'lookUp', string>> {
+  const key = readableKey(name.key || name.id);
+  return { key, change, reason: reason ?? 'from code', lookUp: lookUpOf(name, flags) };
+}
+
+/** Names the route, caller and tenant, without which a key does not find its call. Empty if the call has none. */
+function lookUpOf(name: CallName, flags: CommandFlags): string {
+  const isFoundByKey = !name.key || !(name.operation ?? name.caller ?? name.tenant);
+  return isFoundByKey ? '' : `Its state: ${callCommand('show', name, flags)}`;
 }
 
 type Event<Type> = Extract<IdempotencyHappening, { readonly type: Type }>;

@@ -1,7 +1,13 @@
 // Adds failed retries, takeovers, unknown outcomes and operator changes to the activity report that this process
 // publishes for the dashboard. `IdempotencyService` calls it with each event of a call.
 
-import { hasCode, type LockService, type ReportedRecord, type SettledCall } from '../../core/index.js';
+import {
+  hasCode,
+  shortId,
+  type LockService,
+  type ReportedRecord,
+  type SettledCall,
+} from '../../core/index.js';
 import { isRetryableBusyLock } from '../outcomes/busy-locks.js';
 import type { IdempotencyHappening } from '../outcomes/idempotency-events.js';
 import type { CallName } from './call-view.js';
@@ -45,8 +51,16 @@ export class CallReports {
   async publishChange(
     record: NamedRecord,
     change: Pick<SettledCall, 'change' | 'reason' | 'isLogged'>,
+    others: readonly NamedRecord[] = [],
   ): Promise<void> {
-    await this.locks?.inspector.publishSettled({ ...this.#reported(record), ...change });
+    // The operator needs the name to repeat the request, and the record no longer has it.
+    const { key, operation, caller, tenant, requestKey } = record;
+    await this.locks?.inspector.publishSettled({
+      ...this.#reported(record),
+      ...(!this.isEncrypted && { key, operation, caller, tenant, requestKey }),
+      ...(others.length > 0 && { others: others.map(({ id }) => shortId(id)) }),
+      ...change,
+    });
   }
 
   /**

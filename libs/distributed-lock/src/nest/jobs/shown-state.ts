@@ -15,3 +15,9 @@ export function shownState(job: JobOverview, tick: Tick): Tick['state'] | 'inter
   const hasNoResult = ['missed', 'unknown', 'failed'].includes(tick.state) && !results.includes('failed');
   return hasNoResult && results.includes('interrupted') ? 'interrupted' : tick.state;
 }
+
+/** The ticks that no replica is known to have run, newest first. A failed or interrupted tick needs a look of its own. */
+export const missedTicksOf = (job: JobOverview): Tick[] =>
+  job.unresolvedTicks.filter(
+    (tick) => ['missed', 'unknown'].includes(shownState(job, tick)) && runsOf(job, tick).length === 0,
+  );
