@@ -5,8 +5,13 @@ import { connect } from 'amqplib';
 import { freePort } from './free-port.js';
 import { startServer, type Place, type TestServer } from './private-server.js';
 
-/** A RabbitMQ server of your own; `stop()` it when done. Its user is "guest", as its url says. */
-export async function startRabbitMq(): Promise<TestServer> {
+/**
+ * A RabbitMQ server of your own; `stop()` it when done. Its user is "guest", as its url says. With `managementPort`, it
+ * also serves its HTTP API.
+ */
+export async function startRabbitMq({
+  managementPort,
+}: { managementPort?: number } = {}): Promise<TestServer> {
   const clusterPort = await freePort();
   return startServer({
     kind: 'rabbitmq',
@@ -14,7 +19,7 @@ export async function startRabbitMq(): Promise<TestServer> {
     command: (place) => ({
       program: 'erlexec',
       args: ['-noinput', '-s', 'rabbit', 'boot', '-boot', 'start_sasl', '+S', '2', '+sbwt', 'none'],
-      environment: { ...configure(place), ...runtime(place, clusterPort) },
+      environment: { ...configure(place, managementPort), ...runtime(place, clusterPort) },
     }),
     checkReady: async (host, port) => {
       const connection = await connect(urlOf(host, port), { timeout: 1_000 });
@@ -25,11 +30,13 @@ export async function startRabbitMq(): Promise<TestServer> {
 
 const urlOf = (host: string, port: number): string => `amqp://guest:guest@${host}:${port}`;
 
-function configure({ folder, port }: Place): NodeJS.ProcessEnv {
+function configure({ folder, port }: Place, managementPort: number | undefined): NodeJS.ProcessEnv {
   const settings = join(folder, 'rabbitmq.conf');
   const plugins = join(folder, 'enabled_plugins');
-  writeFileSync(settings, [`listeners.tcp.1 = 127.0.0.1:${port}`, 'log.console = true', ''].join('\n'));
-  writeFileSync(plugins, '[].');
+  const lines = [`listeners.tcp.1 = 127.0.0.1:${port}`, 'log.console = true'];
+  if (managementPort) lines.push('management.tcp.ip = 127.0.0.1', `management.tcp.port = ${managementPort}`);
+  writeFileSync(settings, [...lines, ''].join('\n'));
+  writeFileSync(plugins, managementPort ? '[rabbitmq_management].' : '[].');
   return {
     RABBITMQ_CONFIG_FILE: settings,
     RABBITMQ_ENABLED_PLUGINS_FILE: plugins,

@@ -1,8 +1,9 @@
-// Finds the set-ups in which `@Idempotent` would drop a message. `DecoratedProviders` calls it at boot and for the audit.
+// Finds the set-ups in which `@Idempotent` would drop a message, or block its queue. `DecoratedProviders` calls it at boot and for the audit.
 
 import type { ApplicationConfig, ModulesContainer } from '@nestjs/core';
 
 import type { Mistake } from '../../core/index.js';
+import { rabbitHandlersOf, type RabbitHandler } from '../framework/golevelup-rabbitmq.js';
 import { argumentCountOf, isHttpHandler } from '../framework/nest-common.js';
 import { providersOf } from '../framework/nest-core.js';
 import { isMessageHandler, isSocketHandler } from '../framework/nest-messages.js';
@@ -45,32 +46,83 @@ function fingerprintOfPayload(method: IdempotentMethod): string {
   return `(${parameters.join(', ')}) => [${names.map(String).join(', ')}]`;
 }
 
+/** The methods whose crashed call is not run again. */
+export interface StoppingMethods {
+  readonly all: readonly IdempotentMethod[];
+  /** Those that stop only because that is the default. */
+  readonly byDefault: readonly IdempotentMethod[];
+}
+
+const CONFIRMATION = "confirm it with forRoot({ idempotency: { defaults: { onCrash: 'stop' } } }).";
+
 /**
- * RabbitMQ drops a rejected message unless its queue has a dead-letter exchange, which the boot cannot see. So the
- * application must confirm what a crash does.
- *
- * @param stopping the methods that stop after a crash, only because that is the default. A handler may call a service
+ * The message of a stopped call must leave its queue, and must not be lost. RabbitMQ drops a rejected message unless its
+ * queue has a dead-letter exchange, which the boot cannot see. So the application must confirm what a crash does.
+ * A handler may call a service, so the methods of services count too.
  */
-export function unconfirmedDeadLetters(
-  stopping: readonly IdempotentMethod[],
+export function misroutedStoppedMessages(
+  stopping: StoppingMethods,
   modules: ModulesContainer,
   config: ApplicationConfig | undefined,
 ): readonly Mistake[] {
-  const method = stopping.find((one) => !isHttpHandler(one));
-  if (!method) return [];
+  const methods = stopping.all.filter((one) => !isHttpHandler(one));
+  if (methods.length === 0) return [];
+  const handlers = rabbitHandlersOf(modules);
+  const endless = endlessRequeues(handlers, methods);
+  const method = methods.find((one) => stopping.byDefault.includes(one));
+  const rejecting = handlers.find(({ requeues }) => requeues === 'no');
+  const rejecter = hasAckInterceptor(modules, config)
+    ? 'RmqAckInterceptor rejects'
+    : rejecting && `${labelOfHandler(rejecting)} may reject`;
+  if (!method || !rejecter) return endless;
+  return [
+    ...endless,
+    `After a crash, ${method.label} does not run again, so ${rejecter} its message. RabbitMQ drops a ` +
+      `rejected message unless its queue has a dead-letter exchange. Give each queue one, and ${CONFIRMATION}`,
+  ];
+}
+
+/** `@golevelup/nestjs-rabbitmq` requeues each failed message at once, so the messages of stopped calls fill its prefetch. */
+function endlessRequeues(
+  handlers: readonly RabbitHandler[],
+  stopping: readonly IdempotentMethod[],
+): Mistake[] {
+  const service = stopping.find(
+    (method) =>
+      !isMessageHandler(method) &&
+      !isSocketHandler(method) &&
+      !handlers.some((one) => isMethodOf(one, method)),
+  );
+  const mistakes = handlers.flatMap((handler) => {
+    const own = stopping.find((method) => isMethodOf(handler, method));
+    const method = own ?? (handler.requeues === 'by default' ? service : undefined);
+    if (handler.requeues === 'no' || !method) return [];
+    const label = labelOfHandler(handler);
+    return (
+      `After a crash, ${method.label} does not run again. ${own ? 'Its message would' : `If ${label} calls it, its message would`} ` +
+      `be requeued without end, and block the queue. Give the queue a dead-letter exchange, and ${CONFIRMATION} ` +
+      `Then give ${label} this option: errorHandler: (channel, message, error) => ` +
+      "channel.nack(message, false, !hasCode(error, 'IDEMPOTENCY_OUTCOME_UNKNOWN'))." +
+      (own ? '' : ' If it calls no such method, give it errorHandler: requeueErrorHandler instead.')
+    );
+  });
+  return [...new Set(mistakes)];
+}
+
+function isMethodOf({ host, method }: RabbitHandler, { owner, name }: IdempotentMethod): boolean {
+  return name === method && Object.prototype.isPrototypeOf.call(owner, host);
+}
+
+function labelOfHandler({ host, method }: RabbitHandler): string {
+  return `${host.constructor.name}.${method}`;
+}
+
+function hasAckInterceptor(modules: ModulesContainer, config: ApplicationConfig | undefined): boolean {
   const interceptors = [
     ...(config?.getGlobalInterceptors() ?? []),
     ...providersOf(modules).map(({ instance }): unknown => instance),
   ];
-  if (
-    !interceptors.some((one) =>
-      unlessItThrows(() => Reflect.get(Object(one) as object, ACKNOWLEDGES) === true),
-    )
-  )
-    return [];
-  return [
-    `After a crash, ${method.label} does not run again, so RmqAckInterceptor rejects its message. RabbitMQ drops a ` +
-      'rejected message unless its queue has a dead-letter exchange. Give each queue one, and confirm it with ' +
-      "forRoot({ idempotency: { defaults: { onCrash: 'stop' } } }).",
-  ];
+  return interceptors.some((one) =>
+    unlessItThrows(() => Reflect.get(Object(one) as object, ACKNOWLEDGES) === true),
+  );
 }
