@@ -132,6 +132,18 @@ describe('checkouts and payouts (e2e)', () => {
     await checkout('second').expect(409, /is SETTLED/);
   });
 
+  it('gives a payment form to "Try again" of the first result, after a second decline', async () => {
+    const { body } = await checkout('form').expect(201);
+    const retry = async () =>
+      (await api().post(`/checkouts/${body.id}/retry`).expect(303)).headers['location'];
+    for (let declines = 0; declines < 3; declines += 1) {
+      provider.finish(provider.payments.at(-1)!, 'failed', 'The card was declined');
+      const urls = await Promise.all([retry(), retry()]);
+      const next = provider.payments.at(-1)!;
+      expect([next.state, ...urls]).toEqual(['open', next.url, next.url]);
+    }
+  });
+
   it('logs the states of a checkout, and its page gives the reason and another try', async () => {
     const log = jest.spyOn(Logger, 'log').mockImplementation(() => undefined);
     const { body } = await checkout('form').expect(201);

@@ -1,4 +1,4 @@
-// Invoices, payments, refunds and statements. Locks and idempotency records come from the root module.
+// Invoices, payments, refunds, reminders and statements. Locks and idempotency records come from the root module.
 import { Module } from '@nestjs/common';
 import { TypeOrmModule } from '@nestjs/typeorm';
 
@@ -11,13 +11,14 @@ import { InvoicesService } from './invoices.service.js';
 import { PaymentsController } from './payments.controller.js';
 import { ReceiptMailer } from './receipt-mailer.js';
 import { RefundsService } from './refunds.service.js';
+import { RemindersController } from './reminders.controller.js';
 import { Reservations } from './reservations.js';
 import { StatementRenderer } from './statement-renderer.js';
 import { StatementsService } from './statements.service.js';
 
 @Module({
   imports: [TypeOrmModule.forFeature([Invoice]), GatewayModule],
-  controllers: [PaymentsController, InvoicesController],
+  controllers: [PaymentsController, InvoicesController, RemindersController],
   providers: [
     InvoicesService,
     BillingService,

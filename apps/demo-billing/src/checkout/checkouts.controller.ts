@@ -104,7 +104,7 @@ export class CheckoutResultsController {
 
   /**
    * Handles the button "Try again". The request id is derived from the id of the failed checkout, so a double click
-   * starts only one new checkout.
+   * starts only one new checkout. If that one has failed too, the retry goes on from there.
    */
   @Post('checkouts/:id/retry')
   @UseFilters(UnknownCheckoutFilter)
@@ -114,7 +114,7 @@ export class CheckoutResultsController {
     if (row.status === 'PENDING' || row.status === 'SUCCEEDED' || isInReview(row))
       return { url: `/checkouts/${id}` };
     try {
-      row = await this.checkouts.open(row.subjectId, `retry-of-${id}`);
+      row = await this.checkouts.openAfter(row);
     } catch (error) {
       // On a conflict, redirect to the old checkout, whose page says why the invoice is not due.
       if (!(error instanceof ConflictException)) throw error;

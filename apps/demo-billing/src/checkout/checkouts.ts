@@ -8,6 +8,7 @@ import { Reservations } from '../billing/reservations.js';
 import { PaymentFlow, type ProviderReport } from '../pending-payments/payment-flow.js';
 import { ProviderClient } from '../provider/provider-client.js';
 import { Checkout } from './checkout.entity.js';
+import { isInReview } from './result-page.js';
 
 const InvoiceKey = lockKey('invoice:<id>');
 
@@ -38,6 +39,16 @@ export class Checkouts extends PaymentFlow<Checkout> {
     const { amountMinor, currency } = await this.db.manager.findOneByOrFail(Invoice, { id: subjectId });
     // An invoice's amount never changes, so it is safe to read it without the lock.
     return this.start({ subjectId, requestId, amountMinor, currency });
+  }
+
+  /** Starts the next try after a failed checkout, or returns the one that is already pending or paid. */
+  async openAfter({ id, subjectId }: Checkout): Promise<Checkout> {
+    const requestId = `retry-of-${id}`;
+    const earlier = await this.db.manager.findOneBy(Checkout, { subjectId, requestId });
+    // The provider may have a result that has not reached this application yet.
+    const next = earlier && (await this.settle(earlier.id).catch(() => earlier));
+    const hasFailed = next?.status === 'FAILED' || next?.status === 'NOT_RECEIVED';
+    return hasFailed && !isInReview(next) ? this.openAfter(next) : this.open(subjectId, requestId);
   }
 
   pendingOf(subjectId: string): Promise<Checkout | null> {

@@ -16,7 +16,7 @@ import { PaymentProblemsController } from './payment-problems.controller.js';
     TerminusModule,
     PendingPaymentsModule,
     LockMetricsModule.forRoot(), // into the default registry of prom-client
-    LockDashboardModule.forRoot({ guards: [OperatorGuard], allowRelease: true }),
+    LockDashboardModule.forRoot({ guards: [OperatorGuard], allowRelease: true, allowJobControl: true }),
   ],
   controllers: [OperationsController, PaymentProblemsController],
   providers: [LockHealthIndicator, { provide: Registry, useValue: register }],
