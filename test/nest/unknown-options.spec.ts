@@ -105,6 +105,7 @@ describe.each(Object.entries(READERS))('%s', (_, read) => {
     ['strict', '1.7'],
     ['resume', 'explicit'],
     ['scope', 'global'],
+    ['preparedStatements', true],
     ['colour', 'red'],
   ])('rejects %s: %p, and links to the upgrade steps', async (name, value) => {
     expect(await errorOf(read, { [name]: value })).toMatchObject(rejectionOf(name));

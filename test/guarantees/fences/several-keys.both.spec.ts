@@ -19,7 +19,7 @@ class Account {
   lockToken!: number;
 }
 
-describeOnEachDatabase('Writes under the locks of two accounts', (start, dialect) => {
+describeOnEachDatabase('Writes under the locks of two accounts', (start) => {
   let owners: Owners;
   let owner: Owner;
   let successor: Owner;
@@ -27,7 +27,7 @@ describeOnEachDatabase('Writes under the locks of two accounts', (start, dialect
 
   beforeAll(async () => {
     owners = await Owners.on(await start(), [Account]);
-    owner = await owners.add(dialect === 'postgres' ? { preparedStatements: true } : {});
+    owner = await owners.add();
     successor = await owners.add();
   });
   beforeEach(async () => {

@@ -1,5 +1,4 @@
 import { GuardExpressions, type WriteToken } from './guard-expression.js';
-import { PreparedStatements } from '../hooks/prepared-statements.js';
 
 const writeToken: WriteToken = {
   key: 'invoice:1',
@@ -8,12 +7,6 @@ const writeToken: WriteToken = {
   ownerId: 'me',
   lease: null,
 };
-
-const prepared = (): PreparedStatements =>
-  new PreparedStatements(
-    () => true,
-    () => false,
-  );
 
 describe('a guard in a statement that is being built', () => {
   const insert = (guards: GuardExpressions, parameters: Record<string, unknown>, value = '1') =>
@@ -40,13 +33,6 @@ describe('a guard in a statement that is being built', () => {
     expect(Object.values(parameters).map(String)).toEqual(['READY', '7', 'me', 'invoice:1']);
   });
 
-  it('is not prepared beside a date: a parameter that was parsed as timestamp would drop its zone', () => {
-    const statements = prepared();
-    const guards = new GuardExpressions('postgres', 'lock_fence', statements);
-    expect(insert(guards, { due: 1 })).toContain(statements.mark);
-    expect(insert(guards, { due: new Date(0) })).not.toContain(statements.mark);
-  });
-
   it('uses literals where the server takes no more parameters, or a question mark is ambiguous', () => {
     const ids = Array.from({ length: 65_533 }, () => 0);
     expect(insert(new GuardExpressions('postgres', 'lock_fence'), { ids })).toContain('THEN 7 END');
@@ -55,7 +41,7 @@ describe('a guard in a statement that is being built', () => {
 });
 
 describe.each(['postgres', 'mysql', 'sqlite'] as const)('new rows that share a guard, on %s', (dialect) => {
-  const guards = new GuardExpressions(dialect, 'lock_fence', dialect === 'postgres' ? prepared() : undefined);
+  const guards = new GuardExpressions(dialect, 'lock_fence');
   const other = {
     ...writeToken,
     key: 'invoice:2',
