@@ -296,3 +296,35 @@ describe('a guard that Nest cannot create', () => {
     await expect(booted).rejects.not.toThrow('write DistributedLockTypeOrmModule.forRoot()');
   });
 });
+
+describe('a lock before init()', () => {
+  const create = (root: Type) => NestFactory.create(root, { abortOnError: false, logger: false });
+
+  it('installs the guard if its key is fenced, so a stale write is rejected', async () => {
+    const app = await create(await application());
+    const locks = app.get(LockService);
+    await app.get(Billing).pay('early');
+    const stale = locks.withLock('invoice:early', async ({ key, token }) => {
+      await elsewhere(() => locks.forceRelease(key, { token, reason: 'a successor begins' }));
+      await dataSource.manager.update(Invoice, { id: 'early' }, { status: 'VOID' });
+    });
+    await expect(stale).rejects.toMatchObject({ code: expect.stringMatching(/^(?:FENCED_OUT|LEASE_LOST)$/) });
+    expect(await dataSource.manager.findOneBy(Invoice, { id: 'early' })).toMatchObject({ status: 'PAID' });
+    await (await app.init()).close();
+  });
+
+  it('lets a migration write under a key of its own', async () => {
+    const app = await create(await application());
+    await dataSource.manager.save(Invoice, { id: 'old' });
+    const migrate = () => dataSource.manager.update(Invoice, { id: 'old' }, { status: 'VOID' });
+    expect(await app.get(LockService).withLock('migrations', migrate)).toMatchObject({ affected: 1 });
+    await app.close();
+  });
+
+  it('is rejected if the guard cannot be installed unasked', async () => {
+    const app = await create(await applicationOfTwo());
+    await expect(app.get(Billing).pay('of-two')).rejects.toThrow(FENCING_IS_OFF);
+    expect(await dataSource.manager.existsBy(Invoice, { id: 'of-two' })).toBe(false);
+    await app.close();
+  });
+});
