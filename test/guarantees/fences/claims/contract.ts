@@ -45,7 +45,7 @@ export function testClaims(programs: Programs, bank: () => Bank): void {
     await bank().age(3_600_000);
     programs.statements = [];
     programs.beforeWrite = () => programs.boot(API);
-    await expect(programs.boot(WORKER)).rejects.toMatchObject(REJECTED);
+    await expect(programs.boot(WORKER).then(({ deposit }) => deposit())).rejects.toMatchObject(REJECTED);
     expect(await bank().claimants()).toEqual(['api|account:<>']);
   });
 
@@ -80,12 +80,24 @@ export function testClaims(programs: Programs, bank: () => Bank): void {
     expect([await bank().balance(), await bank().claimants()]).toEqual([3, ['worker|account:<>']]);
   });
 
+  it('lets production boot beside a program that never locks', async () => {
+    await (await programs.boot(API)).stop();
+    await bank().age(3_600_000);
+    const stranger = await programs.boot(WORKER);
+    await programs.pass(8_000);
+    expect(await bank().claimants()).toEqual(['api|account:<>']);
+
+    await (await programs.boot(API)).deposit();
+    await expect(stranger.deposit()).rejects.toMatchObject(REJECTED);
+    expect(await bank().balance()).toBe(1);
+  });
+
   it('gives no lock to a program that was idle, until the one that took over has stopped', async () => {
     const idle = await programs.boot(API);
     await programs.pass(660_000, 60_000);
     const worker = await programs.boot(WORKER);
-    await expect(idle.deposit()).rejects.toMatchObject(REJECTED);
     await worker.deposit();
+    await expect(idle.deposit()).rejects.toMatchObject(REJECTED);
     await worker.stop();
     await programs.pass(12_000);
     await idle.deposit();
@@ -96,7 +108,7 @@ export function testClaims(programs: Programs, bank: () => Bank): void {
     const sleeper = await programs.boot(API);
     await bank().age(3_600_000);
     programs.clock.stepWall(3_600_000);
-    await programs.boot(WORKER);
+    await (await programs.boot(WORKER)).deposit();
     await expect(sleeper.deposit()).rejects.toMatchObject(REJECTED);
   });
 
