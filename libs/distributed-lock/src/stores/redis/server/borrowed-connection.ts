@@ -16,6 +16,7 @@ import {
   subscriberOf,
   subscriberOfCluster,
 } from './ioredis-topology.js';
+import { isWaiting, throughCopyWhileWaiting } from './lazy-client.js';
 import { adaptNodeRedis, isNodeRedis, type NodeRedisClient } from './node-redis.js';
 import { countBrokenConnections, rejectAmbiguousReply } from './resends.js';
 
@@ -29,6 +30,12 @@ export function borrowedConnection(
 ): RedisConnection {
   if (Object(client) !== client)
     throw new LockConfigInvalidError(`The given Redis client is not an object. ${ADVICE}`);
+  return isWaiting(client)
+    ? throughCopyWhileWaiting(client, (one) => connectionOf(one, tls))
+    : connectionOf(client, tls);
+}
+
+function connectionOf(client: RedisClient | NodeRedisClient, tls: object | undefined): RedisConnection {
   const { commands, hasTls, resends, ...connection } = isNodeRedis(client)
     ? adaptNodeRedis(client)
     : adaptIoredis(client);
