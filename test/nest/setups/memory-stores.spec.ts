@@ -27,6 +27,27 @@ describe("the URL 'memory:'", () => {
     await expect(booted).rejects.toMatchObject(rejection(option));
   });
 
+  const POD = { KUBERNETES_SERVICE_HOST: '10.0.0.1' };
+
+  it.each([{ NODE_ENV: 'prod' }, { NODE_ENV: 'Production-EU' }, POD, { DYNO: 'web.1', NODE_ENV: '' }])(
+    'fails the boot on a host: %j',
+    async (variables) => {
+      jest.replaceProperty(process, 'env', variables);
+      await expect(loggedApp(opened, { store: 'memory:' })).rejects.toMatchObject(rejection('store'));
+    },
+  );
+
+  it.each([
+    {},
+    { ...POD, NODE_ENV: 'development' },
+    { ...POD, CI: 'true' },
+    { ...POD, NODE_TEST_CONTEXT: 'child' },
+  ])('boots in development and in tests: %j', async (variables) => {
+    jest.replaceProperty(process, 'env', variables);
+    const { app } = await loggedApp(opened, { store: 'memory:' });
+    expect(await app.get(LockService).withLock('report', () => 'locked')).toBe('locked');
+  });
+
   it('fails the boot in development only in a cluster worker', async () => {
     setNodeEnv('development');
     await loggedApp(opened, { store: 'memory:' });

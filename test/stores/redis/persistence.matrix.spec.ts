@@ -199,6 +199,15 @@ describeWithServers(['redis'], 'a Redis without appendonly', () => {
     expect(await pay(redisStore({ client }))).toBe(0);
   });
 
+  it('is rejected if it is Dragonfly, which reports no such setting, until the advised option is set', async () => {
+    const client = clientAt(redis.host);
+    const info = (await client.info()).replace(/^aof_enabled:.*/m, 'dragonfly_version:df-v1.30.0');
+    jest.spyOn(client, 'info').mockResolvedValue(info);
+    await expect(pay(redisStore({ client }))).rejects.toThrow(/is Dragonfly.*requirePersistence: false/);
+    expect(paid).toEqual([]);
+    expect(await pay(redisStore({ client, requirePersistence: false }))).toBe(0);
+  });
+
   it('keeps a finished call through a crash, once the commands of the error have run', async () => {
     const { message } = await boot().then(
       () => new Error(),

@@ -15,6 +15,11 @@ const LOCAL_HOST = /^(?:localhost|127(?:\.\d+){3}|0\.0\.0\.0|\[?::1\]?|)$/i;
 
 /** Describes a server that reports no append-only file, and the fix. MemoryDB has a log of its own. */
 export function missingPersistence(info: ServerInfo, address: string): string | undefined {
+  if (info['dragonfly_version'] !== undefined)
+    return (
+      `The server at ${address} is Dragonfly, which saves only snapshots. After a crash, a lock can have a second owner, and ` +
+      'finished calls and ticks run again. Use Redis or Valkey with appendonly yes.'
+    );
   if (info['aof_enabled'] !== '0' || info['os']?.includes('MemoryDB')) return undefined;
   return (
     `Redis at ${address} has appendonly no. After a restart, a lock can have a second owner, and finished calls and ticks ` +
