@@ -110,8 +110,8 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
     const REPEATABLE_READ = { isolation: 'REPEATABLE READ' } as const;
 
     it.each([
-      ['the defaults', { transactional: true }, kind !== 'mariadb'],
-      ['REPEATABLE READ', { transactional: REPEATABLE_READ }, kind === 'mysql'],
+      ['the defaults', { transactional: true }, true],
+      ['REPEATABLE READ', { transactional: REPEATABLE_READ }, dialect === 'mysql'],
       ['the advice READ COMMITTED', { transactional: READ_COMMITTED }, true],
       ['the advice of a longer lease', { transactional: REPEATABLE_READ, leaseMs: 2 * LEASE_MS }, true],
     ] as const)(
@@ -152,7 +152,7 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
 
   describe.each(LEVELS[dialect] ?? [])('%s', (isolation) => {
     const transactional = { isolation };
-    const isRenewed = kind === 'mysql' || isolation.startsWith('READ');
+    const isRenewed = dialect === 'mysql' || isolation.startsWith('READ');
     let key: string;
     beforeEach(() => (key = `${isolation} ${randomUUID()}`));
 
@@ -185,6 +185,18 @@ describeOnEachDatabase('a transactional call at its level of isolation', (start,
       expect(await lease.service.runOnce(key, options, body)).toBe('effect');
       expect(await place.effectsOf(key)).toEqual(['effect']);
     });
+
+    if (kind === 'mariadb')
+      it('completes a renewed record under innodb_snapshot_isolation', async () => {
+        const lease = new OutlastedLease(owner);
+        await lease.service.runOnce(key, { transactional, leaseMs: LEASE_MS }, async (attempt) => {
+          await managerOf(attempt).query('SET SESSION innodb_snapshot_isolation = ON');
+          await managerOf(attempt).query(ANY_READ);
+          expect(await lease.renewals()).toBe(1);
+          return effect(key)(attempt);
+        });
+        expect(await place.effectsOf(key)).toEqual(['effect']);
+      });
 
     if (dialect === 'sqlite') return; // the file lock prevents a takeover
 
