@@ -102,7 +102,7 @@ describeOnEachDatabase("The claim of TypeORM's guard", (start, dialect) => {
   it('is checked before a received token raises the fence', async () => {
     const idle = await programs.boot(API);
     await programs.pass(660_000, 60_000);
-    await programs.boot(WORKER);
+    await (await programs.boot(WORKER)).deposit();
     const accepting = idle.app.get(LockService).acceptToken({ key: 'account:1', token: 7 });
     await expect(programs.waitFor(accepting)).rejects.toMatchObject(REJECTED);
     expect(await place.bank.admin.query('SELECT token FROM lock_fence WHERE token = 7')).toEqual([]);
@@ -112,7 +112,7 @@ describeOnEachDatabase("The claim of TypeORM's guard", (start, dialect) => {
     const layer = guardOn(place.database, 'account', { fenceOnAcquire: false });
     const idle = await programs.boot({ ...API, layer });
     await programs.pass(660_000, 60_000);
-    await programs.boot(WORKER);
+    await (await programs.boot(WORKER)).deposit();
     await idle.hold(() => Promise.resolve());
     await expect(idle.deposit()).rejects.toMatchObject(REJECTED);
   });
