@@ -2,7 +2,7 @@
 
 import { createRequire } from 'node:module';
 
-import { Logger, Module, type Type } from '@nestjs/common';
+import { Logger, type LoggerService, Module, type Type } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { TypeOrmModule } from '@nestjs/typeorm';
 import { createPool } from 'mysql2/promise';
@@ -79,6 +79,7 @@ export async function totalsOf(admin: DataSource, id: string) {
 interface BootOptions {
   /** Default: the application's database. */
   readonly store?: string;
+  readonly logger?: LoggerService;
   readonly dataSource?: Partial<DataSourceOptions>;
   readonly guard?: Parameters<typeof DistributedLockTypeOrmModule.forRoot>[0];
 }
@@ -102,7 +103,10 @@ function applicationAt(url: string, { store = url, dataSource, guard }: BootOpti
 export const audit = (url: string, options?: BootOptions) => reportOn(applicationAt(url, options));
 
 export async function boot(opened: Opened, url: string, options?: BootOptions) {
-  const app = await NestFactory.create(applicationAt(url, options), { logger: false, abortOnError: false });
+  const app = await NestFactory.create(applicationAt(url, options), {
+    logger: options?.logger ?? false,
+    abortOnError: false,
+  });
   let closing: Promise<void> | undefined;
   const close = () => (closing ??= app.close());
   opened.atEnd(close);
