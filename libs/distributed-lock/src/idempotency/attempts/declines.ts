@@ -4,11 +4,18 @@
 // call that arrives later deletes it. See docs/adr/0039-a-method-names-its-steps.md.
 
 import { commandTimeoutMs, withinTime } from '../../core/index.js';
+import { ClaimedAttempt } from '../claims/claimed-attempt.js';
 import { readRecord } from '../claims/claiming.js';
 import type { RunOnceCall } from '../claims/owned-record.js';
+import type { Attempt } from '../options/idempotency-options.js';
 import { claimUnconfirmed } from '../outcomes/idempotency-errors.js';
 import type { ClaimAnswer } from '../store/idempotency-store.js';
 import { storedErrorOf } from './results.js';
+
+/** False if an earlier attempt has crashed, or a request got no answer. A new try would delete the only trace of that. */
+export function isFreeOfDoubt(attempt: Attempt | undefined): boolean {
+  return attempt instanceof ClaimedAttempt && !attempt.takenOver && !attempt.unanswered;
+}
 
 /** True if the response to a call's first claim may be due to a decline that this call has not waited for. */
 export function mayFollowDecline(

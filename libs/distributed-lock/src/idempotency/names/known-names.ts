@@ -67,8 +67,8 @@ export const VALUE_NAMES = {
 
 /** The patterns for the headers of an incoming request. */
 export const CREDENTIAL_NAMES = {
-  /** Captures the token of an `Authorization` header. */
-  token: new RegExp(`^${anyOf('tokenSchemes')} +(\\S+)$`, 'i'),
+  /** What precedes the token in an `Authorization` header. */
+  tokenScheme: new RegExp(`^${anyOf('tokenSchemes')} +`, 'i'),
   loginCookie: new RegExp(`^(?!.*${anyOf('notLoginCookies')}).*${anyOf('loginCookies')}`, 'i'),
   signatureHeader: new RegExp(anyOf('signatureHeaders')),
 } as const;

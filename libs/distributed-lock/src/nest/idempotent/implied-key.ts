@@ -65,7 +65,7 @@ function namedArgumentsOf(facts: CallFacts): (readonly [string, unknown])[] {
 
 function valuesIn(roots: readonly (readonly [string, unknown])[], skipped?: unknown): NamedValue[] {
   const found: NamedValue[] = [];
-  const values = new ValueSearch((name, value) => found.push({ name, text: String(value) })).skip(skipped);
+  const values = new ValueSearch((name, value) => found.push({ name, text: String(value) }), skipped);
   for (const [name, value] of roots) values.search(name, value);
   return found;
 }

@@ -18,6 +18,11 @@ describe('the search for a login', () => {
     expect(loginOf({ user }).id).toBe('65f0');
   });
 
+  it('finds a user who is also deep in the session', () => {
+    const user = { _id: 'ann' };
+    expect(loginOf({ user, session: { passport: { user } } } as object).id).toBe('ann');
+  });
+
   it('does not take somebody below the user for the sender', () => {
     expect(loginOf({ user: { manager: { userId: 'bob' } } }).id).toBeUndefined();
   });
