@@ -3,6 +3,7 @@
 import type { ComponentChildren, JSX } from 'preact';
 import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 
+import { readableKey } from '../src/core/activity/readable-keys.js';
 import { printable } from '../src/core/errors/printable.js';
 import { BEFORE_FORGET_ALL } from '../src/idempotency/operator/call-texts.js';
 import { forgetAll, markAllHandled, selectCalls, selectTicks, showChange, type BulkResult } from './api.js';
@@ -22,7 +23,10 @@ export function ForgetAllDialog({ text }: { text: string }): JSX.Element {
               <span class="key">{callName(call)}</span>
               <span class="soft small">{duration(call.ageMs)}</span>
             </span>
-            <span class="soft small">{identityOf(call)}</span>
+            <span class="soft small">
+              {[identityOf(call), ...(call.locks ?? []).map(readableKey)].join(' · ')}
+            </span>
+            {call.lastError && <span class="soft small">{printable(call.lastError)}</span>}
           </>
         ))
       }

@@ -123,7 +123,7 @@ function describeNone(found: readonly CallView[] | Error | undefined, wasShown: 
 function Call({ call, view }: { call: CallView; view: DashboardView }): JSX.Element {
   const { id, status, advice, actions, commands, unfinished, record, failedRetries = 0 } = call;
   const lock = [view.worst, view.contended, ...view.rows].find((row) => row?.recordId === id);
-  const shared = Object.entries(factsOf(call, duration)).map(
+  const shared = Object.entries(factsOf(call, duration, readableKey)).map(
     ([name, text]) =>
       [name, text && (IN_WORDS.includes(name) ? printable(text) : <code>{printable(text)}</code>)] as const,
   );

@@ -4,6 +4,7 @@ import { useState } from 'preact/hooks';
 import type { CallView } from '../src/idempotency/index.js';
 import type { DashboardView } from '../src/dashboard/view.js';
 import { shellCommand } from '../src/core/activity/format.js';
+import { readableKey } from '../src/core/activity/readable-keys.js';
 import { printable } from '../src/core/errors/printable.js';
 import { isStoppedRecord } from '../src/idempotency/operator/call-texts.js';
 import { readCalls, searchCalls } from './api.js';
@@ -121,9 +122,11 @@ const FULL_SEARCH = 20;
 const MAY_BE_MORE = 'More calls may match. Enter more of the key.';
 
 export function Row({ call }: { call: CallView }): JSX.Element {
-  const { id, status, ageMs, unfinished, failedRetries = 0 } = call;
+  const { id, status, ageMs, unfinished, locks, failedRetries = 0 } = call;
+  const lastError = unfinished?.lastError ?? call.lastError;
   const facts = [
     identityOf(call),
+    locks?.length && `lock ${locks.map(readableKey).join(', ')}`,
     unfinished?.step && `step ${printable(unfinished.step)}`,
     failedRetries > 0 && `${plural(failedRetries, 'retry', 'retries')} failed`,
   ];
@@ -134,7 +137,7 @@ export function Row({ call }: { call: CallView }): JSX.Element {
         <b>{status}</b>
         <span class="soft small">{facts.filter(Boolean).join(' · ')}</span>
         <span class="soft small tick">{duration(ageMs)}</span>
-        {unfinished?.lastError && <span class="soft small error">{printable(unfinished.lastError)}</span>}
+        {lastError && <span class="soft small error">{printable(lastError)}</span>}
       </a>
     </li>
   );

@@ -7,7 +7,7 @@ import { NestFactory } from '@nestjs/core';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
 
 import { eventually } from '../../support/eventually.js';
-import { runCommand } from '../../support/processes/command-line.js';
+import { runCommand, runSuggested } from '../../support/processes/command-line.js';
 import { databaseAt } from '../../support/store-places.js';
 import { describeOn, type RecordPlace } from '../../support/stores.js';
 import * as tenants from './tenant-ticks-application.js';
@@ -88,6 +88,41 @@ describeOn(['redis', 'postgres'], 'Ticks on the command line', (start) => {
       expect(await cli('repeat', 'report', '--at', at, '--reason', 'Checked')).toMatchObject({ code: 0 });
     expect(work.mock.calls).toEqual([[new Date(interrupted)], [new Date(missed)]]);
     expect((await open()).filter(({ plannedAt }) => [interrupted, missed].includes(plannedAt))).toEqual([]);
+  });
+
+  it('are marked as handled in one step, if they were missed and were shown', async () => {
+    const work = (setup.work = jest.fn().mockRejectedValue(new Error('no paper')));
+    setup.options = { namespace: 'missed' };
+    const runUntil = async (code: string) => {
+      const log: unknown[] = [];
+      const logger = { log() {}, warn() {}, error: (line: unknown) => log.push(line) };
+      const app = await NestFactory.createApplicationContext(AppModule, { logger });
+      await eventually(() => expect(log.join()).toContain(code), 30_000).finally(() => app.close());
+    };
+    await runUntil('RUN_FAILED');
+    await sleep(4_000);
+    await runUntil('RUN_MISSED');
+    const { times } = JSON.parse((await cli('mark-handled', 'report', '--all', '--json')).said);
+    const shown = await cli('mark-handled', 'report', '--all');
+    const isoDates = shown.said.match(/^\d{4}-\S+Z$/gm)!;
+    expect([shown.code, times.length > 1, isoDates]).toEqual([1, true, expect.arrayContaining(times)]);
+    expect(await runSuggested(shown.said)).toMatchObject({ code: 2 });
+
+    await sleep(3_000);
+    await runUntil('RUN_MISSED');
+    work.mockClear();
+    const mark = () => runSuggested(shown.said, '--reason', 'Not needed');
+    expect(await mark()).toMatchObject({
+      code: 0,
+      said: expect.stringContaining(`${isoDates.length} ticks`),
+    });
+    const left: { plannedAt: string; state: string }[] = JSON.parse(
+      (await cli('ticks', '--json')).said,
+    ).ticks;
+    expect(left.filter(({ plannedAt }) => isoDates.includes(plannedAt))).toEqual([]);
+    expect(left.map(({ state }) => state)).toEqual(expect.arrayContaining(['failed', 'missed']));
+    expect(await mark()).toMatchObject({ code: 1, said: expect.stringContaining('no longer those') });
+    expect(work).not.toHaveBeenCalled();
   });
 
   it('are settled for one tenant, and stay open for the others', async () => {

@@ -15,10 +15,13 @@ export function callTable(calls: readonly CallView[]): string {
     ...(calls.some(({ caller }) => caller) && { CALLER: ({ caller }) => caller }),
     ...(calls.some(({ tenant }) => tenant) && { TENANT: ({ tenant }) => tenant }),
     METHOD: ({ method }) => method,
+    ...(calls.some(({ locks }) => locks?.length) && {
+      LOCKS: ({ locks }) => locks?.map(readableKey).join(', '),
+    }),
     STEP: ({ unfinished }) => unfinished?.step,
     STATE: ({ status }) => status,
     ...(needsIds(calls) && { ID: ({ id }) => id }),
-    'LAST ERROR': ({ unfinished }) => shortened(unfinished?.lastError ?? ''),
+    'LAST ERROR': ({ unfinished, lastError }) => shortened(unfinished?.lastError ?? lastError ?? ''),
   };
   const rows = calls.map((call) => Object.values(columns).map((textOf) => textOf(call) || '-'));
   return table([Object.keys(columns), ...rows]);

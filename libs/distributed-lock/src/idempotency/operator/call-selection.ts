@@ -100,10 +100,12 @@ export function containing(
   text: string,
 ): (call: Omit<CallName, 'id'> & { readonly method: string }) => boolean {
   const part = text.toLowerCase();
-  return ({ key, method, operation, caller, tenant, requestKey, rejectedKey }) =>
-    [key, readableKey(key), method, operation, caller, tenant, requestKey, rejectedKey].some((one) =>
+  return ({ key, method, operation, caller, tenant, requestKey, rejectedKey, lastError, locks = [] }) => {
+    const keys = [key, ...locks].flatMap((one) => [one, readableKey(one)]);
+    return [...keys, method, operation, caller, tenant, requestKey, rejectedKey, lastError].some((one) =>
       one?.toLowerCase().includes(part),
     );
+  };
 }
 
 function selectionOf(calls: readonly CallView[]): Selection {
