@@ -1,7 +1,7 @@
 // All names from which an idempotent call guesses what a value, a header or a request means.
 //
-// A name is evidence, and never proof. So it may only add a refusal or a stop: with these lists empty, no call would get a
-// replay or a rerun that it does not get with them. docs/reference/known-names.md has the same lists, and a spec compares them.
+// A name is evidence, and never proof. So the rules that read them may only refuse or stop a call, and never replay a result
+// or run work again. docs/reference/known-names.md has the same lists, and a spec compares them.
 
 /** The names of values are in lower-case words, so `user id` stands for `userId`, `user_id`, `user-id` and `user.id`. */
 export const KNOWN_NAMES = {
@@ -63,6 +63,7 @@ export const VALUE_NAMES = {
   /** The first word is the place, such as `session`. A user further down may be somebody else, such as a manager. */
   user: new RegExp(`^(?:\\w+ (?:x |payload )?${anyOf('users')}|(?:user|claims) id)$`),
   tenant: new RegExp(`\\b${anyOf('tenants')}$`),
+  signature: new RegExp(`^header .*${anyOf('signatureHeaders')}`),
 } as const;
 
 /** The patterns for the headers of an incoming request. */
@@ -70,7 +71,6 @@ export const CREDENTIAL_NAMES = {
   /** What precedes the token in an `Authorization` header. */
   tokenScheme: new RegExp(`^${anyOf('tokenSchemes')} +`, 'i'),
   loginCookie: new RegExp(`^(?!.*${anyOf('notLoginCookies')}).*${anyOf('loginCookies')}`, 'i'),
-  signatureHeader: new RegExp(anyOf('signatureHeaders')),
 } as const;
 
 const HARMLESS_PATH = new RegExp(`/_?${anyOf('harmlessPaths')}/?$`);
