@@ -220,6 +220,7 @@ export default defineConfig({
           page('Limits', '/reference/limits'),
           page('Limits of jobs', '/reference/job-limits'),
           page('Limits of payments', '/reference/payment-limits'),
+          page('Known names', '/reference/known-names'),
           page('Limits of hosting', '/reference/hosting-limits'),
           page('Clusters and read replicas', '/reference/clusters'),
           page('Redis clients and topologies', '/reference/redis'),
