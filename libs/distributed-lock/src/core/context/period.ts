@@ -7,9 +7,13 @@ import type { Wait } from '../runtime/wait.js';
  * `Lifecycle.resume()` starts a new cycle.
  */
 export class Period {
+  /** Ends scheduled work and loops. It aborts with `closing` at the latest. */
+  readonly stopping = new AbortController();
   readonly closing = new AbortController();
   readonly halfOver = new AbortController();
-  /** Ends the long waits of queue jobs. It aborts with `halfOver` at the latest. */
+  /** Ends all long waits. It aborts with `halfOver` at the latest. */
+  readonly longWaitsOver = new AbortController();
+  /** Ends the long waits of queue jobs. It aborts with `longWaitsOver` at the latest. */
   readonly jobWaitsOver = new AbortController();
   readonly graceOver = new AbortController();
   /** Aborts at the end of a shutdown, after the wait for running work and the cleanup. */
@@ -22,6 +26,10 @@ export class Period {
   /** How many pieces of work have begun, including those that have ended. */
   begun = 0;
   active = 0;
+  /** The part of `active` that is only a key in use, such as that of a standby or of a lease without work. */
+  keys = 0;
+  /** The locked calls, and the running requests and queue jobs that have made a call. No drain waits for this count. */
+  callers = 0;
   idle: Wait | undefined;
   drained: Promise<void> | undefined;
 
@@ -30,10 +38,32 @@ export class Period {
     if (this.active === 0) this.idle?.wake();
   };
 
+  readonly leaveCaller = (): void => {
+    this.callers -= 1;
+  };
+
+  readonly leaveKey = (): void => {
+    this.keys -= 1;
+    this.leave();
+  };
+
   endFirstHalf(): void {
     this.halfOver.abort();
+    this.endLongWaits();
+  }
+
+  endLongWaits(): void {
+    this.longWaitsOver.abort();
     this.jobWaitsOver.abort();
   }
+}
+
+/** Holds back new work, so that the running calls can come to an end before the drain has begun. */
+export interface CallGate {
+  /** When it closed for the first time, by the clock of the requests' arrival times. */
+  readonly closedAtMs: number;
+  /** Resolves when the current call may go on, and rejects if it must not start. `signals` end the wait. */
+  pass(signals: readonly AbortSignal[]): Promise<void>;
 }
 
 /** The rules of a drain that admits new calls. They must make it end although calls keep coming. */

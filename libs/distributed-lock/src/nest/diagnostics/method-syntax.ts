@@ -4,7 +4,14 @@
 import type { AnyNode, ArrowFunctionExpression, CallExpression, Expression, Super } from 'acorn';
 
 import { isLocked } from '../locked/locked-call.js';
-import { chainOf, type DecoratedMethod, type MethodSource } from '../methods/method-source.js';
+import {
+  chainOf,
+  declaredSourceOf,
+  readMethodSource,
+  type DecoratedMethod,
+  type Method,
+  type MethodSource,
+} from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 
 /** The methods of a TypeORM repository that write. */
@@ -46,6 +53,25 @@ export function methodInUse(start: unknown, name: string | symbol): readonly Dec
  */
 export function isWrapped({ owner, name }: DecoratedMethod): boolean {
   return decoratedMethodsOf(owner, name).at(-1)?.wrapper !== fieldOf(owner, name);
+}
+
+/** The body that `holder[name]()` runs. Undefined unless a class declares it, and no decorator has put other code in its place. */
+export function unwrappedBodyOf(holder: object, name: string): AnyNode | undefined {
+  const owner = chainOf(holder).find((link) => Object.hasOwn(link, name));
+  const place = owner && { owner, name, method: fieldOf(owner, name) as Method };
+  const declared = place && declaredSourceOf(place);
+  if (!place || !declared || !String(place.method).endsWith(declared)) return undefined;
+  const source = readMethodSource(place);
+  const hasCodeInParameters = source?.parameters.some(
+    ({ pattern }) => pattern && nodesIn(pattern).some(({ type }) => type === 'CallExpression'),
+  );
+  return hasCodeInParameters ? undefined : source?.body;
+}
+
+const LOGGING = /^(?:console|(?:this\.)?log(?:ger)?)\.(?:log|trace|debug|verbose|info|warn|error|fatal)$/;
+
+export function isLogging({ callee }: CallExpression): boolean {
+  return LOGGING.test(pathOf(callee)?.join('.') ?? '');
 }
 
 /** The name of the method's `@CurrentLease()` parameter, for messages. */

@@ -1,0 +1,140 @@
+// Makes a shutdown hook of the application wait until no call is running, because it may close what the calls need.
+// shutdown-hooks.ts puts it before each hook. docs/adr/0026-one-life-cycle.md gives the reasons for its rules.
+
+import {
+  currentRequest,
+  nextTurn,
+  pause,
+  shuttingDown,
+  systemClock,
+  type Clock,
+  type Lifecycle,
+  type Timer,
+} from '../core/index.js';
+import { MAX_HOLD_MS, QUIET_MS, type Queues } from './finishing-drain.js';
+import { realClock } from './real-clock.js';
+import { type DispatchedRequest, isMessage, mayReject } from './transports/late-requests.js';
+
+/** A hook that takes longer may be a delay in which the application still serves, or may await a call that is held back. */
+const SLOW_HOOK_MS = 250;
+const POLL_MS = 10;
+
+/** While a hook waits, the calls of new work are held back. Otherwise steady traffic would never let it run. */
+export class HookBarrier {
+  /** The wait in progress. Nest calls several hooks at once, and they share it. */
+  #waiting: Promise<void> | undefined;
+  /** How much of the grace period the hooks have waited. */
+  #usedMs = 0;
+  #closedAtMs: number | undefined;
+  /** Aborts to release the calls that are held back. */
+  #release = new AbortController();
+  #slowHook: Timer | undefined;
+  #hasEnded = false;
+
+  /** @param clock the module's clock. A test may advance it to end the wait early */
+  constructor(
+    private readonly lifecycle: Lifecycle,
+    private readonly clock: Clock,
+    private readonly queues: Queues,
+  ) {}
+
+  /** True if a hook would have to wait now. */
+  get isBlocking(): boolean {
+    return this.#waiting !== undefined || (this.lifecycle.hasCalls && this.#usedMs < this.queues.graceMs);
+  }
+
+  /** Calls `hook` once no call is running, or when the grace period is used up. */
+  run(hook: () => unknown): unknown {
+    if (!this.isBlocking) return this.#start(hook);
+    this.#waiting ??= this.#waitForCalls().finally(() => (this.#waiting = undefined));
+    return this.#waiting.then(() => this.#start(hook));
+  }
+
+  /**
+   * Call it just before the drain.
+   *
+   * @returns the grace period of the drain. It is at least half, for work that a hook has only now told to stop
+   */
+  end(): number {
+    this.#hasEnded = true;
+    this.#open();
+    const { graceMs } = this.queues;
+    return Math.ceil(Math.max(graceMs - this.#usedMs, graceMs / 2));
+  }
+
+  #start(hook: () => unknown): unknown {
+    this.#slowHook?.cancel();
+    if (this.lifecycle.gate)
+      this.#slowHook = realClock.schedule(SLOW_HOOK_MS, () => {
+        this.#open();
+        this.queues.workers.resume();
+      });
+    return hook();
+  }
+
+  async #waitForCalls(): Promise<void> {
+    const { graceMs } = this.queues;
+    const startedAtMs = realClock.monotonicMs();
+    const leftMs = graceMs - this.#usedMs;
+    const untilHalfMs = Math.max(0, leftMs - graceMs / 2);
+    const timeUp = new AbortController();
+    const timers = [realClock, this.clock].flatMap((clock) => [
+      clock.schedule(untilHalfMs, () => this.lifecycle.endLongWaits()),
+      clock.schedule(leftMs, () => timeUp.abort()),
+    ]);
+    // A running call may await a held one outside its async context. Work that starts in the first half can still finish.
+    const holdMs = Math.min(graceMs / 3, MAX_HOLD_MS);
+    const releaseAfterHold = (passedMs: number): void => {
+      if (passedMs + holdMs > untilHalfMs) return;
+      const timer = realClock.schedule(holdMs, () => {
+        this.#releaseHeldCalls();
+        releaseAfterHold(passedMs + holdMs);
+      });
+      timers.push(timer);
+    };
+    releaseAfterHold(0);
+    this.#close();
+    await untilNoCall(this.lifecycle, timeUp.signal);
+    for (const timer of timers) timer.cancel();
+    this.#usedMs += timeUp.signal.aborted ? leftMs : realClock.monotonicMs() - startedAtMs;
+  }
+
+  #close(): void {
+    const closedAtMs = (this.#closedAtMs ??= systemClock.monotonicMs());
+    this.#slowHook?.cancel();
+    this.lifecycle.gate = { closedAtMs, pass: (signals) => this.#pass(closedAtMs, signals) };
+    this.queues.workers.pause();
+    this.queues.consumers.stop();
+    this.lifecycle.stop();
+  }
+
+  #open(): void {
+    this.#slowHook?.cancel();
+    this.lifecycle.gate = undefined;
+    this.#releaseHeldCalls();
+  }
+
+  #releaseHeldCalls(): void {
+    this.#release.abort();
+    this.#release = new AbortController();
+  }
+
+  /** Without the wait, a late request would have found the server closed. Now it could find the database closed halfway. */
+  async #pass(closedAtMs: number, signals: readonly AbortSignal[]): Promise<void> {
+    await pause(realClock, { timeoutMs: Infinity, signals: [...signals, this.#release.signal] });
+    const request = currentRequest() as DispatchedRequest | undefined;
+    if (this.#hasEnded && request?.over === false && !isMessage(request) && mayReject(request, closedAtMs))
+      throw shuttingDown('The work');
+  }
+}
+
+/** A listener or a job may be between two calls, so it also waits for a quiet moment. */
+async function untilNoCall(lifecycle: Lifecycle, timeUp: AbortSignal): Promise<void> {
+  while (!timeUp.aborted) {
+    const { hasCalls, begun } = lifecycle;
+    await pause(realClock, { timeoutMs: hasCalls ? POLL_MS : QUIET_MS, signals: [timeUp] });
+    if (hasCalls) continue;
+    await new Promise<void>((resolve) => nextTurn(resolve));
+    if (!lifecycle.hasCalls && lifecycle.begun === begun) return;
+  }
+}
