@@ -97,19 +97,19 @@ describeWithServers(['redis'], 'a BullMQ job during a shutdown', () => {
   );
 
   it('is still fetched for a locked call that `beforeApplicationShutdown` awaits', async () => {
-    const [connection, name, closing] = [{ url: redis.url }, 'renderings', gate()];
+    const [connection, name] = [{ url: redis.url }, 'renderings'];
     @Processor(name)
     class Renderer extends WorkerHost {
       process = async () => 'rendered';
     }
     const [queue, events] = [new Queue(name, { connection }), new QueueEvents(name, { connection })];
     await events.waitUntilReady();
-    const waiter = { beforeApplicationShutdown: () => (closing.open(), call) };
+    const waiter = { beforeApplicationShutdown: () => call };
     const imports = [BullModule.forRoot({ connection }), BullModule.registerQueue({ name })];
     const providers = [Renderer, { provide: 'waiter', useValue: waiter }];
     const app = await (await boot(60_000, { imports, providers })).init();
     const call = app.get(LockService).withLock('invoice:1', async () => {
-      await closing.opened;
+      await until('the shutdown has begun', () => app.get(LockService).shutdownSignal.aborted);
       return (await queue.add('pdf', {})).waitUntilFinished(events);
     });
     await app.close();

@@ -95,13 +95,13 @@ describeWithServers(['redis'], 'a queue job', () => {
   afterAll(() => redis.stop());
 
   describe.each(['BullMQ', 'Bull'])('of %s', (library) => {
-    type Kind = 'decorated' | 'deposit' | 'depositOnce' | 'depositOrElse' | 'depositPatiently';
+    type Kind = 'decorated' | 'delegating' | 'deposit' | 'depositOnce' | 'depositOrElse' | 'depositPatiently';
     type Hook = (consumer: Consumer) => Promise<unknown>;
     /** BullMQ's worker, or Bull's queue. */
     type Consumer = Record<'close' | 'pause' | 'resume', (...args: unknown[]) => Promise<void>>;
 
     /**
-     * @param kind a processor with our decorators, or one that has an effect and then calls this method
+     * @param kind a processor with our decorators, one that only calls a service, or one that has an effect and then calls this method
      * @param hook the application's `onModuleDestroy`
      * @param port where the application also takes events over TCP
      */
@@ -112,7 +112,7 @@ describeWithServers(['redis'], 'a queue job', () => {
         @Bull.Process()
         async process(job: Job) {
           effects.push('began');
-          await this.accounts[kind as Exclude<Kind, 'decorated'>](job.data.id);
+          await this.accounts[kind as Exclude<Kind, 'decorated' | 'delegating'>](job.data.id);
         }
       }
       class Decorated extends WorkerHost {
@@ -123,7 +123,14 @@ describeWithServers(['redis'], 'a queue job', () => {
           effects.push(`booked ${job.data.id}`);
         }
       }
-      const processor = kind === 'decorated' ? Decorated : Plain;
+      class Delegating extends WorkerHost {
+        @Inject(Accounts) accounts!: Accounts;
+        @Bull.Process()
+        async process(job: Job) {
+          await this.accounts.deposit(job.data.id);
+        }
+      }
+      const processor = kind === 'decorated' ? Decorated : kind === 'delegating' ? Delegating : Plain;
       (library === 'Bull' ? Bull.Processor : Processor)(name)(processor);
       if (library === 'Bull') processor.prototype.onApplicationShutdown = () => undefined as never;
       const parts = stores();
@@ -242,6 +249,7 @@ describeWithServers(['redis'], 'a queue job', () => {
     ])('that %s rejects', (_, hook) => {
       it.each([
         ['goes back to its queue if it has run nothing', 'decorated', /waiting|delayed/, 0],
+        ['goes back if its only call has not started', 'delegating', /waiting|delayed/, 0],
         ['fails if it may have had an effect', 'deposit', /failed/, 1],
       ] as const)('%s', async (_, kind, state, attempts) => {
         const { app, add, dead, wait, close } = await boot(kind, hook);
@@ -289,19 +297,27 @@ describeWithServers(['redis'], 'a queue job', () => {
       });
 
     it('does not end the long wait of an event with its own', async () => {
-      const [port, hookEnd] = [await freePort(), gate()];
-      const hook: Hook = (consumer) => consumer.close().then(() => hookEnd.opened);
+      const [port, hookStart, mayClose, hookEnd] = [await freePort(), gate(), gate(), gate()];
+      const hook: Hook = async (consumer) => {
+        hookStart.open();
+        await mayClose.opened;
+        await consumer.close();
+        await hookEnd.opened;
+      };
       const { app, add, dead, clock, close } = await boot('deposit', hook, port);
       opened.atEnd(async () => hookEnd.open());
       const client = ClientProxyFactory.create({ transport: Transport.TCP, options: { port } });
       opened.atEnd(async () => client.close());
       await Promise.all([dead.acquire('account:1'), dead.acquire('account:2')]);
+      await client.connect();
+      void close();
+      await hookStart.opened;
       client.emit('deposited', '2');
       const ending = await add();
       await until('both calls wait', () => app.get(LockService).overview().waiting.length === 2);
       await clock.advance(10_000);
       client.close();
-      void close();
+      mayClose.open();
       expect(await ending()).toMatchObject({ state: 'failed' });
       await clock.advance(6_000);
       await until('the handler has ended', () => effects.length > 1);

@@ -1,5 +1,5 @@
 import { Redis } from 'ioredis';
-import { Idempotent, Locked } from 'nestjs-distributed-lock';
+import { Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
 import { redisIdempotencyStore, redisStore } from 'nestjs-distributed-lock/redis';
 
 import { gate } from '../../../libs/distributed-lock/test/lock-bench.js';
@@ -25,11 +25,12 @@ describeWithServers(['redis'], 'calls that end during the shutdown', () => {
   const payBoth = (payments: Payments, work: () => Promise<string>) =>
     Promise.all([payments.pay('7', work), payments.payLocked('7', work)]);
 
-  async function shutDown(hook: string) {
+  /** @param hook closes the client. Without one, it is closed before the shutdown */
+  async function shutDown(hook = '') {
     const { url } = opened.server(await startRedis());
     const client = new Redis(url);
     const [started, stopping] = [gate(), gate<string>()];
-    const hooks = { [hook]: () => client.quit(), beforeApplicationShutdown: () => stopping.open('paid') };
+    const hooks = { [hook]: () => client.quit() };
     const { app, close, logged } = await loggedApp(
       opened,
       { store: redisStore({ client }), idempotency: { store: redisIdempotencyStore({ client }) } },
@@ -41,21 +42,26 @@ describeWithServers(['redis'], 'calls that end during the shutdown', () => {
       return stopping.passed;
     });
     await started.passed;
+    app.get(LockService).shutdownSignal.addEventListener('abort', () => stopping.open('paid'));
+    if (!hook) await client.quit();
     await Promise.allSettled([calls, close()]);
     return { url, lines: logged('RESULT_UNCONFIRMED').sort() };
   }
 
-  it('are logged if the application closes its client in onModuleDestroy()', async () => {
-    expect((await shutDown('onModuleDestroy')).lines).toEqual([
-      expect.stringMatching(/"invoice-payment:7".*onApplicationShutdown/),
-      expect.stringMatching(/"payment:7".*onApplicationShutdown/),
+  it('are logged if the application has closed its client before them', async () => {
+    expect((await shutDown()).lines).toEqual([
+      expect.stringMatching(/"invoice-payment:7".*shutdown hook/),
+      expect.stringMatching(/"payment:7".*shutdown hook/),
     ]);
   });
 
-  it('are replayed if it closes the client in the advised hook', async () => {
-    const { url, lines } = await shutDown('onApplicationShutdown');
-    const { app } = await loggedApp(opened, { store: url }, { providers: [Payments] });
-    expect(await payBoth(app.get(Payments), async () => 'paid again')).toEqual(['paid', 'paid']);
-    expect(lines).toEqual([]);
-  });
+  it.each(['onModuleDestroy', 'onApplicationShutdown'])(
+    'are replayed if it closes the client in %s',
+    async (hook) => {
+      const { url, lines } = await shutDown(hook);
+      const { app } = await loggedApp(opened, { store: url }, { providers: [Payments] });
+      expect(await payBoth(app.get(Payments), async () => 'paid again')).toEqual(['paid', 'paid']);
+      expect(lines).toEqual([]);
+    },
+  );
 });

@@ -17,6 +17,8 @@ import { type DispatchedRequest, isMessage, mayReject } from './transports/late-
 
 /** A hook that takes longer may be a delay in which the application still serves, or may await a call that is held back. */
 const SLOW_HOOK_MS = 250;
+/** How long the queue workers fetch when the held calls are released. */
+const FETCH_MS = 100;
 const POLL_MS = 10;
 
 /** While a hook waits, the calls of new work are held back. Otherwise steady traffic would never let it run. */
@@ -73,7 +75,7 @@ export class HookBarrier {
   }
 
   async #waitForCalls(): Promise<void> {
-    const { graceMs } = this.queues;
+    const { graceMs, workers } = this.queues;
     const startedAtMs = realClock.monotonicMs();
     const leftMs = graceMs - this.#usedMs;
     const untilHalfMs = Math.max(0, leftMs - graceMs / 2);
@@ -82,12 +84,14 @@ export class HookBarrier {
       clock.schedule(untilHalfMs, () => this.lifecycle.endLongWaits()),
       clock.schedule(leftMs, () => timeUp.abort()),
     ]);
-    // A running call may await a held one outside its async context. Work that starts in the first half can still finish.
+    // A running call may await a queued job, or a held call outside its async context. Work that starts in the first half can still finish.
     const holdMs = Math.min(graceMs / 3, MAX_HOLD_MS);
     const releaseAfterHold = (passedMs: number): void => {
       if (passedMs + holdMs > untilHalfMs) return;
       const timer = realClock.schedule(holdMs, () => {
         this.#releaseHeldCalls();
+        workers.resume();
+        timers.push(realClock.schedule(FETCH_MS, () => workers.pause()));
         releaseAfterHold(passedMs + holdMs);
       });
       timers.push(timer);
@@ -96,6 +100,7 @@ export class HookBarrier {
     this.#close();
     await untilNoCall(this.lifecycle, timeUp.signal);
     for (const timer of timers) timer.cancel();
+    workers.pause();
     this.#usedMs += timeUp.signal.aborted ? leftMs : realClock.monotonicMs() - startedAtMs;
   }
 

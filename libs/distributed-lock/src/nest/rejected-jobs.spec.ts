@@ -1,4 +1,6 @@
 // test/guarantees/messages/busy-locks.matrix.spec.ts puts such jobs back into real queues.
+import { runInThisContext } from 'node:vm';
+
 import { ShuttingDownError } from '../core/index.js';
 import { Idempotent, Locked } from './index.js';
 import { hasRunNothing } from './rejected-jobs.js';
@@ -47,5 +49,48 @@ describe('a job that a shutdown has rejected', () => {
     ['only an optional key', [Idempotent({ required: false })]],
   ])('may have had an effect if its processor has %s', (_, decorators) => {
     expect(goesBack(new (classWith(...decorators))())).toBe(false);
+  });
+});
+
+describe('a rejected job whose processor calls a service', () => {
+  /** The processor is compiled from text, so that no coverage counter gets into its source. */
+  function processorWith(body: string): object {
+    const Jobs = runInThisContext(`(class {
+      async process(job) { ${body} }
+      async handle(job) { await this.accounts.process(job.data.id); }
+      async charge() { await fetch('/charges'); }
+    })`);
+    return Object.assign(new Jobs(), { accounts: new (classWith(locked()))() });
+  }
+  const CALL = 'this.accounts.process(job.data.id)';
+
+  it.each([
+    `await ${CALL};`,
+    `this.logger.log(\`Job \${job.id}\`); const result = await ${CALL}; return { result };`,
+    `if (!job.data.id) throw new Error('No id.'); return ${CALL};`,
+    `if (job.name === 'a') return ${CALL}; await this.handle(job);`,
+    `switch (job.name) { case 'a': await ${CALL}; break; case 'b': { return this.handle(job); } default: return; }`,
+  ])('has run nothing: %s', (body) => {
+    expect(goesBack(processorWith(body))).toBe(true);
+  });
+
+  it.each([
+    `await this.charge(); await ${CALL};`,
+    `void this.charge(); await ${CALL};`,
+    `await Promise.all([${CALL}, this.charge()]);`,
+    `await ${CALL}; await ${CALL};`,
+    `await this.accounts.process(await ${CALL});`,
+    `for (const id of job.data.ids) await ${CALL};`,
+    `try { await ${CALL}; } finally { console.log(job.id); }`,
+    `this.count += 1; await ${CALL};`,
+    `new Charge(); await ${CALL};`,
+    `${CALL}; await this.pending;`,
+    `if (job.name === 'a') await ${CALL}; await ${CALL};`,
+    `if (job.name === 'a') return this.charge(); await ${CALL};`,
+    `switch (job.name) { case 'a': await ${CALL}; case 'b': await ${CALL}; }`,
+    `switch (job.name) { case 'a': await ${CALL}; break; } await ${CALL};`,
+    `await this.process(job);`,
+  ])('may have had an effect: %s', (body) => {
+    expect(goesBack(processorWith(body))).toBe(false);
   });
 });

@@ -26,3 +26,17 @@ describe('a call whose waitMs ends before the caller ahead has a response', () =
     expect(await call).toMatchObject({ code: 'LOCK_TIMEOUT', waitedMs: 1_000 });
   });
 });
+
+describe('a call without a wait, on a clock that stands still', () => {
+  it('fails behind a holder in this process', async () => {
+    const { locks } = lockBench();
+    await locks.acquire(KEY);
+    expect(await locks.tryAcquire(KEY)).toBeNull();
+  });
+
+  it('fails behind a caller that is about to get the lock', async () => {
+    const { locks } = lockBench();
+    const leases = await Promise.all([locks.tryAcquire(KEY), locks.tryAcquire(KEY)]);
+    expect(leases.map((lease) => lease !== null)).toEqual([true, false]);
+  });
+});

@@ -23,6 +23,7 @@ class Cluster {
     const store = new ScriptedStore(clock);
     store.onRelease = (request) =>
       after(clock, latencyMs, () => this.#server.release(request, 0).finally(() => this.#publish()));
+    store.onRenew = (claims) => this.#server.renew(claims, 0);
     store.onAcquire = (claim) =>
       after(clock, latencyMs, async () => ({
         ...(await this.#server.tryAcquire(claim, 0)),
@@ -34,7 +35,8 @@ class Cluster {
       this.#listeners.add(listener);
       return { hears: this.messageMs !== undefined, stop: () => this.#listeners.delete(listener) };
     };
-    const stores = { default: Object.assign(store, { updateWaitQueue, watchWaitQueue }, overrides) };
+    const look: LockStore['look'] = (key) => this.#server.look!(key, 0);
+    const stores = { default: Object.assign(store, { updateWaitQueue, watchWaitQueue, look }, overrides) };
     return new LockService({ stores, clock, defaults: { ttlMs: 60_000 } });
   }
 
@@ -246,5 +248,37 @@ describe('a replica that moves to the end of the queue', () => {
     expect(runs).toBe(1);
     await clock.advance(1_000); // the other replica misses its turn
     expect(runs).toBe(2);
+  });
+});
+
+describe('the last attempts of jobs on several replicas', () => {
+  /** Starts a job on each of `count` replicas, one after the other. Each result says how its call has ended, and when. */
+  async function startJobs(cluster: Cluster, count: number, gapMs: number, workMs: number) {
+    const { clock } = cluster;
+    const calls = [];
+    for (let index = 0; index < count; index += 1) {
+      const [locks, startedAtMs] = [cluster.replica(), clock.monotonicMs()];
+      const job = () => locks.withLock(KEY, () => after(clock, workMs, async () => 'booked'));
+      const call = locks.lifecycle.runFetched(job, true).catch(({ code }) => code);
+      calls.push(call.then((outcome) => [outcome, Math.round((clock.monotonicMs() - startedAtMs) / 1_000)]));
+      await clock.advance(gapMs);
+    }
+    return calls;
+  }
+
+  it('wait for minutes while the replicas ahead take their turns', async () => {
+    const cluster = new Cluster(0.1);
+    const calls = await startJobs(cluster, 6, 500, 25_000);
+    await cluster.clock.advance(160_000);
+    expect((await Promise.all(calls)).map(([outcome]) => outcome)).toEqual(Array(6).fill('booked'));
+  });
+
+  it('fail after a minute if the replicas ahead only give up behind a hung holder', async () => {
+    const cluster = new Cluster(0.1);
+    void cluster.replica().acquire(KEY, { maxHoldMs: Infinity });
+    await cluster.clock.advance(10);
+    const calls = await startJobs(cluster, 3, 20_000, 0);
+    await cluster.clock.advance(120_000);
+    expect(await Promise.all(calls)).toEqual(Array(3).fill(['LOCK_TIMEOUT', 60]));
   });
 });

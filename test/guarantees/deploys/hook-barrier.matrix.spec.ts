@@ -1,0 +1,262 @@
+// What goes on while the application's shutdown hooks wait for running calls. The grace period is longer than a test may
+// take, so a hook that waits for all of it fails its test.
+import { once } from 'node:events';
+import { setTimeout as sleep } from 'node:timers/promises';
+
+import * as Bull from '@nestjs/bull';
+import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq';
+import { Controller, Inject, Param, Post, type INestApplication, type ModuleMetadata } from '@nestjs/common';
+import { CqrsModule, EventBus, EventsHandler } from '@nestjs/cqrs';
+import { Test } from '@nestjs/testing';
+import { Queue } from 'bullmq';
+import BullQueue from 'bull';
+import { DistributedLockModule, Locked, LockService, memoryStore } from 'nestjs-distributed-lock';
+
+import { until } from '../../support/eventually.js';
+import { Opened } from '../../support/opened.js';
+import { describeWithServers, startRedis, type TestServer } from '../../support/servers/index.js';
+import { gate, holdDrain } from './draining.js';
+
+const opened = new Opened();
+let app: INestApplication;
+let locks: LockService;
+let log: string[];
+let closed: Promise<void> | undefined;
+
+const close = () => (closed ??= app.close());
+const note = (step: string) => () => void log.push(step);
+const hooks = (useValue: object) => ({ provide: Symbol('hooks'), useValue });
+const database = (hook = 'onModuleDestroy') => hooks({ [hook]: note('closed') });
+
+@Controller()
+class Deposits {
+  @Post(':id')
+  @Locked('account:<id>')
+  async deposit(@Param('id') id: string) {
+    log.push(`booked ${id}`);
+  }
+}
+
+async function boot({ imports = [], providers }: ModuleMetadata, options = {}) {
+  [log, closed] = [[], undefined];
+  const module = await Test.createTestingModule({
+    imports: [
+      DistributedLockModule.forRoot({ store: memoryStore(), shutdownGraceMs: 3_600_000, ...options }),
+      ...imports,
+    ],
+    controllers: [Deposits],
+    providers,
+  }).compile();
+  app = module.createNestApplication({ logger: false });
+  await app.listen(0, '127.0.0.1');
+  locks = app.get(LockService);
+  opened.atEnd(close);
+}
+
+/** Begins the shutdown beside a running call. The returned function ends that call. */
+async function closeBesideCall(): Promise<() => void> {
+  const end = await holdDrain(app);
+  void close();
+  await once(locks.shutdownSignal, 'abort');
+  return () => (log.push('call ended'), end());
+}
+
+/** Resolves when the server has the request. */
+async function post(id: string): Promise<{ status: Promise<number> }> {
+  const arrived = once(app.getHttpServer(), 'request');
+  const response = fetch(`${await app.getUrl()}/${id}`, { method: 'POST', headers: { connection: 'close' } });
+  await arrived;
+  return { status: response.then(({ status }) => status) };
+}
+
+describe('a shutdown hook', () => {
+  it.each([
+    ['onModuleDestroy', true],
+    ['onModuleDestroy', false],
+    ['beforeApplicationShutdown', true],
+  ])('%s waits for a running call, with finishOnShutdown: %s', async (hook, finishOnShutdown) => {
+    await boot({ providers: [database(hook)] }, { finishOnShutdown });
+    (await closeBesideCall())();
+    await closed;
+    expect(log).toEqual(['call ended', 'closed']);
+  });
+
+  it('waits for a call that began during an earlier hook', async () => {
+    const start = hooks({
+      onModuleDestroy: () => void locks.withLock('late', () => sleep(50).then(note('call ended'))),
+    });
+    await boot({ providers: [start, database('beforeApplicationShutdown')] });
+    await close();
+    expect(log).toEqual(['call ended', 'closed']);
+  });
+
+  it('runs at once beside a standby, and beside a lease that it releases', async () => {
+    const release = () => (log.push(`stopping: ${locks.shutdownSignal.aborted}`), lease.release());
+    await boot({ providers: [hooks({ onModuleDestroy: release })] });
+    const lease = await locks.acquire('role');
+    const standby = locks.withLock('role', { waitMs: Infinity }, () => undefined).catch(() => undefined);
+    await Promise.all([close(), standby]);
+    expect(log).toEqual(['stopping: false']);
+  });
+
+  it('runs after the grace period, and the call that it ends keeps its lock', async () => {
+    const stop = gate();
+    await boot({ providers: [hooks({ onModuleDestroy: stop.open })] }, { shutdownGraceMs: 1_000 });
+    const call = locks.withLock('poll', () => stop.opened.then(() => 'done'));
+    await close();
+    expect(await call).toBe('done');
+  });
+
+  it('is left as it was afterwards', async () => {
+    const provider = database();
+    const before = { ...provider.useValue };
+    await boot({ providers: [provider] });
+    await close();
+    expect(provider.useValue).toEqual(before);
+  });
+
+  it('waits for the listener of a running call, which @nestjs/cqrs would otherwise drop', async () => {
+    class Paid {}
+    @EventsHandler(Paid)
+    class Receipts {
+      async handle() {
+        await sleep(20);
+        await locks.withLock('receipt', note('sent'));
+      }
+    }
+    await boot({ imports: [CqrsModule.forRoot()], providers: [Receipts, database()] });
+    const paid = locks.lifecycle.runFetched(() =>
+      locks.withLock('order', async () => {
+        await sleep(50);
+        app.get(EventBus).publish(new Paid());
+      }),
+    );
+    await Promise.all([paid, close()]);
+    expect(log).toEqual(['sent', 'closed']);
+  });
+});
+
+describe('a loop that the application stops in onModuleDestroy', () => {
+  it('is stopped ahead of the other hooks, if it runs inside one call', async () => {
+    class Archive {
+      #isStopping = false;
+      stops = 0;
+
+      @Locked('archive')
+      async run() {
+        while (!this.#isStopping) await sleep(5);
+        log.push('loop ended');
+      }
+
+      onModuleDestroy() {
+        this.#isStopping = true;
+        this.stops++;
+      }
+    }
+    const first = { module: class {}, providers: [database()] };
+    await boot({ imports: [{ module: class {}, providers: [Archive] }, first], providers: [database()] });
+    const archive = app.get(Archive);
+    await Promise.all([archive.run(), close()]);
+    expect({ log, stops: archive.stops }).toEqual({ log: ['loop ended', 'closed', 'closed'], stops: 1 });
+  });
+
+  it('ends if it consists of calls, and its hook awaits it before it closes the database', async () => {
+    let isStopping = false;
+    async function stop() {
+      isStopping = true;
+      await loop;
+      log.push('closed');
+    }
+    await boot({ providers: [hooks({ onModuleDestroy: stop })] });
+    const loop = (async () => {
+      while (!isStopping) await locks.withLock('item', () => sleep(20));
+      log.push('loop ended');
+    })();
+    await close();
+    expect(log).toEqual(['loop ended', 'closed']);
+  });
+});
+
+describe('a request that arrives while a hook waits', () => {
+  it('does not start, because the database is closed', async () => {
+    await boot({ providers: [database()] });
+    const end = await closeBesideCall();
+    const { status } = await post('1');
+    end();
+    expect(await status).toBe(503);
+    expect(log).toEqual(['call ended', 'closed']);
+  });
+
+  it('is served during a delay of the application', async () => {
+    const delay = gate();
+    await boot({ providers: [database(), hooks({ beforeApplicationShutdown: () => delay.opened })] });
+    const end = await closeBesideCall();
+    const { status } = await post('1');
+    end();
+    expect(await status).toBe(201);
+    delay.open();
+  });
+
+  it('is served before the hook, if the running call awaits it', async () => {
+    await boot({ providers: [database()] }, { shutdownGraceMs: 3_000 });
+    const end = await closeBesideCall();
+    expect(await (await post('1')).status).toBe(201);
+    end();
+    await closed;
+    expect(log).toEqual(['booked 1', 'call ended', 'closed']);
+  });
+});
+
+describeWithServers(['redis'], 'a queue while a hook waits', () => {
+  let redis: TestServer;
+  let queues = 0;
+  beforeAll(async () => (redis = await startRedis()));
+  afterAll(() => redis.stop());
+
+  describe.each(['BullMQ', 'Bull'])('of %s', (library) => {
+    /** Begins the shutdown while the first of three jobs is between its two calls. */
+    async function closeBesideJob(provider: ReturnType<typeof hooks>) {
+      const name = `transfers-${(queues += 1)}`;
+      class Transfers extends WorkerHost {
+        @Inject(LockService) locks!: LockService;
+
+        @Bull.Process()
+        async process({ data: { id } }: { data: { id: number } }) {
+          await this.locks.withLock('from', note(`debited ${id}`));
+          await until('the shutdown has begun', () => this.locks.shutdownSignal.aborted);
+          await sleep(150);
+          await this.locks.withLock('to', note(`credited ${id}`));
+        }
+      }
+      const isBull = library === 'Bull';
+      (isBull ? Bull.Processor : Processor)(name)(Transfers);
+      if (isBull) Transfers.prototype.onApplicationShutdown = () => undefined as never;
+      const connection = { url: redis.url };
+      const module = isBull
+        ? Bull.BullModule.registerQueue({ name, ...connection })
+        : BullModule.registerQueue({ name, connection });
+      await boot({ imports: [module], providers: [Transfers, provider] });
+      await app.get(getQueueToken(name)).getJobCounts();
+      const queue = (isBull ? new BullQueue(name, redis.url) : new Queue(name, { connection })) as Queue;
+      opened.atEnd(() => queue.close());
+      await queue.addBulk(
+        [1, 2, 3].map((id) => ({ name: isBull ? '__default__' : 'transfer', data: { id } })),
+      );
+      await until('the first job has begun', () => log.length > 0);
+      await close();
+      return queue;
+    }
+
+    it('finishes its running job, and keeps the others', async () => {
+      const queue = await closeBesideJob(database());
+      expect(log).toEqual(['debited 1', 'credited 1', 'closed']);
+      expect(await queue.getWaitingCount()).toBe(2);
+    });
+
+    it('fetches again if a hook waits for its jobs', async () => {
+      const awaitJobs = () => until('all jobs are done', () => log.includes('credited 3'));
+      await closeBesideJob(hooks({ beforeApplicationShutdown: awaitJobs }));
+      expect(log).toHaveLength(6);
+    });
+  });
+});
