@@ -161,7 +161,7 @@ describe('a fingerprint', () => {
   ])('is rejected for an instance when %s', (_, instance, classes, message) => {
     expect(() => fingerprintOf(['customer', instance], { classes })).toThrow(message);
     expect(() => fingerprintOf(['customer', instance], { classes })).toThrow(
-      /fingerprint: \(job\) => \[job\.name, job\.data\]/,
+      /fingerprint: \(order\) => order\.id/,
     );
   });
 
