@@ -116,9 +116,11 @@ export class Replicas {
     };
     /** Ends the leases of this replica's records in the store. The replica does not notice. */
     const expire = async () => {
-      for (const { id, ownerId, keepMs } of connection.claims) {
-        const renewal = { id, ownerId, keepMs, leaseMs: this.#store.minLeaseMs };
-        if ((await this.#store.renew(renewal, TIMEOUT_MS)) === 'lost') continue;
+      for (const claim of connection.claims) {
+        const { id, ownerId, keepMs, leaseMs } = claim;
+        if ((await this.#store.renew({ id, ownerId, keepMs, leaseMs }, TIMEOUT_MS)) === 'lost') continue;
+        // Unlike a renewal, the owner's repeated claim also tells the index of Redis when the lease ends.
+        await this.#store.claim({ ...claim, leaseMs: this.#store.minLeaseMs }, TIMEOUT_MS);
         const hasLapsed = async () => (await this.#store.read(id, TIMEOUT_MS))?.state === 'lapsed';
         await until('the record has lapsed', hasLapsed);
       }

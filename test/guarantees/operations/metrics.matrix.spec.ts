@@ -371,8 +371,12 @@ describeWithServers(['redis'], 'the metrics of a process that Redis does not res
     expect(await changesOf(ofStuck, missRenewal)).toEqual({
       [`distributed_lock_leases_uncertain_total{${LOCK},doubt="unanswered"}`]: 1,
       'distributed_lock_store_errors_total{store="default",operation="renew"}': 1,
+      'idempotency_search_incomplete{store="redis"}': 1,
     });
     await resumeRedis();
+    await eventually(async () =>
+      expect(await valuesOf(ofStuck)).toMatchObject({ 'idempotency_search_incomplete{store="redis"}': 0 }),
+    );
     expect(await changesOf(ofStuck, () => lease.extend(60_000))).toEqual({
       'distributed_lock_renewal_delay_seconds_count{store="default"}': 1,
     });

@@ -127,7 +127,7 @@ describeOn(['memory', ...SHARED], 'A stopped call', (start) => {
       const all = [await boot(), await boot()];
       const id = (await all[0]!.calls.unfinished())[0]!.id;
       for (const { calls, clock, idle } of all) {
-        const searches = jest.spyOn(calls.stopped, 'list');
+        const searches = jest.spyOn(calls.stopped, 'search');
         calls.watchStoppedCalls(); // An application under test does not search by itself.
         for (const search of [0, 1]) {
           await clock.advance(LEASE_MS);

@@ -13,11 +13,13 @@ const TIMEOUT_MS = 1_000;
  * resolve a firing alert. No new alert can fire then either, so a lasting failure is logged.
  *
  * @param subject what the gauges measure, for the warning
+ * @param asOutdated converts the earlier values after a failed read
  */
 export function gaugeReader<T>(
   subject: string,
   { clock, lifecycle }: LockService,
   read: () => Promise<readonly T[]>,
+  asOutdated = (earlier: readonly T[]): readonly T[] => earlier,
 ): () => Promise<readonly T[]> {
   const failures = new TaskFailures({
     name: `update of the gauges of ${subject}`,
@@ -33,7 +35,12 @@ export function gaugeReader<T>(
   };
   const sharedUpdate = (): Promise<void> => (updating ??= update().finally(() => (updating = undefined)));
   return async () => {
-    await withinTime(clock, TIMEOUT_MS, sharedUpdate).catch((cause: unknown) => failures.noteFailure(cause));
-    return values;
+    try {
+      await withinTime(clock, TIMEOUT_MS, sharedUpdate);
+      return values;
+    } catch (cause) {
+      failures.noteFailure(cause);
+      return asOutdated(values);
+    }
   };
 }

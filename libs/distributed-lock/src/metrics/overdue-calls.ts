@@ -3,7 +3,7 @@
 import type { LockService } from '../core/index.js';
 import type { IdempotencyService } from '../idempotency/index.js';
 import { gaugeReader } from './gauge-reader.js';
-import type { LockState } from './signal-shape.js';
+import type { LockState, OverdueReading } from './signal-shape.js';
 
 /** An application without steps reads the journal only at the first collection. */
 export function overdueCallsOf(
@@ -11,8 +11,12 @@ export function overdueCallsOf(
   locks: LockService,
 ): LockState['overdueCalls'] {
   let probe: Promise<void> | undefined;
-  return gaugeReader('overdue calls', locks, async () => {
+  const read = async (): Promise<OverdueReading[]> => {
     await (probe ??= inspector.lookForSteps());
-    return [{ store, ...(await inspector.overdue()) }];
-  });
+    const { incomplete, ...calls } = await inspector.overdue();
+    return [{ store, calls, isComplete: incomplete === undefined }];
+  };
+  return gaugeReader('overdue calls', locks, read, ([earlier]) => [
+    { store, calls: earlier?.calls, isComplete: false },
+  ]);
 }

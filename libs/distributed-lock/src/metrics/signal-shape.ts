@@ -17,6 +17,13 @@ export type Readings = readonly Required<Reading>[];
 
 type EventsByType = { readonly [T in ApplicationEvent['type']]: Extract<ApplicationEvent, { type: T }> };
 
+export interface OverdueReading {
+  readonly store: string;
+  /** Undefined if the store has never responded. */
+  readonly calls: OverdueCalls | undefined;
+  readonly isComplete: boolean;
+}
+
 /**
  * The locks that this process holds and waits for now. The locks of leader elections and scheduled jobs are omitted,
  * because they are always held or awaited.
@@ -24,7 +31,7 @@ type EventsByType = { readonly [T in ApplicationEvent['type']]: Extract<Applicat
 export interface LockState extends LockOverview {
   readonly roles: readonly LeaderStatus[];
   /** Reads the overdue calls from the idempotency store. Empty if the application has no such store. */
-  readonly overdueCalls: () => Promise<readonly (OverdueCalls & { readonly store: string })[]>;
+  readonly overdueCalls: () => Promise<readonly OverdueReading[]>;
   /** Reads the scheduled jobs and their recent ticks from the lock store. */
   readonly jobs: () => Promise<readonly LocalJobStatus[]>;
   /** The qualified keys of the jobs that may run for long, and fail by themselves if they hang. */
