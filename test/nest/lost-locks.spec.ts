@@ -37,6 +37,27 @@ describe('The log of a process that has lost a lock while its work hangs', () =>
     await expect(lease.extend(15_000)).rejects.toMatchObject({ code: 'LEASE_LOST' });
   }
 
+  it('says once that a later write was rejected', async () => {
+    const locks = application.get(LockService);
+    let token = 0;
+    await loses('invoice:41', (held) =>
+      terminal.forceRelease('invoice:41', { token: (token = held), reason: 'hangs' }),
+    );
+    const write = { key: 'invoice:41', template: 'invoice:<id>', store: 'default', entity: 'Invoice' };
+    for (const one of [token + 1, token, token])
+      locks.events.emit({
+        type: 'stale-write-refused',
+        ...write,
+        token: one,
+        late: null,
+        heldMs: null,
+        successor: null,
+      });
+    expect(warned.mock.calls.flat().filter((line) => line.includes('STALE_WRITE_REJECTED'))).toEqual([
+      expect.stringContaining('"invoice:41"'),
+    ]);
+  });
+
   it('says at once who has released it, and why', async () => {
     await loses('invoice:42', (token) =>
       terminal.forceRelease('invoice:42', { token, reason: 'Ann: it hangs' }),
