@@ -284,3 +284,84 @@ describeWithServers(['chromium'], 'a payment whose replica was killed before any
     SLOW_MS,
   );
 });
+
+describeWithServers(['chromium'], "the README's reminder, whose replica was killed", () => {
+  const opened = new Opened();
+
+  it(
+    'stops, is ended with a result in the dashboard, and is not mailed again. The dashboard also controls a job',
+    async () => {
+      const invoice = 'GTC/2025/0003';
+      const { settings, stop } = await SETUPS['its default SQLite files']();
+      opened.atEnd(async () => stop());
+      const victim = new Replica(settings);
+      opened.atEnd(() => victim.kill());
+      victim.request(invoice, '/reminders').catch(() => undefined);
+      await victim.logs(/Mailed a reminder/);
+      await victim.kill();
+      const next = new Replica({ ...settings, SANDBOX_DELAY_MS: '0' });
+      opened.atEnd(() => next.kill());
+      expect((await next.request(invoice, '/reminders')).body.code).toBe('IDEMPOTENCY_OUTCOME_UNKNOWN');
+
+      browser ??= await startBrowser();
+      const page = await browser.newPage({ httpCredentials: { username: 'operator', password: 'secret' } });
+      opened.atEnd(() => page.close());
+      page.setDefaultTimeout(SLOW_MS / 4);
+      await page.goto(`${await next.url}/locks`);
+      const press = (name: string) => page.getByRole('button', { name }).click();
+      const confirm = async (name: string) => {
+        await page.getByLabel('Reason').fill('As in the README');
+        await press(name);
+      };
+
+      await press('Pause nightly report');
+      await confirm('Pause the job');
+      await press('Resume nightly report');
+      await press('Resume the job');
+      await page.locator('#note').getByText('nightly report is resumed').waitFor();
+      await press('Run now: nightly report');
+      await confirm('Run the job');
+      await page.getByLabel('I accept').check();
+      await press('Run the job');
+      await page.locator('#note').getByText('nightly report is done').waitFor();
+
+      await page.locator('#find').fill(await next.logs(/(.*\[CALL_STOPPED\].*)/));
+      await page.locator('#find').dispatchEvent('paste');
+      await press('End with a result…');
+      await page.getByLabel('as JSON').fill('{"mailed":true}');
+      await confirm('Confirm');
+      await page.locator('#detail').getByText('counts as done: As in the README').waitFor();
+      expect(await next.request(invoice, '/reminders')).toEqual({ code: 201, body: { mailed: true } });
+      expect(next.log).not.toContain('Mailed a reminder');
+    },
+    SLOW_MS,
+  );
+});
+
+describe('a hanging payment whose lock is released by force', () => {
+  const opened = new Opened();
+
+  it(
+    'logs its stale write when it wakes up',
+    async () => {
+      const { settings, stop } = await SETUPS['its default SQLite files']();
+      opened.atEnd(async () => stop());
+      const replica = new Replica({ ...settings, GATEWAY_HAS_KEYS: 'true', SANDBOX_DELAY_MS: '6000' });
+      opened.atEnd(() => replica.kill());
+      replica.request('GTC/2025/0003', '/pay').catch(() => undefined);
+      await replica.logs(/Charged/);
+      const [url, id] = [`${await replica.url}/locks`, 'invoice:GTC%2F2025%2F0003'];
+      const headers = {
+        authorization: `Basic ${btoa('operator:secret')}`,
+        'content-type': 'application/json',
+      };
+      const { holder } = await (await fetch(`${url}/lock?id=${encodeURIComponent(id)}`, { headers })).json();
+      const body = JSON.stringify({ id, token: holder.token, reason: 'It hangs' });
+      expect(await (await fetch(`${url}/release`, { method: 'POST', headers, body })).json()).toMatchObject({
+        released: true,
+      });
+      await replica.logs(/\[STALE_WRITE_REJECTED\] Lock "invoice:GTC\/2025\/0003"/);
+    },
+    SLOW_MS,
+  );
+});

@@ -154,9 +154,9 @@ function Call({ call, view }: { call: CallView; view: DashboardView }): JSX.Elem
           ))}
         </div>
       )}
+      {isStoppedRecord(call) && <ForgetAll text={causeOf(call)} label="Forget all with this cause…" />}
       <h3>Facts</h3>
       <dl class="facts">{facts.map(([name, value]) => value && [<dt>{name}</dt>, <dd>{value}</dd>])}</dl>
-      {isStoppedRecord(call) && <ForgetAll text={causeOf(call)} label="Forget all with this cause…" />}
       {requestKey && actions.includes('resolve') && <SameRequest call={call} requestKey={requestKey} />}
       {!view.mayRelease && actions.length > 0 && (
         <>

@@ -40,6 +40,7 @@ export function Calls({ calls }: { calls: NonNullable<DashboardView['calls']> })
   const isListed = cursor !== undefined || next !== '' || rows.length > 0;
   return (
     <section id="calls" aria-label="Calls">
+      <Incomplete why={calls.incomplete} />
       {isListed && (
         <>
           <h2>
@@ -80,6 +81,7 @@ function FoundCalls({ find }: { find: string }): JSX.Element {
   return (
     <section id="calls" aria-label="Calls">
       <h2>Matching calls</h2>
+      <Incomplete why={found instanceof Error ? undefined : found?.incomplete} />
       {rows.filter(isStoppedRecord).length > 1 && <ForgetAll text={find} label="Forget all that match…" />}
       <ul>
         {rows.map((call) => (
@@ -91,6 +93,10 @@ function FoundCalls({ find }: { find: string }): JSX.Element {
       <Lookup />
     </section>
   );
+}
+
+function Incomplete({ why }: { why: string | undefined }): JSX.Element | null {
+  return why ? <p class="advice look incomplete">{printable(why)}</p> : null;
 }
 
 /** Offers to forget the stopped calls that have this text. The dialog, or the command, first lists them. */

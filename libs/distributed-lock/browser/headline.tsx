@@ -91,7 +91,7 @@ function currentStatus(): Status {
     if (view.contended) return contended(view, view.contended);
     // Many jobs take seconds to read, and one of them may have failed.
     if (!view.jobs) return { id: 'loading', title: 'Loading the scheduled jobs…' };
-    return unsuccessfulJob(view) ?? pausedJob(view) ?? healthy(view);
+    return unsuccessfulJob(view) ?? pausedJob(view) ?? incompleteList(view) ?? healthy(view);
   }
   return {
     id: 'unavailable',
@@ -177,7 +177,7 @@ function unfinished(calls: NonNullable<DashboardView['calls']>): Status | undefi
   const rows = [...calls.unfinished, ...calls.reported];
   const call = rows.find((row) => (row.unfinished ?? row.record)?.state === 'abandoned') ?? rows[0];
   const title = [
-    calls.next && 'At least ',
+    (calls.next || calls.incomplete) && 'At least ',
     <b>{plural(total, 'call')}</b>,
     total === 1 ? ' is unfinished.' : ' are unfinished.',
   ];
@@ -194,6 +194,17 @@ function unfinished(calls: NonNullable<DashboardView['calls']>): Status | undefi
       advice,
     ],
     link: state.openCall?.key === id ? undefined : callHash({ key: id }),
+  };
+}
+
+/** Takes the place of the all-clear. */
+function incompleteList({ calls }: DashboardView): Status | undefined {
+  if (!calls?.incomplete) return undefined;
+  return {
+    id: 'calls-incomplete',
+    tone: 'look',
+    title: [<b>The list of calls</b>, ' is incomplete.'],
+    text: printable(calls.incomplete),
   };
 }
 

@@ -57,7 +57,10 @@ describeOn(['memory', 'redis', 'postgres', 'mariadb', 'sqlite', 'mongodb'], 'A l
     await expect(calls.unfinished()).rejects.toMatchObject(error);
     await expect(calls.inspector.search('nothing', 10)).rejects.toMatchObject(error);
     await expect(calls.inspector.selection.select({ text: 'payment' })).rejects.toMatchObject(error);
-    expect(await calls.inspector.search('payment:1', 10)).toMatchObject([{ key: 'payment:1' }]);
+    expect(await calls.inspector.search('payment:1', 10)).toMatchObject({
+      calls: [{ key: 'payment:1' }],
+      incomplete: FAILED,
+    });
   });
 
   it('says so on a page and in the metric, whose polls do not repeat the failed scan', async () => {

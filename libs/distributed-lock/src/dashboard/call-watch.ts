@@ -19,6 +19,8 @@ export interface CallsSnapshot {
    * running and a retry of them has failed.
    */
   readonly reported: readonly CallView[];
+  /** Why stopped calls may be missing, although the store responds. Undefined if none is. */
+  readonly incomplete?: string | undefined;
   /** True if the idempotency store did not respond, so the other fields say nothing about the calls. */
   readonly isUnavailable: boolean;
 }
@@ -77,7 +79,7 @@ export class CallWatch {
       this.#mayProbe = false;
       await inspector.lookForSteps();
     }
-    const { calls, next } = await inspector.page('', CALLS_PER_PAGE, true);
+    const { calls, next, incomplete } = await inspector.page('', CALLS_PER_PAGE, true);
     const others = [...this.#suspects.values()].filter(({ id }) => !calls.some((call) => call.id === id));
     const [count, ...checked] = await Promise.all([
       next ? inspector.overdue().then((overdue) => overdue.count) : 0,
@@ -88,6 +90,7 @@ export class CallWatch {
       next,
       count: Math.max(count, calls.length),
       reported: checked.filter((row) => row !== null),
+      incomplete,
       isUnavailable: false,
     };
   }

@@ -4,7 +4,7 @@ import { IdempotencyService } from '../idempotency-service.js';
 it('finds a running call by a part of its key, without listing it as unfinished', async () => {
   const service = new IdempotencyService({ store: memoryIdempotencyStore(), namespace: 'shop' });
   const search = async (text: string) =>
-    (await service.inspector.search(text, 20)).map(({ key, record }) => `${key} ${record?.state}`);
+    (await service.inspector.search(text, 20)).calls.map(({ key, record }) => `${key} ${record?.state}`);
   const look = async () => [
     await search('42'),
     await search('payment:42'),
