@@ -49,6 +49,13 @@ export function describeSecured(kind: 'redis' | 'valkey') {
       await app.get(IdempotencyService).runOnce('payment:1', {}, () => 'first');
       const other = await boot('memory:', { idempotency: { store: store() } });
       expect(await other.app.get(IdempotencyService).runOnce('payment:1', {}, () => 'second')).toBe('first');
+      const calls = other.app.get(IdempotencyService);
+      const unknown = Object.assign(new Error('no answer'), { outcome: 'unknown' });
+      await expect(calls.runOnce('payment:2', {}, () => Promise.reject(unknown))).rejects.toBe(unknown);
+      await calls.unfinished(); // It waits until the call is in the index.
+      expect(await app.get(IdempotencyService).unfinished()).toMatchObject([{ key: 'payment:2' }]);
+      await calls.forget('payment:2');
+      expect(await calls.unfinished()).toEqual([]);
       const denied = ((await admin('ACL LOG')) as string[][]).map(
         (entry) => entry[entry.indexOf('object') + 1],
       );
