@@ -3,7 +3,7 @@
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, writeFileSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
-import { createServer } from 'node:http';
+import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -55,13 +55,14 @@ describeWithServers(['redis'], 'top-ups with a bare @Idempotent()', () => {
   const opened = new Opened();
 
   async function startProvider(topUps: TopUp[]): Promise<string> {
-    const server = createServer(async (request, response) => {
+    async function charge(request: IncomingMessage, response: ServerResponse) {
       const topUp = topUps[Number(await text(request).catch(() => NaN))];
       if (!topUp) return;
       const fault = (topUp.requests += 1) === 1 ? topUp.fault : 'none';
       if (fault !== 'decline') topUp.charges += 1;
       if (fault !== 'timeout') response.writeHead({ none: 201, decline: 402, gateway: 504 }[fault]).end();
-    });
+    }
+    const server = createServer((request, response) => void charge(request, response));
     await once(server.listen(0, '127.0.0.1'), 'listening');
     opened.atEnd(() => (server.closeAllConnections(), once(server.close(), 'close')));
     return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;

@@ -28,14 +28,14 @@ export class Billing {
   handle!: (request: { user?: object }) => Promise<unknown>;
 
   @Idempotent()
-  @Locked('wallet:<walletId>')
-  async topUp(walletId: unknown, _cents: unknown) {
+  @Locked('wallet:<0>')
+  async topUp(_walletId: unknown, _cents: unknown) {
     return (this.runs += 1);
   }
 
-  @Idempotent('top-up:<paymentId>')
-  @Locked('wallet:<walletId>')
-  async topUpOnce(walletId: string, paymentId: string, _cents: number) {
+  @Idempotent('top-up:<1>')
+  @Locked('wallet:<0>')
+  async topUpOnce(_walletId: string, _paymentId: string, _cents: number) {
     return (this.runs += 1);
   }
 
@@ -45,14 +45,14 @@ export class Billing {
   }
 
   @Idempotent()
-  @Locked('payment:<paymentId>')
-  async refund(paymentId: string, _cents: number) {
+  @Locked('payment:<0>')
+  async refund(_paymentId: string, _cents: number) {
     return (this.runs += 1);
   }
 
   @Idempotent()
-  @Locked('invoice:<invoice>')
-  async pay(invoice: unknown) {
+  @Locked('invoice:<0>')
+  async pay(_invoice: unknown) {
     return (this.runs += 1);
   }
 
@@ -71,9 +71,9 @@ export class Billing {
     return `${name} ${(this.runs += 1)}`;
   }
 
-  @Idempotent('notice:<name>')
-  async notify(name: string) {
-    this.runs += name.length;
+  @Idempotent('notice:<0>')
+  async notify(_name: string) {
+    this.runs += 1;
   }
 
   @Idempotent('checkout:<walletId>')
