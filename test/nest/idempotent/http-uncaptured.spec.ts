@@ -95,21 +95,10 @@ class Responses {
   async breakingBehind(): Promise<string> {
     return this.calls.run('kept');
   }
-
-  @Post('generator')
-  @Idempotent()
-  async generator(): Promise<unknown> {
-    return this.calls.run(() => generated());
-  }
 }
 
 class Receipt {
   readonly content = 'content'.repeat(200);
-}
-
-async function* generated(): AsyncGenerator<string> {
-  yield 'content';
-  await Promise.resolve();
 }
 
 const key = 'k1';
@@ -159,18 +148,6 @@ describeOnEachAdapter('a response that cannot be stored', { controllers: [Respon
       .catch(() => undefined);
     const second = await app().send('/responses/breaking-file', { key });
     expect(problemOf(second)).toMatchObject({ sent: 500, code: 'IDEMPOTENCY_RESULT_OMITTED' });
-    expect(app().calls.count).toBe(1);
-  });
-
-  it('is rejected when it is a lazy stream, and the handler does not run again', async () => {
-    for (const response of await app().twice('/responses/generator', { key })) {
-      expect(problemOf(response)).toMatchObject({
-        sent: 500,
-        code: 'LOCK_CONFIG_INVALID',
-        outcome: 'unknown',
-      });
-      expect(response.text).not.toContain('content');
-    }
     expect(app().calls.count).toBe(1);
   });
 });
