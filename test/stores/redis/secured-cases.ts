@@ -49,6 +49,15 @@ export function describeSecured(kind: 'redis' | 'valkey') {
       await app.get(IdempotencyService).runOnce('payment:1', {}, () => 'first');
       const other = await boot('memory:', { idempotency: { store: store() } });
       expect(await other.app.get(IdempotencyService).runOnce('payment:1', {}, () => 'second')).toBe('first');
+      const denied = ((await admin('ACL LOG')) as string[][]).map(
+        (entry) => entry[entry.indexOf('object') + 1],
+      );
+      expect(denied.filter((command) => command !== 'client|setinfo')).toEqual([]); // optional, sent by ioredis
+    });
+
+    it('lists and settles a stopped call without the permissions of the journal', async () => {
+      await admin(`ACL SETUSER app ${documentedPermissions('redis-scan')}`);
+      const [{ app }, other] = [await boot(store()), await boot(store())];
       const calls = other.app.get(IdempotencyService);
       const unknown = Object.assign(new Error('no answer'), { outcome: 'unknown' });
       await expect(calls.runOnce('payment:2', {}, () => Promise.reject(unknown))).rejects.toBe(unknown);
@@ -56,10 +65,6 @@ export function describeSecured(kind: 'redis' | 'valkey') {
       expect(await app.get(IdempotencyService).unfinished()).toMatchObject([{ key: 'payment:2' }]);
       await calls.forget('payment:2');
       expect(await calls.unfinished()).toEqual([]);
-      const denied = ((await admin('ACL LOG')) as string[][]).map(
-        (entry) => entry[entry.indexOf('object') + 1],
-      );
-      expect(denied.filter((command) => command !== 'client|setinfo')).toEqual([]); // optional, sent by ioredis
     });
 
     it('names the permissions that the journal lacks, and needs only the documented ones', async () => {
