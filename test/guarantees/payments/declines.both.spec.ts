@@ -10,6 +10,8 @@ import {
   aesGcmEncryption,
   CurrentAttempt,
   Idempotent,
+  Locked,
+  LockService,
   memoryStore,
   type Attempt,
   type IdempotencyStore,
@@ -81,6 +83,13 @@ class Orders {
   @Post('route')
   @Idempotent('route:<id>')
   async route(@Param('id') id: string, @Body('card') card: string) {
+    return this.payments.charge(card).catch(as402);
+  }
+
+  @Post('locked')
+  @Idempotent('locked:<id>')
+  @Locked('order:<id>')
+  async locked(@Param('id') id: string, @Body('card') card: string) {
     return this.payments.charge(card).catch(as402);
   }
 
@@ -246,6 +255,30 @@ describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
         expect([await pay(route), provider.charges]).toEqual([402, 0]);
       },
     );
+
+    it('goes to a duplicate that has waited for the same lock', async () => {
+      const { app, store } = replicas[0]!;
+      const settle = jest.spyOn(store, 'settle');
+      const lease = await app.nest.get(LockService).acquire(`order:${orders}`);
+      const sent = [];
+      for (const count of [1, 2]) {
+        sent.push(pay('locked'));
+        await until('the call has freed its record', () => settle.mock.calls.length === count);
+      }
+      await lease.release();
+      expect([await Promise.all(sent), provider.requests]).toEqual([[402, 402], 1]);
+    });
+
+    it('lets a new try pay once, although the first command to delete it is lost', async () => {
+      provider.funded.add('pm_second');
+      expect(await pay('route')).toBe(402);
+      const forget = jest
+        .spyOn(replicas[0]!.store, 'forget')
+        .mockRejectedValueOnce(new Error('connection lost'));
+      expect([await pay('route', 'pm_second'), provider.charges, forget.mock.calls.length]).toEqual([
+        201, 1, 2,
+      ]);
+    });
 
     it('is the only stored error that a new try passes', async () => {
       provider.funded.add('pm_first').add('pm_second');
