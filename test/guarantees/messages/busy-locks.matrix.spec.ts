@@ -61,9 +61,11 @@ class Accounts {
 @Controller()
 class Events {
   @Inject(Accounts) accounts!: Accounts;
+  beforeCall: (() => Promise<void>) | undefined;
 
   @EventPattern('deposited')
   async deposited(id: string) {
+    await this.beforeCall?.();
     await this.accounts.deposit(id).catch(({ code }) => effects.push(code));
   }
 
@@ -305,14 +307,14 @@ describeWithServers(['redis'], 'a queue job', () => {
         await hookEnd.opened;
       };
       const { app, add, dead, clock, close } = await boot('deposit', hook, port);
-      opened.atEnd(async () => hookEnd.open());
+      opened.atEnd(async () => [mayClose, hookEnd].forEach(({ open }) => open()));
       const client = ClientProxyFactory.create({ transport: Transport.TCP, options: { port } });
       opened.atEnd(async () => client.close());
       await Promise.all([dead.acquire('account:1'), dead.acquire('account:2')]);
-      await client.connect();
-      void close();
-      await hookStart.opened;
+      // Both calls begin during the hook, or it would wait for them.
+      app.get(Events).beforeCall = () => (void close(), hookStart.opened);
       client.emit('deposited', '2');
+      await hookStart.opened;
       const ending = await add();
       await until('both calls wait', () => app.get(LockService).overview().waiting.length === 2);
       await clock.advance(10_000);
