@@ -32,10 +32,19 @@ describe('the search for a login', () => {
       throw new Error('No login');
     };
     const user: Record<string, unknown> = { lazy: { toJSON: fail }, uid: 'ann' };
-    user['self'] = user;
+    const list: unknown[] = [user];
+    list.push(list);
+    Object.assign(user, { self: user, list });
     const request = { user, auth: async () => fail() };
     expect(loginOf(Object.defineProperty(request, 'session', { get: fail })).id).toBe('ann');
     await new Promise(setImmediate);
+  });
+
+  it('does not load a lazy relation', () => {
+    const get = jest.fn();
+    const user = Object.create(Object.defineProperty({}, 'tenant', { get, enumerable: true }));
+    loginOf({ user });
+    expect(get).not.toHaveBeenCalled();
   });
 
   it('takes a malformed JWT for an opaque token', () => {
