@@ -62,8 +62,10 @@ export async function contender(url) {
   const admin = new Redis(url);
   const registry = new Registry();
   let logged = Promise.withResolvers();
-  const worker = await boot(url, (line) => String(line).includes('CALL_STOPPED') && logged.resolve());
-  const watcher = await boot(url, console.error, LockMetricsModule.forRoot({ registry }));
+  // Nest has one logger for the whole process.
+  const onError = (line) => (String(line).includes('CALL_STOPPED') ? logged.resolve() : console.error(line));
+  const worker = await boot(url, onError);
+  const watcher = await boot(url, onError, LockMetricsModule.forRoot({ registry }));
 
   const actions = {
     list: async () => (await watcher.unfinished()).length,
