@@ -81,6 +81,7 @@ export async function contender(url) {
 
   return {
     async fill(records) {
+      await watcher.unfinished(); // After this scan, no replica begins another by itself while Redis is filled.
       const before = new Set(await admin.keys('*'));
       await worker.runOnce('paid:1', {}, () => ({ id: 'ch_1', cents: 100 }));
       const isRecord = (key) => !before.has(key) && key.length === 'idempotency:'.length + ID_LENGTH;
@@ -89,12 +90,10 @@ export async function contender(url) {
         const last = Math.min(first + COPIES_PER_SCRIPT, records) - 1;
         await admin.eval(COPY_RECORD, 1, record, 'idempotency:', first, last);
       }
-      // A replica's own search may have begun while Redis was half full.
-      await watcher.unfinished();
-      await admin.del('idempotency:open:scan');
     },
 
     async scan() {
+      await admin.del('idempotency:open:scan');
       const startedAtMs = performance.now();
       await watcher.unfinished();
       return performance.now() - startedAtMs;
