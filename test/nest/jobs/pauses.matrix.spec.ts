@@ -140,6 +140,27 @@ describe('a pause', () => {
     expect(await lastState(await cluster.restartAt('03-01T06:10', report(DAILY, { lock })))).toBe('done');
   });
 
+  it('leaves no interrupted run if a replica is killed while it skips a tick', async () => {
+    const lock = { onCrash: 'rerun' } as const;
+    const app = await cluster.boot(report(DAILY, { lock }));
+    await app.jobs.pause('report');
+    // The tick waits for this lock, as for that of a replica that was killed before.
+    await cluster.store.tryAcquire({ key: 'shop:report', ownerId: 'a'.repeat(32), ttlMs: MINUTE }, 1_000);
+    await until('03-01T06:00:01');
+    const outages = [
+      jest.spyOn(cluster.store, 'tryAcquire').mockImplementation(fail),
+      jest.spyOn(cluster.store.board!, 'readNote').mockImplementation(fail),
+    ];
+    await cluster.stop();
+    for (const outage of outages) outage.mockRestore();
+    const next = await cluster.restartAt('03-01T06:05', report(DAILY, { lock }));
+    expect([cluster.runs, await unresolved(next), (await next.jobs.history('report')).runs]).toEqual([
+      [],
+      [],
+      [],
+    ]);
+  });
+
   it('makes a tick wait while it cannot be read', async () => {
     await cluster.boot(report(DAILY));
     const outage = jest.spyOn(cluster.store.board!, 'readNote').mockImplementation(fail);
