@@ -11,8 +11,13 @@ import type { HookBarrier } from './hook-barrier.js';
 
 const HOOKS = ['onModuleDestroy', 'beforeApplicationShutdown'] as const;
 
-/** The providers of `@nestjs/schedule`, of `@nestjs/terminus` and of this package whose hooks close nothing that a call needs. */
-const HARMLESS = new Set(['SchedulerOrchestrator', 'HealthCheckExecutor', 'LockDashboardModule']);
+/** The providers of `@nestjs/schedule`, `@nestjs/terminus`, `@nestjs/graphql` and this package whose hooks close nothing that a call needs. */
+const HARMLESS = new Set([
+  'SchedulerOrchestrator',
+  'HealthCheckExecutor',
+  'GraphQLModule',
+  'LockDashboardModule',
+]);
 
 type HookName = (typeof HOOKS)[number];
 type Provider = Record<HookName, (...args: unknown[]) => unknown>;
