@@ -273,11 +273,11 @@ describeWithServers(['redis', 'chromium'], 'The page, with locks on Redis', () =
 
       await page.getByRole('button', { name: 'Force release…' }).click();
       expect(await office.shown('dialog')).toMatch(
-        /What billing-1 still writes to Invoice or InvoiceLine is rejected\.\nOne of 1 waiting caller gets the lock\./,
+        /What billing-1 still writes to Invoice or InvoiceLine is rejected\.\nThe waiting caller gets the lock\./,
       );
       await page.keyboard.type('it hangs');
       await page.keyboard.press('Enter');
-      await office.shows('#note', /^invoice:43 is free\. billing-1 has lost it\.$/);
+      await office.shows('#note', /^invoice:43 is released\. billing-1 has lost it, /);
 
       const successor = await waiting;
       holder.send('write 43');

@@ -259,7 +259,7 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
         await page.keyboard.press('Enter');
         await page.getByLabel('Reason').fill(MARKUP);
         await page.keyboard.press('Enter');
-        await shows('#note', /is free/);
+        await shows('#note', /is released/);
         expect(await finish()).toBe(503);
         await page.keyboard.press('Escape');
         await shows(
