@@ -1,12 +1,12 @@
 // A stopped call says why it has stopped, and stays until it is settled.
 
+import { hash } from 'node:crypto';
 import { createRequire } from 'node:module';
 
 import { Logger } from '@nestjs/common';
 import { IdempotencyService, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
-import { noteIdOf } from '../../../libs/distributed-lock/src/idempotency/records/stop-marks.js';
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { deferred } from '../../support/deferred.js';
 import { TIMEOUT_MS } from '../../support/record-steps.js';
@@ -15,6 +15,7 @@ import { outcomeOf, type ReplicaOptions, Replicas, STOPPED } from '../idempotenc
 
 const { encryption } = createRequire(__filename)('./reversing-encryption.cjs');
 const DAY_MS = 86_400_000;
+const noteIdOf = (id: string) => hash('sha256', `stopped ${id}`, 'base64url');
 const unknown = (message: string) => Object.assign(new Error(message), { outcome: 'unknown' });
 
 describeOnEachStore('A stopped call', (start) => {

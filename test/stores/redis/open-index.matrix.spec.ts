@@ -1,12 +1,12 @@
 // Redis finds its stopped calls through an index, which is only a hint.
 
+import { hash } from 'node:crypto';
+
 import type { Redis } from 'ioredis';
 import { IdempotencyService, type IdempotencyStore } from 'nestjs-distributed-lock';
 import { redisIdempotencyStore } from 'nestjs-distributed-lock/redis';
 import * as nodeRedis from 'redis';
 
-import { sha256 } from '../../../libs/distributed-lock/src/core/index.js';
-import { stopMarkOf, withName } from '../../../libs/distributed-lock/src/idempotency/records/stop-marks.js';
 import { logWarningsWith } from '../../../libs/distributed-lock/test/setup-internals.js';
 import { deferred } from '../../support/deferred.js';
 import { eventually } from '../../support/eventually.js';
@@ -23,6 +23,9 @@ import {
 } from './own-clients.js';
 
 const DAY_MS = 86_400_000;
+const sha256 = (text: string) => hash('sha256', text, 'base64url');
+/** That of an application without a namespace. */
+const STOP_MARK = ` #${sha256('').slice(0, 6)}`;
 const opened = new Opened();
 let tests = 0;
 let keyPrefix: string;
@@ -41,9 +44,9 @@ function replicaOn(store: IdempotencyStore) {
 
   let owners = 0;
   /** Leaves what a process leaves that is killed in its work. */
-  async function kill(key: string, { keepMs = DAY_MS, mark = stopMarkOf(undefined) } = {}) {
+  async function kill(key: string, { keepMs = DAY_MS, mark = STOP_MARK } = {}) {
     const id = sha256(JSON.stringify([key, null, null]));
-    const label = withName(`pay${mark}`, { id, key }, {});
+    const label = `${JSON.stringify({ key })}\u001fpay${mark}`;
     const terms = { fingerprint: '', leaseMs: store.minLeaseMs, keepMs, takeOver: true, maxAttempts: 100 };
     await store.claim({ id, ownerId: String((owners += 1)).padStart(32, '0'), label, ...terms }, TIMEOUT_MS);
     await eventually(async () => expect((await store.read(id, TIMEOUT_MS))?.state).not.toBe('running'));
