@@ -87,7 +87,7 @@ export class HookBarrier {
     // A running call may await a queued job, or a held call outside its async context. Work that starts in the first half can still finish.
     const holdMs = Math.min(graceMs / 3, MAX_HOLD_MS);
     const releaseAfterHold = (passedMs: number): void => {
-      if (passedMs + holdMs > untilHalfMs) return;
+      if (passedMs + holdMs + FETCH_MS > untilHalfMs) return;
       const timer = realClock.schedule(holdMs, () => {
         this.#releaseHeldCalls();
         workers.resume();
