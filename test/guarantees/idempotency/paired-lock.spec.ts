@@ -311,6 +311,7 @@ describeWithServers(['redis', 'postgres'], 'a call with @Idempotent and @Locked'
 
     for (const id of '121') expect(await billing.pay(id)).toBe(`receipt ${id}`);
 
-    expect({ runs: billing.runs, rejections }).toEqual({ runs: 2, rejections: 2 });
+    // The index of open records, the lock and the generation are each tried once beside the record.
+    expect({ runs: billing.runs, rejections }).toEqual({ runs: 2, rejections: 3 });
   });
 });
