@@ -149,6 +149,10 @@ describe('a loop that the application stops in onModuleDestroy', () => {
       }
 
       onModuleDestroy() {
+        this.stop();
+      }
+
+      stop() {
         this.#isStopping = true;
         this.stops++;
       }
@@ -174,6 +178,37 @@ describe('a loop that the application stops in onModuleDestroy', () => {
     })();
     await close();
     expect(log).toEqual(['loop ended', 'closed']);
+  });
+});
+
+describe('a call outside any request, while a hook waits', () => {
+  it('runs before the database is closed, as for a message that a consumer has just taken', async () => {
+    await boot({ providers: [database()] });
+    const end = await closeBesideCall();
+    const handled = locks.withLock('message', note('handled'));
+    end();
+    await Promise.all([handled, closed]);
+    expect(log).toEqual(['call ended', 'handled', 'closed']);
+  });
+
+  it('is not starved, if a running call awaits it through a queue of the process', async () => {
+    await boot({ providers: [database()] });
+    const end = await closeBesideCall();
+    for (const id of [1, 2, 3, 4, 5]) await locks.withLock('write', note(`written ${id}`));
+    end();
+    await closed;
+    expect(log.slice(4)).toEqual(['written 5', 'call ended', 'closed']);
+  });
+
+  it('of a loop finishes between the hook that stops the loop and the one that closes the database', async () => {
+    let isStopping = false;
+    const stop = hooks({ onModuleDestroy: () => (isStopping = true) });
+    await boot({ providers: [stop, database('beforeApplicationShutdown')] });
+    const loop = (async () => {
+      while (!isStopping) await locks.withLock('item', () => sleep(20).then(note('handled')));
+    })();
+    await Promise.all([close(), loop]);
+    expect(log.slice(-2)).toEqual(['handled', 'closed']);
   });
 });
 

@@ -20,8 +20,15 @@ const SLOW_HOOK_MS = 250;
 /** How long the queue workers fetch when the held calls are released. */
 const FETCH_MS = 100;
 const POLL_MS = 10;
+/** Long enough for a quiet moment between two calls of a loop. */
+const BRIEF_HOLD_MS = 3 * QUIET_MS;
 
-/** While a hook waits, the calls of new work are held back. Otherwise steady traffic would never let it run. */
+/**
+ * While a hook waits, the calls of new work are held back. Otherwise steady traffic would never let it run.
+ *
+ * Only an HTTP request is held across hooks, because its client can retry. Any other call is held briefly: it may have a
+ * message that nobody sends again, or a running call may await it.
+ */
 export class HookBarrier {
   /** The wait in progress. Nest calls several hooks at once, and they share it. */
   #waiting: Promise<void> | undefined;
@@ -30,6 +37,10 @@ export class HookBarrier {
   #closedAtMs: number | undefined;
   /** Aborts to release the calls that are held back. */
   #release = new AbortController();
+  /** Aborts to release the calls that are held briefly. */
+  #briefRelease = new AbortController();
+  /** It counts a released call until that call counts as running. */
+  #brieflyHeld = 0;
   #slowHook: Timer | undefined;
   #hasEnded = false;
 
@@ -42,7 +53,8 @@ export class HookBarrier {
 
   /** True if a hook would have to wait now. */
   get isBlocking(): boolean {
-    return this.#waiting !== undefined || (this.lifecycle.hasCalls && this.#usedMs < this.queues.graceMs);
+    const hasWork = this.lifecycle.hasCalls || this.#brieflyHeld > 0;
+    return this.#waiting !== undefined || (hasWork && this.#usedMs < this.queues.graceMs);
   }
 
   /** Calls `hook` once no call is running, or when the grace period is used up. */
@@ -99,6 +111,9 @@ export class HookBarrier {
     releaseAfterHold(0);
     this.#close();
     await untilNoCall(this.lifecycle, timeUp.signal);
+    // The calls that are held now get one more chance before the hook. A loop has another one each time.
+    if (this.#releaseBrieflyHeld()) await untilNoCall(this.lifecycle, timeUp.signal);
+    this.#releaseBrieflyHeld();
     for (const timer of timers) timer.cancel();
     workers.pause();
     this.#usedMs += timeUp.signal.aborted ? leftMs : realClock.monotonicMs() - startedAtMs;
@@ -117,6 +132,14 @@ export class HookBarrier {
     this.#slowHook?.cancel();
     this.lifecycle.gate = undefined;
     this.#releaseHeldCalls();
+    this.#releaseBrieflyHeld();
+  }
+
+  /** False if no call was held. */
+  #releaseBrieflyHeld(): boolean {
+    this.#briefRelease.abort();
+    this.#briefRelease = new AbortController();
+    return this.#brieflyHeld > 0;
   }
 
   #releaseHeldCalls(): void {
@@ -126,10 +149,17 @@ export class HookBarrier {
 
   /** Without the wait, a late request would have found the server closed. Now it could find the database closed halfway. */
   async #pass(closedAtMs: number, signals: readonly AbortSignal[]): Promise<void> {
-    await pause(realClock, { timeoutMs: Infinity, signals: [...signals, this.#release.signal] });
     const request = currentRequest() as DispatchedRequest | undefined;
-    if (this.#hasEnded && request?.over === false && !isMessage(request) && mayReject(request, closedAtMs))
-      throw shuttingDown('The work');
+    if (request?.over !== false || isMessage(request) || !mayReject(request, closedAtMs))
+      return this.#holdBriefly(signals);
+    await pause(realClock, { timeoutMs: Infinity, signals: [...signals, this.#release.signal] });
+    if (this.#hasEnded && !request.over) throw shuttingDown('The work');
+  }
+
+  async #holdBriefly(signals: readonly AbortSignal[]): Promise<void> {
+    this.#brieflyHeld += 1;
+    await pause(realClock, { timeoutMs: BRIEF_HOLD_MS, signals: [...signals, this.#briefRelease.signal] });
+    nextTurn(() => (this.#brieflyHeld -= 1));
   }
 }
 

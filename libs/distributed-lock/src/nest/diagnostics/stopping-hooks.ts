@@ -15,8 +15,18 @@ export function onlyStopsOwnCalls(provider: object, name: string): boolean {
   const makesCalls =
     methodsInUse(provider).length > 0 ||
     Object.keys(provider).some((field) => isSourceOfCalls(ownValueOf(provider, field)));
-  const body = makesCalls ? unwrappedBodyOf(provider, name) : undefined;
-  return body !== undefined && nodesIn(body).every(closesNothing);
+  return makesCalls && methodClosesNothing(provider, name, []);
+}
+
+/** @param callers the provider's methods that have led here */
+function methodClosesNothing(provider: object, name: string, callers: readonly string[]): boolean {
+  const body = callers.includes(name) ? undefined : unwrappedBodyOf(provider, name);
+  const isHarmlessMethod = (node: AnyNode): boolean => {
+    const [self, method, ...rest] = (node.type === 'CallExpression' && pathOf(node.callee)) || [];
+    if (self !== 'this' || method === undefined || rest.length > 0) return false;
+    return methodClosesNothing(provider, method, [...callers, name]);
+  };
+  return body !== undefined && nodesIn(body).every((node) => closesNothing(node) || isHarmlessMethod(node));
 }
 
 function isSourceOfCalls(value: unknown): boolean {
@@ -27,7 +37,8 @@ function closesNothing(node: AnyNode): boolean {
   if (node.type === 'AssignmentExpression') return isFlag(node.right);
   if (node.type === 'UnaryExpression') return node.operator !== 'delete';
   if (node.type === 'VariableDeclaration') return !node.kind.endsWith('using');
-  if (node.type === 'NewExpression' || node.type === 'TaggedTemplateExpression') return false;
+  if (node.type === 'NewExpression') return pathOf(node.callee)?.join('.') === 'Error';
+  if (node.type === 'TaggedTemplateExpression') return false;
   if (node.type !== 'CallExpression') return true;
   return isLogging(node) || STOPS.test(pathOf(node.callee)?.join('.') ?? '');
 }
