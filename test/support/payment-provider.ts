@@ -6,7 +6,7 @@ import type { AddressInfo } from 'node:net';
 import { text } from 'node:stream/consumers';
 
 /** A status, or what happens instead of a response. */
-export type Answer = number | 'hang' | 'reset';
+export type Answer = number | 'hang' | 'reset' | 'half a body';
 
 export class PaymentProvider {
   /** The method and path of each request that has arrived. */
@@ -55,6 +55,8 @@ export class PaymentProvider {
   #answer(response: ServerResponse, answer: Answer): void {
     if (answer === 'hang') return this.#onHang();
     if (answer === 'reset') return void response.destroy();
+    if (answer === 'half a body')
+      return void response.writeHead(200, { 'content-length': 99 }).write('{', () => response.socket?.end());
     const body = answer < 300 ? { id: 'ch_1' } : { error: { message: `status ${answer}` } };
     response.writeHead(answer, { 'content-type': 'application/json' }).end(JSON.stringify(body));
   }

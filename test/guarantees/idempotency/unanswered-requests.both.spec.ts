@@ -125,6 +125,7 @@ describeOn(['memory'], 'The retry of a call that has thrown', (start) => {
     it.each<[Answer, string]>([
       ['hang', STOPPED],
       ['reset', STOPPED],
+      ['half a body', STOPPED],
       [502, STOPPED],
       [504, STOPPED],
       [402, 'ran'],
