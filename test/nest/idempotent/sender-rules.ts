@@ -33,6 +33,16 @@ export function describeEqualAmounts(app: () => BillingApp): void {
   it.each<[string, Call, Sent?, Sent?]>([
     ['a number', topUp],
     ['a numeric text', (billing, id) => billing.topUp(id, '12.50')],
+    ['a text with a decimal comma', (billing, id) => billing.topUp(id, '12,50')],
+    [
+      "an amount beside the user's external id",
+      (billing, id) => billing.order({ note: id, cents: 50, user: { externalId: 'e' } }),
+    ],
+    [
+      'another X-Idempotency-Key',
+      topUp,
+      ...both((key) => ({ ...ANN, headers: { 'x-idempotency-key': key } }), 'a', 'b'),
+    ],
     ['a bigint', (billing, id) => billing.topUp(id, 50n)],
     ['a decimal', (billing, id) => billing.topUp(id, new Decimal('12.5'))],
     ['an amount in a list of a DTO', (billing, id) => billing.order({ note: id, lines: [{ quantity: 2 }] })],
@@ -61,6 +71,7 @@ export function describeEqualAmounts(app: () => BillingApp): void {
     ['an amount and a request id', (billing, id) => billing.order({ requestId: id, cents: 50 })],
     ['an amount and an order id', (billing, id) => billing.order({ order_id: id, cents: 50 })],
     ['the same Idempotency-Key', topUp, withKey('k', ANN)],
+    ['the same X-Idempotency-Key', topUp, { ...ANN, headers: { 'x-idempotency-key': 'k' } }],
     ['the same request id in the body', topUp, { ...ANN, body: { requestId: 'a' } }],
     [
       'the numbers of the user',
@@ -118,6 +129,10 @@ export const LOGINS: [string, (name: string) => Sent][] = [
   ["a gateway's header", (name) => ({ headers: { 'x-user-id': name } })],
   ['a JWT in a header', (sub) => bearer(jwt({ sub }))],
   ['a JWT in a cookie', (sub) => ({ headers: { cookie: `theme=dark; access_token=${jwt({ sub })}` } })],
+  ['a JWT with only an email', (email) => bearer(jwt({ email }))],
+  ['a JWT with its user below data', (id) => bearer(jwt({ data: { id } }))],
+  ['a JWT without a scheme', (sub) => ({ headers: { authorization: jwt({ sub }) } })],
+  ['a JWT in x-access-token', (sub) => ({ headers: { 'x-access-token': jwt({ sub }) } })],
   ['an opaque token', (name) => bearer(`token-of-${name}`)],
   ['an API key', (name) => ({ headers: { 'x-api-key': name } })],
   [

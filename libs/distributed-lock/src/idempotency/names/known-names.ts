@@ -20,16 +20,20 @@ export const KNOWN_NAMES = {
     'transfer',
     'payout',
   ],
+  retryHeaders: ['x-idempotency-key'],
   browserHeaders: ['sec-fetch-site'],
 
   // Who has sent a request.
   loginProperties: ['session', 'auth', 'user', 'currentUser'],
   users: ['user id', 'uid', 'sub'],
+  // They may change, or several users may share them, so they only stand in for a credential.
+  userHints: ['email', 'username', 'account id', 'data id'],
   tenants: ['tenant', 'tenant id', 'org id', 'organization id', 'organisation id', 'workspace id'],
   tenantClaims: ['tenantId', 'tenant_id', 'tid', 'orgId', 'org_id', 'organizationId'],
   // Other schemes sign each request anew.
   tokenSchemes: ['Bearer', 'Basic', 'Token'],
   apiKeyHeaders: ['x-api-key'],
+  jwtHeaders: ['authorization', 'x-access-token', 'x-auth-token'],
   loginCookies: ['sess', 'sid', 'token', 'jwt', 'auth'],
   notLoginCookies: ['csrf', 'xsrf'],
   signatureHeaders: ['signature', 'hmac'],
@@ -58,10 +62,12 @@ const anyOf = (list: keyof typeof KNOWN_NAMES): string => `(?:${KNOWN_NAMES[list
 /** Each pattern matches the path of a value in lower-case words, such as `event data payment id`. */
 export const VALUE_NAMES = {
   notAmount: new RegExp(`\\b${anyOf('notAmounts')}$`),
-  operationId: new RegExp(`\\b${anyOf('operations')} ${anyOf('idEndings')}$`),
+  /** The `externalId` of a user is not that of the operation. */
+  operationId: new RegExp(`(?<!\\buser )\\b${anyOf('operations')} ${anyOf('idEndings')}$`),
   businessId: new RegExp(`\\b${anyOf('businessObjects')} id$`),
   /** The first word is the place, such as `session`. A user further down may be somebody else, such as a manager. */
   user: new RegExp(`^(?:\\w+ (?:x |payload )?${anyOf('users')}|(?:user|claims) id)$`),
+  userHint: new RegExp(`^claims ${anyOf('userHints')}$`),
   tenant: new RegExp(`\\b${anyOf('tenants')}$`),
   signature: new RegExp(`^header .*${anyOf('signatureHeaders')}`),
 } as const;

@@ -4,13 +4,15 @@
 // equal call may be a second payment. See docs/adr/0067-a-result-carries-its-origin.md.
 
 import { currentExecution, exactKey, isList, newUuid } from '../../core/index.js';
+import { KNOWN_NAMES } from '../../idempotency/index.js';
 import { unlessItThrows } from '../framework/unless-it-throws.js';
 import { isLocked } from '../locked/locked-call.js';
 import type { MethodPlan } from '../methods/method-plan.js';
+import { keyInHeader } from '../requests/client-key.js';
 import { ValueSearch, type ValueName } from '../requests/named-values.js';
 import type { CallFacts } from './call-identity.js';
 
-const NUMBER = /^-?\d+(?:\.\d+)?$/;
+const NUMBER = /^-?\d+(?:[.,]\d+)?$/;
 
 interface NamedValue {
   readonly name: ValueName;
@@ -34,7 +36,11 @@ export function impliedKeyOf(facts: CallFacts, plan: MethodPlan, request: object
   const isAmount = (one: NamedValue): boolean =>
     !locked.has(one.text) || values.some((other) => other !== one && other.text === one.text);
   if (!numbers.some(isAmount) || idsAmong(values, locked) !== undefined) return undefined;
-  return currentExecution()?.recordId ?? idsInBody(facts, locked) ?? idOf(request);
+  return currentExecution()?.recordId ?? otherKeyHeaderOf(facts) ?? idsInBody(facts, locked) ?? idOf(request);
+}
+
+function otherKeyHeaderOf({ request }: CallFacts): string | undefined {
+  return KNOWN_NAMES.retryHeaders.map((name) => request && keyInHeader(request, name)).find(Boolean);
 }
 
 /** Equal calls in one request are retries, as by an interceptor. */
