@@ -131,7 +131,24 @@ for (const [guard, fenced] of [
       expect(await play(books, deposit, books)).toMatchObject({ outcome: 'LEASE_LOST', row: { cents: 151 } });
     });
 
+    it('is rejected after a booking of its own in a decimal column', async () => {
+      const books =
+        (fee: string): Step =>
+        (row) =>
+          wallets().save({ id: row.id, fee });
+      const { outcome, row } = await play(books('11.50'), books('99.00'), books('12.00'));
+      expect([outcome, Number(row.fee)]).toEqual(['LEASE_LOST', 99]);
+    });
+
     it.each<[string, Step, number]>([
+      [
+        'a value that it has read again without an entity',
+        async (row) => {
+          const query = wallets().createQueryBuilder().select('cents', 'cents').where({ id: row.id });
+          await set(row, plusOne((await query.getRawOne())!));
+        },
+        151,
+      ],
       ['a failure log', ({ id }) => dataSource.manager.insert(Failure, { wallet: id }), 150],
       [
         'a failure mark with its time',
@@ -155,8 +172,21 @@ for (const [guard, fenced] of [
       const own: Step[] = [
         ...Object.values(OVERWRITES),
         (row) => set(row, { cents: below(9), isBusy: below(2) === 0, status: `S${below(9)}` }),
-        (row) => set(row, { fee: [7, 1.005, '2.5'][below(3)]!, triedAt: new Date(below(9_999)) }),
+        (row) =>
+          set(row, {
+            fee: [7, 1.005, '2.5', '3.10', '004', 0.25][below(6)]!,
+            triedAt: new Date(below(9_999)),
+          }),
         ({ id }) => wallets().increment({ id }, 'cents', 5),
+        (row) => (row.triedAt?.setTime(below(999)), wallets().save(row)),
+        ({ id }) =>
+          dataSource
+            .transaction(async (manager) => {
+              await manager.update(Wallet, { id }, { status: 'UNDONE', cents: 77 });
+              await manager.findOneBy(Wallet, { id });
+              throw new Error('rolled back');
+            })
+            .catch((error) => error.message === 'rolled back' || Promise.reject(error)),
         async (row) => Object.assign(row, await load(row.id)),
         (row) => dataSource.query(raw(row)),
         (row) => dataSource.transaction(({ queryRunner }) => queryRunner!.query(raw(row))),
@@ -169,7 +199,7 @@ for (const [guard, fenced] of [
         for (let steps = 1 + below(3); steps > 0; steps -= 1) await own[below(own.length)]!(row);
       };
       const outcomes = new Set<string>();
-      for (let i = 0; i < 60; i += 1) outcomes.add((await play(program(), nothing, program())).outcome);
+      for (let i = 0; i < 100; i += 1) outcomes.add((await play(program(), nothing, program())).outcome);
       expect([...outcomes]).toEqual(['written']);
     });
 

@@ -29,20 +29,16 @@ export async function overwritesOthers(builder: Builder, table: Metadata, seen: 
   // A common table expression may write, so it must not run twice.
   if (ids.length === 0 || builder.expressionMap.commonTableExpressions?.length) return false;
   for (const overwrite of overwritesOf(builder, table)) {
-    const assigned = [...overwrite.values].filter(([, value]) => typeof value !== 'function');
+    // A date is often the time of this write, which undoes nothing. The owner may also have changed it in place.
+    const assigned = [...overwrite.values].filter(
+      ([, value]) => typeof value !== 'function' && !isDate(value),
+    );
     if (assigned.length === 0) continue;
     for (const row of await currentRows(builder, table, overwrite, ids))
-      for (const [{ databaseName }, value] of assigned)
-        if (!isLaterDate(value, row[databaseName]) && seen.isChangedByOthers(table, row, databaseName))
-          return true;
+      if (assigned.some(([{ databaseName }]) => seen.isChangedByOthers(table, row, databaseName)))
+        return true;
   }
   return false;
-}
-
-/** A date that moves forward, such as that of the last try, undoes nothing. SQLite returns it as text, in UTC. */
-function isLaterDate(value: unknown, current: unknown): boolean {
-  const currentMs = typeof current === 'string' ? Date.parse(`${current}Z`) : Number(current);
-  return isDate(value) && value.getTime() >= currentMs;
 }
 
 function overwritesOf(builder: Builder, table: Metadata): readonly Overwrite[] {

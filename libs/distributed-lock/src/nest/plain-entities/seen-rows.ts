@@ -18,11 +18,14 @@ interface Read {
   readonly prefix: string;
   /** As the driver has returned them. They are not copied. */
   readonly rows: readonly RawRow[];
+  /** True if the rows may have values that a rollback undoes. */
+  readonly isInTransaction: boolean;
 }
 
 /** These bound the memory of a long call. The newest read is always kept. */
 const MOST_ROWS = 1_000;
 const MOST_VALUES = 100;
+const TRAILING_ZEROS = /^(-?\d+)(?:\.0+|(\.\d*[1-9])0+)$/;
 
 export class SeenRows {
   readonly #reads: Read[] = [];
@@ -45,9 +48,9 @@ export class SeenRows {
     else values?.add(textOf(value));
   }
 
-  /** Call it for a statement of this owner whose changes are unknown. */
-  forget(mayHaveChanged: (table: Table) => boolean): void {
-    const kept = this.#reads.filter(({ table }) => !mayHaveChanged(table));
+  /** Call it if the owner may have changed or read rows in a way that is not noted here. */
+  forget(isOutdated: (read: Read) => boolean): void {
+    const kept = this.#reads.filter((read) => !isOutdated(read));
     this.#reads.splice(0, Infinity, ...kept);
     this.#rowCount = kept.reduce((count, { rows }) => count + rows.length, 0);
   }
@@ -84,12 +87,9 @@ export class SeenRows {
   }
 }
 
-/**
- * An object, such as parsed JSON, is shared with its entity, so the application may have changed it since the read. The
- * query cache turns a date into text.
- */
+/** An object, such as parsed JSON, is shared with its entity, so the application may have changed it since the read. */
 function areComparable(before: unknown, now: unknown): boolean {
-  const isScalar = (value: unknown): boolean => value === null || typeof value !== 'object' || isDate(value);
+  const isScalar = (value: unknown): boolean => value === null || typeof value !== 'object';
   if (before === undefined || !isScalar(before) || !isScalar(now)) return false;
   return before === null || now === null || typeof before === typeof now;
 }
@@ -98,5 +98,5 @@ function areComparable(before: unknown, now: unknown): boolean {
 function textOf(value: unknown): string {
   if (value === null) return 'null';
   if (typeof value === 'boolean' || isDate(value)) return `=${Number(value)}`;
-  return `=${String(value).replace(/^(-?\d+)\.0+$/, '$1')}`;
+  return `=${String(value as string).replace(TRAILING_ZEROS, '$1$2')}`;
 }

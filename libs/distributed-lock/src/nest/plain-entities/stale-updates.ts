@@ -68,6 +68,13 @@ const selects: MethodLayer<Builder> = new MethodLayer<Builder>({
   clone: (_, clone: Builder['clone']) => selects.putOn(clone()),
   update: (_, update: Builder['update'], ...args: unknown[]) => updates.putOn(update(...args)),
   insert: (_, insert: Builder['insert']) => inserts.putOn(insert()),
+  // After the loss, such a read may be a careful second look at the row.
+  getRawMany: (builder, load: Builder['getRawMany']) => {
+    const tables = builder.expressionMap.aliases.filter(isPlain).map(({ metadata }) => metadata);
+    for (const lease of lostLeases())
+      seenByLease.get(lease)?.forget(({ table }) => tables.some((one) => one === table));
+    return load();
+  },
   executeEntitiesAndRawResults: (builder, load: Builder['executeEntitiesAndRawResults'], runner: Runner) => {
     const aliases = builder.expressionMap.aliases.filter(isPlain);
     if (aliases.length === 0 || isReloadOfSave(builder)) return load(runner);
@@ -75,7 +82,12 @@ const selects: MethodLayer<Builder> = new MethodLayer<Builder>({
       for (const lease of leasesAtWork()) {
         const seen = seenByLease.getOrInsertComputed(lease, () => new SeenRows());
         for (const { name, metadata } of aliases)
-          seen.noteRead({ table: metadata, prefix: `${name}_`, rows: loaded.raw });
+          seen.noteRead({
+            table: metadata,
+            prefix: `${name}_`,
+            rows: loaded.raw,
+            isInTransaction: runner.isTransactionActive,
+          });
       }
       return loaded;
     });
@@ -110,7 +122,7 @@ const runners = new MethodLayer<Runner>({
 function executeUnlessStale(builder: Builder, execute: Builder['execute']): Promise<unknown> {
   const { mainAlias } = builder.expressionMap;
   if (!mainAlias || !isPlain(mainAlias)) return execute();
-  const lost = leasesAtWork().filter((lease) => seenByLease.has(lease) && isLost(lease));
+  const lost = lostLeases();
   if (lost.length === 0 || isUnfenced()) return execute();
   return rejectOverwrite(builder, mainAlias.metadata, lost).then(() => execute());
 }
@@ -119,6 +131,10 @@ function executeUnlessStale(builder: Builder, execute: Builder['execute']): Prom
 async function rejectOverwrite(builder: Builder, table: Metadata, lost: readonly Lease[]): Promise<void> {
   for (const lease of lost)
     if (await overwritesOthers(builder, table, seenByLease.get(lease) as SeenRows)) lease.assertHeld();
+}
+
+function lostLeases(): readonly Lease[] {
+  return leasesAtWork().filter((lease) => seenByLease.has(lease) && isLost(lease));
 }
 
 /** It reads the clock, because no timer has fired yet in a process that has just resumed. */
@@ -146,23 +162,32 @@ function noteUpdate(builder: Builder): void {
 }
 
 const TEXT_TYPE = /^(?:n?varchar|character varying|(?:tiny|medium|long)?text|(?:simple-)?enum)$/;
+const DECIMAL_TYPE = /^(?:decimal|numeric)$/;
+const DECIMAL = /^-?(?:0|[1-9]\d{0,9})(?:\.(\d+))?$/;
 
-function isStoredAsGiven({ type }: Column, value: unknown): boolean {
+function isStoredAsGiven({ type, scale = 0 }: Column, value: unknown): boolean {
+  if (DECIMAL_TYPE.test(String(type)) && value !== null) {
+    const [isDecimal, fraction = ''] = DECIMAL.exec(String(value as string)) ?? [];
+    return isDecimal !== undefined && fraction.length <= scale;
+  }
   if (typeof value === 'string') return type === String || TEXT_TYPE.test(String(type));
   return value === null || typeof value === 'boolean' || Number.isSafeInteger(value);
 }
 
 const CHANGES_NO_ROW =
   /^\s*(?:select\b(?=[^]*\bfrom\b)|insert into\b(?![^]*\bupdate\b)|(?:begin|start|commit|rollback|savepoint|release|set|show)\b)/i;
+const ROLLS_BACK = /^\s*rollback\b/i;
 const CALLS_ROUTINE = /^\s*(?:select|call|do|exec)/i;
 
 /** A wrong guess here only keeps or drops notes, so at worst a write after the loss is rejected, or is not checked. */
 function noteOtherStatement(sql: string): void {
   const notes = seenHere();
-  if (notes.length === 0 || CHANGES_NO_ROW.test(sql)) return;
+  if (notes.length === 0) return;
+  if (ROLLS_BACK.test(sql)) for (const seen of notes) seen.forget(({ isInTransaction }) => isInTransaction);
+  if (CHANGES_NO_ROW.test(sql)) return;
   const words = new Set(sql.toLowerCase().split(/[^\p{L}\p{N}_$-]+/u));
   const isRoutine = CALLS_ROUTINE.test(sql);
-  for (const seen of notes) seen.forget(({ tableName }) => isRoutine || words.has(tableName.toLowerCase()));
+  for (const seen of notes) seen.forget(({ table }) => isRoutine || words.has(table.tableName.toLowerCase()));
 }
 
 function seenHere(): readonly SeenRows[] {

@@ -8,6 +8,7 @@ type Values = Record<string, unknown>;
 export interface Column {
   readonly databaseName: string;
   readonly type: unknown;
+  readonly scale?: number;
   readonly isVersion: boolean;
   readonly isUpdateDate: boolean;
   readonly transformer?: unknown;
@@ -70,6 +71,7 @@ export interface Builder {
   insert(): Builder;
   execute(): Promise<unknown>;
   executeEntitiesAndRawResults(runner: Runner): Promise<{ readonly raw: readonly RawRow[] }>;
+  getRawMany(): Promise<unknown>;
   getQueryAndParameters(): BuiltQuery;
   getParameters(): Values;
   getTableName(tablePath: string): string;
