@@ -1,6 +1,6 @@
 // What the tests of steps need of the library's internals: to put a database of their own under `attempt.transaction()`,
 // to compare a journal with its reference model, to find a key with a certain id, and to reach the record of a call
-// that has no steps.
+// that has no steps, and the search for such calls.
 
 export { contextChain, KeySpace } from '../src/core/index.js';
 export { entryAfter, markerDatabasesOf } from '../src/idempotency/index.js';
@@ -8,3 +8,4 @@ export { AttemptBody } from '../src/idempotency/claims/attempt-body.js';
 export { identify } from '../src/idempotency/records/record-identity.js';
 export { idempotencyOf } from '../src/nest/index.js';
 export { mockDatabase, mockRecordTransactions } from '../src/testing/mock-database.js';
+export { StoppedCalls } from '../src/idempotency/operator/stopped-calls.js';

@@ -2,10 +2,11 @@
 
 import { Logger } from '@nestjs/common';
 
-import { StoppedCalls } from '../../../libs/distributed-lock/src/idempotency/operator/stopped-calls.js';
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
+import { StoppedCalls } from '../../../libs/distributed-lock/test/step-internals.js';
 import { eventually } from '../../support/eventually.js';
 import { runCommand, runSuggested } from '../../support/processes/command-line.js';
+import { redisCommand } from '../../support/servers/redis-command.js';
 import { describeOn } from '../../support/stores.js';
 import { type Replica, Replicas, STOPPED } from '../idempotency/crashing-replicas.js';
 
@@ -156,5 +157,27 @@ describeOn(['redis', 'postgres'], 'forget --all', (start) => {
     ['forget', 'payment', '--all', '--caller', '7'],
   ])('rejects: %s %s', async (...words) => {
     expect(await runCommand(words, replicas.place.place)).toMatchObject({ code: 2 });
+  });
+});
+
+describeOn(['redis'], 'calls', (start) => {
+  const replicas = new Replicas(start);
+  const said = async (...more: string[]) =>
+    (await runCommand(['calls', '--namespace', replicas.namespace, ...more], replicas.place.place)).said;
+  beforeEach(async () => stop(await replicas.boot({ call: { onCrash: 'reject' } }), 'mine'));
+
+  it("shows no other namespace's stopped calls in a scan, and no other tenant's in a list", async () => {
+    expect(await said('--scan')).toContain('payment:mine');
+    expect(await said('--scan', '--namespace', 'staging')).not.toContain('payment:mine');
+    expect(await said()).toContain('payment:mine');
+    expect(await said('--tenant', 'north')).not.toContain('payment:mine');
+  });
+
+  it('adds a missing call to the index with --scan', async () => {
+    await said();
+    await redisCommand(Number(new URL(replicas.place.place!).port), 'DEL', 'idempotency:open');
+    expect(await said()).not.toContain('payment:mine');
+    await said('--scan');
+    expect(await said()).toContain('payment:mine');
   });
 });
