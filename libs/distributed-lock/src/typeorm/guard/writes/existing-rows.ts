@@ -34,7 +34,7 @@ export class ExistingRows {
     try {
       return await insert();
     } finally {
-      expressionMap.valuesSet = given as ObjectLiteral;
+      expressionMap.valuesSet = given;
     }
   }
 
