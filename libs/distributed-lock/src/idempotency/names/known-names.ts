@@ -76,6 +76,8 @@ export const VALUE_NAMES = {
 export const CREDENTIAL_NAMES = {
   /** What precedes the token in an `Authorization` header. */
   tokenScheme: new RegExp(`^${anyOf('tokenSchemes')} +`, 'i'),
+  /** Matches the JSON of all claims that have a tenant. */
+  mayNameTenant: new RegExp(KNOWN_NAMES.tenants.map((name) => name.split(' ')[0]).join('|'), 'i'),
   loginCookie: new RegExp(`^(?!.*${anyOf('notLoginCookies')}).*${anyOf('loginCookies')}`, 'i'),
 } as const;
 
