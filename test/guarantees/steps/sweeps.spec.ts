@@ -3,7 +3,7 @@ import { deferred } from '../../support/deferred.js';
 import { billingWith, codes, deployment, LEASE_MS, SWEEP_MS } from './deployment.js';
 import { WITH_KEYS } from './provider.js';
 
-it('a slow call that still runs is left alone', async () => {
+it('a slow call that still runs is logged, and left alone', async () => {
   const { boot, clock } = deployment();
   const response = deferred();
   const slow = await boot(billingWith(({ step }) => step('charge', {}, () => response.promise, WITH_KEYS)));
@@ -12,7 +12,7 @@ it('a slow call that still runs is left alone', async () => {
   const claims = slow.sent.filter((request) => request === 'claim');
   response.resolve();
 
-  expect([await call, claims, codes()]).toEqual(['ok', ['claim'], []]);
+  expect([await call, claims, codes()]).toEqual(['ok', ['claim'], ['CALL_OVERDUE']]);
 });
 
 it('the entry of a completed call is closed, if the call itself could not close it', async () => {
