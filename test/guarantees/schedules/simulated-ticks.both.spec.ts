@@ -104,8 +104,8 @@ describe('the stories of jobs', () => {
     {
       invariant: 'no tick starts in a pause',
       file: 'core/scheduling/tick-run.ts',
-      instead: 'if (await this.#checkPause(leases)) return true;',
-      write: '',
+      instead: "if (!pauses || origin === 'repeat') return false;",
+      write: 'return false;',
     },
     {
       invariant: 'no tick of a pause runs after it',

@@ -161,6 +161,16 @@ describe('a pause', () => {
     ]);
   });
 
+  it('skips a tick that has waited for the lock of its job since before it', async () => {
+    const app = await cluster.boot(report(DAILY));
+    await until('03-01T05:59:59');
+    await cluster.store.tryAcquire({ key: 'shop:report', ownerId: 'a'.repeat(32), ttlMs: 3_000 }, 1_000);
+    await until('03-01T06:00:01');
+    await app.jobs.pause('report');
+    await until('03-01T06:01');
+    expect(cluster.runs).toEqual([]);
+  });
+
   it('makes a tick wait while it cannot be read', async () => {
     await cluster.boot(report(DAILY));
     const outage = jest.spyOn(cluster.store.board!, 'readNote').mockImplementation(fail);

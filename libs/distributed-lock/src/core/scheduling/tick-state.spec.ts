@@ -52,7 +52,7 @@ describe('the state of a tick', () => {
   it.each<[Fact[], string]>([
     [
       ['retained'],
-      'locked, succeeded, failed, failed kept, former done, done, missed, retained, begun, due, ended',
+      'locked, succeeded, failed, failed kept, former done, done, missed, retained, begun, due, ended, paused',
     ],
     [['former done'], 'locked, succeeded, failed, failed kept, former done, split, failing, paused'],
     [['locked'], 'locked, succeeded'],

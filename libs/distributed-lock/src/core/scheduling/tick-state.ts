@@ -95,6 +95,8 @@ export const STATE: DecisionTable<DetailedState> = {
     [{ due: true, retained: true, 'may start late': true }, 'running'],
     [{ due: true, retained: true }, 'missed'],
     ...overWithoutResult({ ended: true }),
+    // The replica that skipped it has exited before `done`.
+    [{ paused: true, failing: false }, 'paused'],
   ],
   otherwise: 'unknown',
 };
