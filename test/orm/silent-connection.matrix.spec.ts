@@ -15,7 +15,7 @@ import { newConnectionName, ORMS, ORMS_IN_ROTATION, startModule } from './paymen
 import { type SweepDatabase, useSweepDatabase } from './sweep/replica.js';
 
 const LEASE_MS = 3_000;
-const RENEWED = { transactional: true, leaseMs: LEASE_MS, waitMs: 0 } as const;
+const RENEWED = { transactional: { isolation: 'READ COMMITTED' }, leaseMs: LEASE_MS, waitMs: 0 } as const;
 const opened = new Opened();
 let lastId = 0;
 
