@@ -1,5 +1,5 @@
 // Polls every `PaymentFlow` of the application. It needs `ScheduleModule.forRoot()`.
-// From nestjs-distributed-lock 2.0. Keep this line in your copy, to compare it with later releases.
+// From nestjs-distributed-lock 3.0. Keep this line in your copy, to compare it with later releases.
 import { AsyncResource } from 'node:async_hooks';
 
 import { Inject, Injectable, Logger, Module, type OnModuleInit, type Type } from '@nestjs/common';
