@@ -326,7 +326,10 @@ const commands = {
     );
   },
 
-  unfinished: async () => (await app.get(IdempotencyService).unfinished()).map(({ key }) => key),
+  async stopped() {
+    const calls = await app.get(IdempotencyService).unfinished();
+    return calls.filter(({ reason }) => reason === 'crashed').map(({ key }) => key);
+  },
 
   resolve: (key: string, result: unknown) => app.get(IdempotencyService).resolve(key, result),
 

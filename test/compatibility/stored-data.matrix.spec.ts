@@ -48,11 +48,11 @@ for (const release of RECORDED_RELEASES)
 
     if (stopsCalls(release))
       it('keeps a call stopped and listed, until it is resolved', async () => {
-        expect(await present.do('unfinished')).toEqual(['stopped']);
+        expect(await present.do('stopped')).toEqual(['stopped']);
         await expect(present.do('runOnce', 'stopped')).rejects.toThrow('IDEMPOTENCY_OUTCOME_UNKNOWN');
         await present.do('resolve', 'stopped', { receipt: 'by hand' });
         expect(await present.do('runOnce', 'stopped')).toEqual({ receipt: 'by hand' });
-        expect(await present.do('unfinished')).toEqual([]);
+        expect(await present.do('stopped')).toEqual([]);
       });
 
     it('raises the same fence row, and writes through the old trigger', async () => {
