@@ -38,6 +38,7 @@ const MARKS = {
   'The result of a step': 'marked-step',
   'The result of `attempt.transaction()`': 'marked-transaction',
   'The error of a call with steps': 'marked-error',
+  "The error of a stopped call, and its provider's host": 'marked-cause',
   "An operator's reason": 'marked-reason',
   "A request's body, cookies and `Authorization`": 'marked-request',
   'The input of a step': 'marked-input',
@@ -96,6 +97,12 @@ class Billing {
   @Locked('invoice:<id>')
   async pay(id: string, requestId: string, _card: string, @CurrentAttempt() attempt?: Attempt) {
     return runSteps(attempt!);
+  }
+
+  @Idempotent('payout:<1>')
+  @Locked('invoice:<0>')
+  async payOut(_id: string, _requestId: string) {
+    throw Object.assign(new Error('marked-cause'), { outcome: 'unknown' });
   }
 }
 
@@ -215,6 +222,8 @@ describeOnDatabases(['postgres'], 'Personal data', (start) => {
       // A recovery may be at work on the same call.
       for (const path of ['service', 'steps'])
         await eventually(async () => expect(await post(path)).toBe(201));
+      await expect(app.get(Billing).payOut('marked-lock', 'marked-business')).rejects.toThrow();
+      show(await calls.unfinished());
       const lost = locks.withLock('invoice:marked-lock', async () => {
         await eventually(async () =>
           expect(JSON.stringify(await locks.inspector.snapshot())).toContain('marked-lock'),
@@ -226,7 +235,12 @@ describeOnDatabases(['postgres'], 'Personal data', (start) => {
       expect(foundIn(await allTexts())).toEqual(documented(isEncrypted));
 
       const ofClient = (operation: string) => ({ key: 'marked-client-key', caller: caller(), operation });
-      for (const call of ['payment:marked-business', ofClient('POST /steps'), ofClient('POST /rejected')])
+      for (const call of [
+        'payment:marked-business',
+        'payout:marked-business',
+        ofClient('POST /steps'),
+        ofClient('POST /rejected'),
+      ])
         expect(await calls.forget(call)).toBe('forgotten');
       const left = 'SELECT body FROM idempotency_record UNION SELECT body FROM idempotency_record_journal';
       expect(
