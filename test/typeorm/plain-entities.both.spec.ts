@@ -186,7 +186,7 @@ for (const [guard, fenced] of [
               await manager.findOneBy(Wallet, { id });
               throw new Error('rolled back');
             })
-            .catch((error) => error.message === 'rolled back' || Promise.reject(error)),
+            .catch((error: Error) => error.message === 'rolled back' || Promise.reject(error)),
         async (row) => Object.assign(row, await load(row.id)),
         (row) => dataSource.query(raw(row)),
         (row) => dataSource.transaction(({ queryRunner }) => queryRunner!.query(raw(row))),

@@ -222,7 +222,7 @@ describeOnDatabases(['postgres'], 'Personal data', (start) => {
       // A recovery may be at work on the same call.
       for (const path of ['service', 'steps'])
         await eventually(async () => expect(await post(path)).toBe(201));
-      await expect(app.get(Billing).payOut('marked-lock', 'marked-business')).rejects.toThrow();
+      await expect(app.get(Billing).payOut('marked-lock', 'marked-business')).rejects.toThrow('marked-cause');
       show(await calls.unfinished());
       const lost = locks.withLock('invoice:marked-lock', async () => {
         await eventually(async () =>

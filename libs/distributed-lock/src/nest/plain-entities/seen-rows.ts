@@ -96,7 +96,8 @@ function areComparable(before: unknown, now: unknown): boolean {
 
 /** Drivers return a boolean as a number, and a number as text, perhaps with trailing zeros. */
 function textOf(value: unknown): string {
-  if (value === null) return 'null';
+  const text = String(value);
+  if (value === null) return text;
   if (typeof value === 'boolean' || isDate(value)) return `=${Number(value)}`;
-  return `=${String(value as string).replace(TRAILING_ZEROS, '$1$2')}`;
+  return `=${text.replace(TRAILING_ZEROS, '$1$2')}`;
 }

@@ -166,9 +166,9 @@ const DECIMAL_TYPE = /^(?:decimal|numeric)$/;
 const DECIMAL = /^-?(?:0|[1-9]\d{0,9})(?:\.(\d+))?$/;
 
 function isStoredAsGiven({ type, scale = 0 }: Column, value: unknown): boolean {
-  if (DECIMAL_TYPE.test(String(type)) && value !== null) {
-    const [isDecimal, fraction = ''] = DECIMAL.exec(String(value as string)) ?? [];
-    return isDecimal !== undefined && fraction.length <= scale;
+  if (DECIMAL_TYPE.test(String(type))) {
+    const [isDecimal, fraction = ''] = DECIMAL.exec(String(value)) ?? [];
+    return value === null || (isDecimal !== undefined && fraction.length <= scale);
   }
   if (typeof value === 'string') return type === String || TEXT_TYPE.test(String(type));
   return value === null || typeof value === 'boolean' || Number.isSafeInteger(value);
