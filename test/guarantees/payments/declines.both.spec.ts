@@ -4,6 +4,7 @@ import { once } from 'node:events';
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { text } from 'node:stream/consumers';
+import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Body, ConflictException, Controller, HttpException, Inject, Param, Post, Req } from '@nestjs/common';
 import {
@@ -29,6 +30,8 @@ class Provider {
   readonly funded = new Set<string>();
   charges = 0;
   requests = 0;
+  /** If true, the next request gets a 429. */
+  isLimited = false;
   gate: Promise<void> = Promise.resolve();
   readonly #responses = new Map<unknown, [number, object]>();
   readonly server = createServer((request, response) => void this.#serve(request, response));
@@ -45,6 +48,10 @@ class Provider {
 
   #charge(card: string): [number, object] {
     if (card === 'pm_timeout') return [504, { error: { type: 'api_error' } }];
+    if (this.isLimited) {
+      this.isLimited = false;
+      return [429, { error: { type: 'rate_limit_error', message: 'Too many requests' } }];
+    }
     if (!this.funded.has(card)) return [402, { error: { type: 'card_error', code: 'card_declined' } }];
     return [200, { id: `pi_${(this.charges += 1)}` }];
   }
@@ -52,6 +59,7 @@ class Provider {
 
 const isDecline = (error: unknown) => error instanceof Stripe.errors.StripeCardError;
 const as402 = () => Promise.reject(new HttpException('Declined', 402));
+const mapDecline = (error: Error) => (isDecline(error) ? as402() : Promise.reject(error));
 const STEP = { onUnknown: 'rerun', keyTtlMs: 3_600_000, isStoredRefusal: isDecline } as const;
 
 class Payments {
@@ -73,6 +81,29 @@ class Payments {
     const charge = (name: string) =>
       attempt!.step(name, name === 'main' ? 'pm_empty' : card, this.charge, STEP);
     return charge('main').catch(() => charge('fallback'));
+  }
+
+  @Idempotent('service:<id>')
+  async payWithoutSteps(id: string, card: string) {
+    return this.charge(card);
+  }
+
+  /** Only the provider's response shows the decline. */
+  @Idempotent('own-error:<id>')
+  async payWithOwnError(id: string, card: string) {
+    return this.charge(card).catch(() => Promise.reject(new Error('No payment')));
+  }
+
+  /** Only the error shows the decline, because the requests of such a method are not watched. */
+  @Idempotent('rerun:<id>', { onCrash: 'rerun' })
+  async payWithRerun(id: string, card: string) {
+    return this.charge(card);
+  }
+
+  @Idempotent('locked-service:<id>')
+  @Locked('order:<id>')
+  async payUnderLock(id: string, card: string) {
+    return this.charge(card);
   }
 }
 
@@ -107,6 +138,26 @@ class Orders {
   @Post('fallback')
   async fallback(@Param('id') id: string, @Body('card') card: string) {
     return this.payments.payWithFallback(id, card).catch(as402);
+  }
+
+  @Post('service')
+  async service(@Param('id') id: string, @Body('card') card: string) {
+    return this.payments.payWithoutSteps(id, card).catch(mapDecline);
+  }
+
+  @Post('own-error')
+  async ownError(@Param('id') id: string, @Body('card') card: string) {
+    return this.payments.payWithOwnError(id, card).catch(as402);
+  }
+
+  @Post('rerun')
+  async rerun(@Param('id') id: string, @Body('card') card: string) {
+    return this.payments.payWithRerun(id, card).catch(mapDecline);
+  }
+
+  @Post('locked-service')
+  async lockedService(@Param('id') id: string, @Body('card') card: string) {
+    return this.payments.payUnderLock(id, card).catch(mapDecline);
   }
 
   @Post('route-with-step')
@@ -238,7 +289,16 @@ function describeOwnTry({ provider, pay, doubleClick }: ReturnType<typeof useRep
 
 describeOnEachStore('an encrypted decline', (start) => {
   const encryption = aesGcmEncryption([Buffer.alloc(32, 1)]);
-  describeOwnTry(useReplicas(start, 'Express', { encryption }), ['route', 'step']);
+  const shop = useReplicas(start, 'Express', { encryption });
+  const { provider, pay } = shop;
+  describeOwnTry(shop, ['route', 'step', 'service']);
+
+  it('does not go to the duplicate of a later try that has failed for another reason', async () => {
+    expect(await pay('service')).toBe(402);
+    await sleep(50); // The store counts the age of the decline in milliseconds.
+    provider.isLimited = true;
+    expect([await shop.doubleClick('service'), provider.charges]).toEqual([[500, 201], 1]);
+  });
 });
 
 describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
@@ -246,6 +306,7 @@ describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
     const shop = useReplicas(start, adapter);
     const { provider, replicas, pay } = shop;
     describeOwnTry(shop, ['route', 'request', 'step', 'fallback', 'route-with-step']);
+    describeOwnTry(shop, ['service', 'own-error', 'rerun']);
 
     it.each(['try-in-body', 'key-function', 'rejecting'])(
       'is replayed if the key may name one try: %s',
@@ -256,17 +317,32 @@ describe.each(['Express', 'Fastify'] as const)('on %s', (adapter) => {
       },
     );
 
-    it('goes to a duplicate that has waited for the same lock', async () => {
+    it.each(['locked', 'locked-service'])(
+      'goes to a duplicate that has waited for the same lock: %s',
+      async (route) => {
+        const { app, store } = replicas[0]!;
+        const settle = jest.spyOn(store, 'settle');
+        const lease = await app.nest.get(LockService).acquire(`order:${orders}`);
+        const sent = [];
+        for (const count of [1, 2]) {
+          sent.push(pay(route));
+          await until('the call has freed its record', () => settle.mock.calls.length === count);
+        }
+        await lease.release();
+        expect([await Promise.all(sent), provider.requests]).toEqual([[402, 402], 1]);
+      },
+    );
+
+    it('does not go to a new try that waits for the lock', async () => {
       const { app, store } = replicas[0]!;
+      expect(await pay('locked-service')).toBe(402);
+      provider.funded.add('pm_first');
       const settle = jest.spyOn(store, 'settle');
       const lease = await app.nest.get(LockService).acquire(`order:${orders}`);
-      const sent = [];
-      for (const count of [1, 2]) {
-        sent.push(pay('locked'));
-        await until('the call has freed its record', () => settle.mock.calls.length === count);
-      }
+      const sent = pay('locked-service');
+      await until('the call has freed its record', () => settle.mock.calls.length === 1);
       await lease.release();
-      expect([await Promise.all(sent), provider.requests]).toEqual([[402, 402], 1]);
+      expect([await sent, provider.charges]).toEqual([201, 1]);
     });
 
     it('lets a new try pay once, although the first command to delete it is lost', async () => {

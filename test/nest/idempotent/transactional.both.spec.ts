@@ -3,6 +3,7 @@ import type { Server } from 'node:http';
 import {
   ClassSerializerInterceptor,
   Controller,
+  HttpException,
   Injectable,
   Param,
   Post,
@@ -42,6 +43,8 @@ import {
 } from 'typeorm';
 
 import { describeOnEachDialect } from '../../support/databases.js';
+import { deferred } from '../../support/deferred.js';
+import { until } from '../../support/eventually.js';
 import { Invoice, InvoiceLine, Label } from '../../support/invoices.js';
 import { Owners } from '../../support/owners.js';
 
@@ -99,6 +102,20 @@ class Billing {
   @Locked('invoice:<id>', settings)
   async claimInside(id: string, @CurrentManager() _manager?: EntityManager): Promise<string> {
     return id;
+  }
+
+  /** What the methods that debit do. */
+  debit!: () => Promise<string>;
+
+  @Idempotent('debit:<id>', { sharedKey: true, transactional: { claim: 'inside' } })
+  async debitInside(id: string, @CurrentManager() _manager?: EntityManager): Promise<string> {
+    return this.debit();
+  }
+
+  @Idempotent('debit:<id>', { sharedKey: true, transactional: { claim: 'inside' } })
+  @Locked('invoice:<id>', { ttlMs: 60_000, waitMs: 20_000 })
+  async debitInsideUnderLock(id: string, @CurrentManager() _manager?: EntityManager): Promise<string> {
+    return this.debit();
   }
 
   /** Does not use the manager, so this would be a separate transaction. */
@@ -168,6 +185,7 @@ describeOnEachDialect('@Idempotent({ transactional }) in an application', (start
   let billing: Billing;
   let locks: LockService;
   let dataSource: DataSource;
+  let store: ReturnType<typeof typeormIdempotencyStore>;
 
   const entities = [Invoice, InvoiceLine, Label, Customer];
 
@@ -183,9 +201,10 @@ describeOnEachDialect('@Idempotent({ transactional }) in an application', (start
           inject: [DataSource],
           useFactory: async (source: DataSource) => {
             await createIdempotencyTable(source);
+            store = typeormIdempotencyStore({ dataSource: source });
             return {
               store: memoryStore(),
-              idempotency: { store: typeormIdempotencyStore({ dataSource: source }), caller: 'anybody' },
+              idempotency: { store, caller: 'anybody' },
             };
           },
         }),
@@ -217,6 +236,36 @@ describeOnEachDialect('@Idempotent({ transactional }) in an application', (start
       await held.release();
     },
   );
+
+  // SQLite has one connection, so the duplicate does not begin before the decline.
+  if (dialect !== 'sqlite')
+    it.each(['debitInside', 'debitInsideUnderLock'] as const)(
+      'gives a decline to the duplicate that has waited for it, and lets a later try pay (%s)',
+      async (method) => {
+        const [begun, declined, ended] = [deferred(), deferred(), deferred()];
+        billing.debit = async () => {
+          billing.debit = () => Promise.resolve('paid');
+          begun.resolve();
+          await declined.promise;
+          throw new HttpException('No funds', 402);
+        };
+        const call = () => billing[method](method).catch((error: HttpException) => error.getStatus());
+        const first = call().finally(ended.resolve);
+        await begun.promise;
+        // The duplicate's second read follows its wait. It must not fall between the rollback and the note.
+        const read = store.read.bind(store);
+        const reads = jest.spyOn(store, 'read').mockImplementationOnce(read);
+        reads.mockImplementationOnce((...args) => ended.promise.then(() => read(...args)));
+        let hasWaitedForLock = false;
+        const unsubscribe = locks.events.subscribe(({ type }) => (hasWaitedForLock ||= type === 'waiting'));
+        const duplicate = call();
+        await until('the duplicate waits', () => hasWaitedForLock || reads.mock.calls.length === 2);
+        declined.resolve();
+        expect([await first, await duplicate, await call()]).toEqual([402, 402, 'paid']);
+        unsubscribe();
+        reads.mockRestore();
+      },
+    );
 
   if (dialect === 'postgres')
     it("keeps a stale owner's claim from the table of records, where it would block the successor", async () => {

@@ -22,8 +22,10 @@ export function mayFollowDecline(
   { options, local }: RunOnceCall,
   response: ClaimAnswer | undefined,
 ): boolean {
-  if (!options.finalErrors?.isDecline || local.isDuplicate) return false;
-  return response?.kind === 'mismatch' || (response?.kind === 'done' && response.result.outcome === 'error');
+  if (!options.finalErrors?.isDecline) return false;
+  // Another request, such as one with another card, is a new try even if it has waited.
+  if (response?.kind === 'mismatch') return true;
+  return !local.isDuplicate && response?.kind === 'done' && response.result.outcome === 'error';
 }
 
 /**
