@@ -1,6 +1,8 @@
 // test/guarantees/messages/busy-locks.matrix.spec.ts puts such jobs back into real queues.
 import { runInThisContext } from 'node:vm';
 
+import { ConsoleLogger, Logger } from '@nestjs/common';
+
 import { ShuttingDownError } from '../core/index.js';
 import { Idempotent, Locked } from './index.js';
 import { hasRunNothing } from './rejected-jobs.js';
@@ -54,18 +56,19 @@ describe('a job that a shutdown has rejected', () => {
 
 describe('a rejected job whose processor calls a service', () => {
   /** The processor is compiled from text, so that no coverage counter gets into its source. */
-  function processorWith(body: string): object {
+  function processorWith(body: string, logger: object = new Logger('Jobs')): object {
     const Jobs = runInThisContext(`(class {
       async process(job) { ${body} }
       async handle(job) { await this.accounts.process(job.data.id); }
       async charge() { await fetch('/charges'); }
     })`);
-    return Object.assign(new Jobs(), { accounts: new (classWith(locked()))() });
+    return Object.assign(new Jobs(), { logger, accounts: new (classWith(locked()))() });
   }
   const CALL = 'this.accounts.process(job.data.id)';
 
   it.each([
     `await ${CALL};`,
+    `console.log(job.id); await ${CALL};`,
     `this.logger.log(\`Job \${job.id}\`); const result = await ${CALL}; return { result };`,
     `if (!job.data.id) throw new Error('No id.'); return ${CALL};`,
     `if (job.name === 'a') return ${CALL}; await this.handle(job);`,
@@ -90,7 +93,36 @@ describe('a rejected job whose processor calls a service', () => {
     `switch (job.name) { case 'a': await ${CALL}; case 'b': await ${CALL}; }`,
     `switch (job.name) { case 'a': await ${CALL}; break; } await ${CALL};`,
     `await this.process(job);`,
+    `logger.log(job.id); await ${CALL};`,
+    `const console = this.audit; console.log(job.id); await ${CALL};`,
   ])('may have had an effect: %s', (body) => {
     expect(goesBack(processorWith(body))).toBe(false);
+  });
+
+  describe('after a call of this.logger', () => {
+    const BODY = `await this.logger.log(job.id); await ${CALL};`;
+    const log = async () => undefined;
+    class Audit extends Logger {
+      override log = log;
+    }
+    class AuditRows extends ConsoleLogger {
+      protected override printMessages() {}
+    }
+
+    it.each([
+      ['a ConsoleLogger', new ConsoleLogger()],
+      ['the console', console],
+    ])('has run nothing if that is %s', (_, logger) => {
+      expect(goesBack(processorWith(BODY, logger))).toBe(true);
+    });
+
+    it.each([
+      ['a service of the application', { log }],
+      ['a subclass of Logger', new Audit()],
+      ['a subclass of ConsoleLogger', new AuditRows()],
+      ['a Logger with a replaced method', Object.assign(new Logger(), { log })],
+    ])('may have had an effect if that is %s', (_, logger) => {
+      expect(goesBack(processorWith(BODY, logger))).toBe(false);
+    });
   });
 });

@@ -68,12 +68,6 @@ export function unwrappedBodyOf(holder: object, name: string): AnyNode | undefin
   return hasCodeInParameters ? undefined : source?.body;
 }
 
-const LOGGING = /^(?:console|(?:this\.)?log(?:ger)?)\.(?:log|trace|debug|verbose|info|warn|error|fatal)$/;
-
-export function isLogging({ callee }: CallExpression): boolean {
-  return LOGGING.test(pathOf(callee)?.join('.') ?? '');
-}
-
 /** The name of the method's `@CurrentLease()` parameter, for messages. */
 export function leaseName(method: DecoratedMethod, { parameters }: MethodSource): string {
   const [index = -1] = isLocked(method) ? method.leaseParameters : [];

@@ -5,10 +5,12 @@ import type { AnyNode } from 'acorn';
 
 import { LockService } from '../../core/index.js';
 import { ownValueOf } from '../framework/unless-it-throws.js';
-import { isLogging, methodsInUse, nodesIn, pathOf, unwrappedBodyOf } from './method-syntax.js';
+import { methodsInUse, nodesIn, pathOf, unwrappedBodyOf } from './method-syntax.js';
 
 /** Ends a timer, a signal or a subscription. */
 const STOPS = /^(?:clear(?:Interval|Timeout)|Promise\.all(?:Settled)?|.+\.(?:abort|unsubscribe|complete))$/;
+/** The name is enough here: even a service that stores its lines closes nothing. */
+const LOGGING = /^(?:console|(?:this\.)?log(?:ger)?)\.(?:log|trace|debug|verbose|info|warn|error|fatal)$/;
 
 /** True if the provider makes calls, and its hook only sets flags, stops timers and signals, logs and waits. */
 export function onlyStopsOwnCalls(provider: object, name: string): boolean {
@@ -40,7 +42,8 @@ function closesNothing(node: AnyNode): boolean {
   if (node.type === 'NewExpression') return pathOf(node.callee)?.join('.') === 'Error';
   if (node.type === 'TaggedTemplateExpression') return false;
   if (node.type !== 'CallExpression') return true;
-  return isLogging(node) || STOPS.test(pathOf(node.callee)?.join('.') ?? '');
+  const callee = pathOf(node.callee)?.join('.') ?? '';
+  return LOGGING.test(callee) || STOPS.test(callee);
 }
 
 /** Assigning anything else may take a client away. A minifier writes `!0` for `true`. */
