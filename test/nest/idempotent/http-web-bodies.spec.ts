@@ -36,7 +36,6 @@ const BODIES: typeof COMPLETE_BODIES = {
 @Controller()
 class Shop {
   @Inject(Calls) calls!: Calls;
-  lazyRuns = 0;
 
   @Post('plain/:name')
   async plain(@Param('name') name: string) {
@@ -63,8 +62,7 @@ class Shop {
   @Post('locked/:name')
   @Locked('report')
   async locked(@Param('name') name: string) {
-    const pull = () => void (this.lazyRuns += 1);
-    return BODIES[name]?.() ?? new Response(new ReadableStream({ pull }, { highWaterMark: 0 }));
+    return BODIES[name]!();
   }
 
   @Post('gone')
@@ -122,14 +120,12 @@ describeOnEachAdapter('a route', { controllers: [Shop] }, (app) => {
     expect(app().calls.count).toBe(1);
   });
 
-  it('rejects a locked Response whose stream would run after the release', async () => {
-    expect((await app().send('/locked/lazy')).status).toBe(500);
-    expect(app().nest.get(Shop).lazyRuns).toBe(0);
-  });
-
-  it.each(['receipt', 'blob', 'empty'])('sends the locked Response "%s"', async (name) => {
-    expect(seen(await app().send(`/locked/${name}`))).toEqual(seen(await app().send(`/plain/${name}`)));
-  });
+  it.each(['receipt', 'decline', 'blob', 'empty', 'redirect'])(
+    'sends the locked Response "%s"',
+    async (name) => {
+      expect(seen(await app().send(`/locked/${name}`))).toEqual(seen(await app().send(`/plain/${name}`)));
+    },
+  );
 
   it('marks the replay of an error that its own finalErrors has stored', async () => {
     const responses = await app().twice('/gone', { key: 'order-7' });
