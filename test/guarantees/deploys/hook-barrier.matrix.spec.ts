@@ -8,7 +8,7 @@ import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq
 import { Controller, Inject, Param, Post, type INestApplication, type ModuleMetadata } from '@nestjs/common';
 import { CqrsModule, EventBus, EventsHandler } from '@nestjs/cqrs';
 import { Test } from '@nestjs/testing';
-import { Queue } from 'bullmq';
+import { Queue, Worker, type Job } from 'bullmq';
 import BullQueue from 'bull';
 import { DistributedLockModule, Locked, LockService, memoryStore } from 'nestjs-distributed-lock';
 
@@ -292,6 +292,42 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
       const awaitJobs = () => until('all jobs are done', () => log.includes('credited 3'));
       await closeBesideJob(hooks({ beforeApplicationShutdown: awaitJobs }));
       expect(log).toHaveLength(6);
+    });
+  });
+
+  describe.each([
+    ['a field', 'onModuleDestroy', (worker: Worker) => worker],
+    ['a list', 'onModuleDestroy', (worker: Worker) => [worker]],
+    ['a map', 'beforeApplicationShutdown', (worker: Worker) => new Map([['payouts', worker]])],
+  ])('of a plain Worker in %s, which closes in %s', (_, hook, hold) => {
+    /** Begins the shutdown while four jobs are running, and 196 are queued. */
+    async function closeBesideBacklog(work: (job: Job) => Promise<unknown>) {
+      const [name, connection] = [`payouts-${(queues += 1)}`, { url: redis.url }];
+      const queue = new Queue(name, { connection });
+      opened.atEnd(() => queue.close());
+      const worker = new Worker(name, work, { connection, concurrency: 4 });
+      opened.atEnd(() => worker.close());
+      await boot({ providers: [hooks({ held: hold(worker), [hook]: () => worker.close() })] });
+      await queue.addBulk(Array.from({ length: 200 }, () => ({ name: 'payout', data: {} })));
+      await until('four jobs have begun', () => log.length >= 4);
+      await close();
+      return queue.getJobCounts('completed', 'failed', 'waiting');
+    }
+
+    const payOut = ({ id }: Job) =>
+      locks.withLock(`payout:${id}`, async () => {
+        log.push('began');
+        await until('the shutdown has begun', () => locks.shutdownSignal.aborted);
+        await sleep(400 + 200 * (Number(id) % 4));
+      });
+
+    it('finishes its running jobs, and keeps the others', async () => {
+      expect(await closeBesideBacklog(payOut)).toEqual({ completed: 4, failed: 0, waiting: 196 });
+    });
+
+    it('fails no job that refuses to begin during a shutdown', async () => {
+      const work = async (job: Job) => (locks.shutdownSignal.throwIfAborted(), payOut(job));
+      expect(await closeBesideBacklog(work)).toEqual({ completed: 4, failed: 0, waiting: 196 });
     });
   });
 });
