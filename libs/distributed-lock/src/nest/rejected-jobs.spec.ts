@@ -101,7 +101,7 @@ describe('a rejected job whose processor calls a service', () => {
 
   describe('after a call of this.logger', () => {
     const BODY = `await this.logger.log(job.id); await ${CALL};`;
-    const log = async () => undefined;
+    const log = () => undefined;
     class Audit extends Logger {
       override log = log;
     }

@@ -39,7 +39,7 @@ export class LockedBody {
       { highWaterMark: CHUNKS_AHEAD },
     );
     const { status, statusText, headers } = original;
-    this.response = new Response(copy, { status, statusText, headers });
+    this.response = new Response(copy as ReadableStream<Uint8Array>, { status, statusText, headers });
     const stopListening = lease.onStateChange(() => {
       const loss = lease.lossError();
       if (loss) this.fail(loss);
