@@ -3,8 +3,7 @@
 
 import { finished, type Writable } from 'node:stream';
 
-import { pause, type Lease } from '../../core/index.js';
-import { realClock } from '../real-clock.js';
+import { pause, systemClock, type Lease } from '../../core/index.js';
 import { currentExecutionContext } from '../transports/request-context.js';
 
 /** A body that takes longer is live, and is sent while it runs. */
@@ -98,6 +97,6 @@ export class LockedBody {
 async function within(timeoutMs: number, work: Promise<void>): Promise<boolean> {
   const ended = new AbortController();
   void work.then(() => ended.abort());
-  await pause(realClock, { timeoutMs, signals: [ended.signal] });
+  await pause(systemClock, { timeoutMs, signals: [ended.signal] });
   return ended.signal.aborted;
 }
