@@ -18,6 +18,8 @@ const RETRY_SHARE = 1 / 10;
  * goes on after the lease has expired, because the owner keeps a record until another attempt takes it over.
  */
 export class ResultLease implements Renewable {
+  idlePlace: Renewable['idlePlace'];
+
   /** @param untilMs the monotonic time after which no renewal is sent */
   constructor(
     private readonly renewals: Renewals,

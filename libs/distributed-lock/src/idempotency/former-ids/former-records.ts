@@ -42,8 +42,7 @@ export function formerIdentitiesOf(
   if (!isMoved && !withoutCaller) return undefined;
   const former: RecordIdentity[] = [...new Set(isMoved ? [qualified, verbatim] : [])].map((one) => ({
     shared,
-    needsFingerprint,
-    ...identityOf(labelled, one, tenant, formerOperation, formerCaller),
+    ...identityOf(labelled, one, tenant, formerOperation, formerCaller, needsFingerprint),
   }));
   if (withoutCaller) {
     const key = keys.within(tenant, exactKey(withoutCaller.key).key);

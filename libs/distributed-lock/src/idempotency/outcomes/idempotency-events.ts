@@ -120,7 +120,8 @@ type Subject = Pick<IdempotencyEvent, 'key' | 'label'> & { readonly id?: string 
 
 /** If a listener throws or rejects, neither the call nor the other listeners notice. */
 export class IdempotencyListeners {
-  readonly #listeners = new Set<IdempotencyListener>();
+  /** Replaced at each change, so that an event reaches those who had subscribed when it was emitted. */
+  #listeners: readonly IdempotencyListener[] = [];
 
   /** @param observe gets each event first, with all that its emitter knows about the call */
   constructor(
@@ -134,15 +135,15 @@ export class IdempotencyListeners {
 
   /** Returns the function that ends the subscription. */
   subscribe(listener: IdempotencyListener): () => void {
-    this.#listeners.add(listener);
-    return () => void this.#listeners.delete(listener);
+    if (!this.#listeners.includes(listener)) this.#listeners = [...this.#listeners, listener];
+    return () => void (this.#listeners = this.#listeners.filter((one) => one !== listener));
   }
 
   /** @param isRecovery whether the event belongs to an attempt that a sweep has started */
   emit(subject: Subject, details: IdempotencyHappening, isRecovery = false, mayStop = false): void {
     this.observe?.(subject, details, isRecovery, mayStop);
-    if (this.#listeners.size === 0) return;
+    if (this.#listeners.length === 0) return;
     const event = { key: subject.key, label: subject.label, ...details };
-    for (const listener of [...this.#listeners]) emitSafely(listener, event);
+    for (const listener of this.#listeners) emitSafely(listener, event);
   }
 }
