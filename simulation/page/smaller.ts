@@ -64,15 +64,16 @@ export const withoutUnused: Plugin = {
     bundler.onLoad({ filter: pathFilter(UNUSED) }, async ({ path }) => {
       const exported = /^export (?:async )?(?:class|function|const) (\w+)/gm;
       const names = [...(await readFile(path, 'utf8')).matchAll(exported)].map(([, name]) => name);
-      return {
-        contents: `const nothing = new Proxy(class {}, {
-            get: (_, name) => (name === Symbol.iterator ? () => [].values() : name === 'then' ? undefined : nothing),
-            apply: () => undefined,
-            construct: () => nothing,
-          });
-          export { ${names.map((name) => `nothing as ${name}`).join()} };`,
-      };
+      return { contents: `export { ${names.map((name) => `nothing as ${name}`).join()} } from 'stub';` };
     });
+    bundler.onResolve({ filter: /^stub$/ }, ({ path }) => ({ path, namespace: 'stub' }));
+    bundler.onLoad({ filter: /./, namespace: 'stub' }, () => ({
+      contents: `export const nothing = new Proxy(class {}, {
+          get: (_, name) => (name === Symbol.iterator ? () => [].values() : name === 'then' ? undefined : nothing),
+          apply: () => undefined,
+          construct: () => nothing,
+        });`,
+    }));
   },
 };
 
@@ -90,12 +91,15 @@ const PROSE =
  */
 const UNUSED_METHODS: Readonly<Record<string, string>> = {
   AcquirePolicy: 'help timedOut unavailable waited raiseDelayMs end',
+  AsyncContext: 'enter',
   Attempts: 'leaveToNext responseWithin',
   Bank: 'requireFence',
   BaseHold: 'fences permits recordId extend knownLoss abandon requestStop terminate',
   ChainWarnings: 'beforeTaking beforeJoining ownChain once',
   ConcurrencyLimit: 'inTurn wait',
-  Execution: 'unlessTerminated onTerminate terminate afterFirstTtl',
+  Deadline: 'hasRef',
+  Execution: 'unlessTerminated onTerminate terminate afterFirstTtl separateJobs',
+  FencedOutError: 'statusCode',
   Fences:
     'checkKey setupMistakes guardedBy barOpenTransactions accept raiseAtUse checkToken evict evictWithin retainedLocks ' +
     'countIfLost requireWritable noteCounted count ' +
@@ -106,22 +110,27 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   LeaseMonitor: 'extend stopRenewing',
   Lifecycle:
     'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime holdBack policyFor noteEffects notePending ' +
-    'rejectIfTooSlow timeWork noteCall closeWhenDrained',
+    'rejectIfTooSlow timeWork noteCall closeWhenDrained delayForDrain isAcceptedWork stop stopping hasCalls ' +
+    'begun halfOver longWaitEnd endLongWaits endLongWaitsOfJobs',
   LocalKey: 'lookUpHolder responseWithoutSending nextResponse outageEnd noteFailure heldHere',
-  LockError: 'extensions',
+  LockError: 'extensions predates',
+  LockKeyInvalidError: 'statusCode',
+  LockTimeoutError: 'statusCode',
   LockServer: 'failOver isBlockedByItself keepFor hasSuccessor repeatTo watch',
   LockService:
     'open acceptToken checkOptions storeIds overview show list told pastHere noteRepeat forceRelease probe ' +
     'acquire tryAcquire acquireAhead close closeStores withLocks takeAll requestsFor join ' +
     'allStores storeNamed kindOf hasTenants contextFor checkTransaction qualify leases busy',
   MemoryStore: 'board',
-  NodeTimer: 'arm',
+  NodeTimer: 'arm cancel unref',
   NumberRule: 'named expected',
+  Period: 'endFirstHalf endLongWaits stopping halfOver longWaitsOver jobWaitsOver ended',
   Releases: 'close has sendQueued',
   Renewals: 'renewAfresh',
   ReplicaClock: 'goBack',
   SharedTimer: 'add remove arm fire',
   SimPromise: 'withResolvers',
+  StaleTokenError: 'statusCode',
   StoreLocks:
     'timeoutError overview releaseAll acquireFree acquireAhead waitForTurn raiseDelayMs keyForPermit ' +
     'waitToRetry reportFailure localKey lastAttempt holds busy',
@@ -151,9 +160,10 @@ export const INTERNAL_NAMES = new RegExp(
     '^(?:lossReportedAtMs|lostBefore|onFulfilled|onRejected|onUnhandled|readColours|receivesDuplicates|recordServer|releasedAtMs)$',
     '^(?:releasedBy|runInContext|runOutside|scheduledRun|takesNotes|updateWaitQueue|usualOutcome)$',
     '^(?:tokenHeaderWaived|delaysRejections|markerDatabases|standaloneLocks|controllerScans|fencedTemplates|writeListeners)$',
-    '^(?:longWaitEnd|longWaitMs|pauseLimit|secondKeys|secondTo|grantedAtMs|halfOver|signalListener|guardByDefault|hasFallback|forgetsExtensions|setupMistakes|rejectIfTooSlow|timeWork)$',
+    '^(?:longWait|longWaitEnd|longWaitMs|longWaitsOver|endLongWaits|pauseLimit|secondKeys|secondTo|grantedAtMs|halfOver|signalListener|guardByDefault|hasFallback|forgetsExtensions|setupMistakes|rejectIfTooSlow|timeWork)$',
     '^(?:isOfSecondKey|offersPermits|tokenOrder|countIfLost|knownLoss|onLockWait|raiseDelayMs|respondedAtMs|withOutcome|awaitedMs|allStores)$',
     '^(?:knownClasses|mainLocks|bootWait|closingAtMs|requestStop|lastFailure|awayUntilMs|cutUntilMs|isSelfTimed)$',
+    '^(?:trackKey|leaveKey|countCaller|leaveCaller|callers|begun|stopping|isAllowed|isInDoubt|takeMove|stoppedUnbegun|untracked|inspector)$',
   ].join('|'),
 );
 
