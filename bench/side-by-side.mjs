@@ -48,6 +48,13 @@ export const SUITES = {
     sliceRequests: 256,
     paths: [{ label: 'Fenced update', workload: WORKLOADS.update, warmUpMs: 14_000, measureMs: 10_000 }],
   },
+  entities: {
+    contender: 'subscription',
+    hasDatabase: true,
+    copies: 1,
+    sliceRequests: 128,
+    paths: [shortPath('Entities with a relation', WORKLOADS.renewal)],
+  },
   'no-locks': {
     contender: 'no_locks',
     hasDatabase: true,

@@ -12,10 +12,18 @@ import { median } from '../setup/rounds.mjs';
  * @param {string} name @param {{ postgres: object, redis: object, network?: object }} servers
  * @param {import('../requests/deployment.mjs').Variant} [variant] its contender is a lock in busy/locks.mjs
  */
-export async function deploy(name, { postgres, redis, network }, { contender = name, library } = {}) {
+export async function deploy(
+  name,
+  { postgres, redis, network },
+  { contender = name, library, nodeFlags } = {},
+) {
   const urls = { database: await postgres.createDatabase(name), redis: `redis://127.0.0.1:${redis.port}` };
   const program = join(import.meta.dirname, '../busy/replica.mjs');
-  const replica = await startProcessWith({ cpu: null, env: { BENCH_LIBRARY: library } }, program, contender);
+  const replica = await startProcessWith(
+    { cpu: null, nodeFlags, env: { BENCH_LIBRARY: library } },
+    program,
+    contender,
+  );
   let port = await replica.call('listen', urls, true);
   const payments = await openPayments(name, urls.database);
 
@@ -37,6 +45,7 @@ export async function deploy(name, { postgres, redis, network }, { contender = n
   return {
     name,
     pid: replica.pid,
+    call: replica.call,
     /** @returns {Promise<number>} the CPU time of the application alone */
     nodeMs: () => replica.call('cpuMs'),
     /** @param {number} clients @param {number} count @returns {Promise<void>} */

@@ -20,10 +20,13 @@ export async function withBookDeployments(names, { variants }, use) {
     for (const name of names) {
       // All builds have the same namespace and keys, so each needs its own Redis.
       const redis = await started(startRedis());
-      const { pid, send, nodeMs, verify } = await started(deploy(name, { postgres, redis }, variants[name]));
+      const { pid, call, send, nodeMs, verify } = await started(
+        deploy(name, { postgres, redis }, variants[name]),
+      );
       deployments[name] = {
         name,
         pid,
+        call,
         send: (_workload, count, clients = CLIENTS) => send(clients, count),
         counters: async () => ({ nodeMs: await nodeMs() }),
         verify,

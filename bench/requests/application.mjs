@@ -2,8 +2,6 @@
 // it.
 import 'reflect-metadata';
 
-import { GCProfiler } from 'node:v8';
-
 import { Body, Controller, Headers, Param, Post } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { TypeOrmModule } from '@nestjs/typeorm';
@@ -23,6 +21,7 @@ import { effects } from './work.mjs';
 /**
  * @typedef {object} Contender What it adds to the application.
  * @property {(key: string) => object | undefined} [tokenColumn] for the lock with this key template, if its entity is fenced
+ * @property {(tokenColumn: Contender['tokenColumn']) => EntitySchema[]} [entitiesWith] default: flat invoices and payments
  * @property {unknown[]} [imports]
  * @property {unknown[]} [providers]
  * @property {Record<string, Route>} routes by path
@@ -34,7 +33,7 @@ export async function contender(name, urls) {
   // Import the library only if this application uses it, so that baselines are measured without it.
   const create =
     (await import('./plain.mjs')).CONTENDERS[name] ?? (await import('./library.mjs')).CONTENDERS[name];
-  const { tokenColumn, imports = [], providers, routes } = create(urls);
+  const { tokenColumn, entitiesWith = flatEntities, imports = [], providers, routes } = create(urls);
   const handlers = {};
   const controllers = Object.entries(routes).map(([path, { decorators = [] }]) => {
     class Routes {
@@ -52,13 +51,12 @@ export async function contender(name, urls) {
     return Routes;
   });
 
-  const typeOrm = urls.database ? [typeOrmModule(urls.database, tokenColumn)] : [];
+  const typeOrm = urls.database ? [typeOrmModule(urls.database, entitiesWith(tokenColumn))] : [];
   const root = { module: class Shop {}, imports: [...typeOrm, ...imports], controllers, providers };
   const app = await NestFactory.create(root, { logger: ['error'] });
   for (const [path, { handlerOf }] of Object.entries(routes)) handlers[path] = await handlerOf(app);
   const server = await app.listen(0, '127.0.0.1');
   server.keepAliveTimeout = 0;
-  const collections = new GCProfiler();
 
   return {
     port: () => server.address().port,
@@ -66,12 +64,6 @@ export async function contender(name, urls) {
       const { user, system } = process.cpuUsage();
       return { nodeMs: (user + system) / 1_000, roundTrips: roundTrips(), effects: effects.count };
     },
-    watchCollections() {
-      // What has survived so far is promoted now, so that it is not counted.
-      for (let i = 0; i < 2; i += 1) globalThis.gc({ type: 'minor' });
-      collections.start();
-    },
-    promotedBytes: () => promotedBytesIn(collections.stop()),
     memory() {
       globalThis.gc();
       return process.memoryUsage();
@@ -79,24 +71,12 @@ export async function contender(name, urls) {
   };
 }
 
-/** @param {import('node:v8').GCProfilerResult} profile @returns {number} */
-function promotedBytesIn({ statistics }) {
-  const oldBytes = ({ heapSpaceStatistics }) =>
-    heapSpaceStatistics.find(({ spaceName }) => spaceName === 'old_space').spaceUsedSize;
-  const young = statistics.filter(({ gcType }) => gcType === 'Scavenge');
-  if (young.length === 0) throw new Error('V8 has not collected its young generation.');
-  return young.reduce(
-    (sum, { beforeGC, afterGC }) => sum + Math.max(0, oldBytes(afterGC) - oldBytes(beforeGC)),
-    0,
-  );
-}
-
-/** @param {string} url @param {Contender['tokenColumn']} tokenColumn @returns {import('@nestjs/common').DynamicModule} */
-function typeOrmModule(url, tokenColumn) {
+/** @param {string} url @param {EntitySchema[]} entities @returns {import('@nestjs/common').DynamicModule} */
+function typeOrmModule(url, entities) {
   return TypeOrmModule.forRoot({
     type: 'postgres',
     url,
-    entities: entitiesWith(tokenColumn),
+    entities,
     synchronize: true,
     extra: { idleTimeoutMillis: 0 }, // the pool stays open while the other contenders run
   });
@@ -118,7 +98,7 @@ function countRoundTrips() {
 }
 
 /** @param {Contender['tokenColumn']} tokenColumn @returns {EntitySchema[]} */
-function entitiesWith(tokenColumn) {
+function flatEntities(tokenColumn) {
   const text = { type: 'text' };
   const fencedBy = (key) => tokenColumn?.(key) && { lockToken: tokenColumn(key) };
   return [

@@ -7,6 +7,7 @@ import pg from 'pg';
 import { startPostgres } from '../setup/postgres-server.mjs';
 import { CPUS, setPinned, startProcess, startProcessWith, stop } from '../setup/processes.mjs';
 import { startRedis } from '../setup/redis-server.mjs';
+import { insertSubscriptionsSql } from './subscriptions.mjs';
 
 /** @typedef {Awaited<ReturnType<typeof deploy>>} Deployment */
 /** @typedef {{ postgres?: object, redis: object, clients: object }} Shared */
@@ -14,6 +15,7 @@ import { startRedis } from '../setup/redis-server.mjs';
  * @typedef {object} Workload
  * @property {string} path a route of the application
  * @property {number} lines the order lines in each request. One has about 100 bytes
+ * @property {keyof typeof INSERTS} [table] the table in which each request pays a row. Default: `invoice`
  * @property {boolean} [isIdempotent] a retry must get the first response
  * @property {boolean} [isReplay] each request retries one that an earlier workload has sent to this path
  */
@@ -27,9 +29,15 @@ import { startRedis } from '../setup/redis-server.mjs';
 /** @typedef {import('./clients.mjs').Responses & Counters} Sample The counters are per request. */
 
 const IN_FLIGHT = 64;
-/** The minimum number of unused invoices in the table before each benchmark round. It is more than any round pays. */
-const SPARE_INVOICES = 20_000;
+/** The minimum number of unused rows in the table before each benchmark round. It is more than any round pays. */
+const SPARE_ROWS = 20_000;
 const REPLAYED_IDS = 1_000;
+/** Each returns the SQL that creates the rows for a range of request ids. */
+const INSERTS = {
+  invoice: (first, last) =>
+    `INSERT INTO invoice (id) SELECT generate_series(${first}, ${last}); ANALYZE invoice`,
+  subscription: insertSubscriptionsSql,
+};
 
 /**
  * Starts new servers and the named applications, and stops them after `use`.
@@ -82,15 +90,13 @@ async function deploy(name, { contender = name, library, nodeFlags }, { postgres
   /** The number of first requests so far, which is also the next id. @type {Record<string, number>} */
   const sentByPath = {};
   const sentInAll = () => Object.values(sentByPath).reduce((sum, sent) => sum + sent, 0);
-  let invoices = 0;
+  let rows = 0;
 
-  const createInvoices = async () => {
-    if (!database || invoices >= sentInAll() + SPARE_INVOICES) return;
-    const first = invoices;
-    invoices = sentInAll() + 2 * SPARE_INVOICES;
-    await database.query(
-      `INSERT INTO invoice (id) SELECT generate_series(${first}, ${invoices - 1}); ANALYZE invoice`,
-    );
+  const createRows = async ({ table = 'invoice' }) => {
+    if (!database || rows >= sentInAll() + SPARE_ROWS) return;
+    const first = rows;
+    rows = sentInAll() + 2 * SPARE_ROWS;
+    await database.query(INSERTS[table](first, rows - 1));
   };
   /** @returns {Promise<Counters>} */
   const counters = async () => ({
@@ -110,37 +116,32 @@ async function deploy(name, { contender = name, library, nodeFlags }, { postgres
   return {
     name,
     pid: application.pid,
+    call: application.call,
     counters,
     /** @param {Workload} workload @param {number} count @param {number} [inFlight] @returns {Promise<void>} */
     async send(workload, count, inFlight = IN_FLIGHT) {
-      await createInvoices();
+      await createRows(workload);
       await callClients('send', workload, { inFlight, count });
-    },
-    /** The bytes that move to V8's old generation. @param {() => Promise<void>} work @returns {Promise<number>} */
-    async promotedBytesDuring(work) {
-      await application.call('watchCollections');
-      await work();
-      return application.call('promotedBytes');
     },
     /** @param {Workload} workload @param {number} forMs @returns {Promise<Sample>} */
     async run(workload, forMs) {
-      await createInvoices();
+      await createRows(workload);
       const before = await counters();
       const responses = await callClients('run', workload, { inFlight: IN_FLIGHT, forMs });
       const perRequest = ([counter, after]) => [counter, (after - before[counter]) / responses.sent];
       return { ...responses, ...Object.fromEntries(Object.entries(await counters()).map(perRequest)) };
     },
     /** Sends one more request, and retries it. Throws unless each request has had its effect once. @param {Workload} workload */
-    async verify({ path, lines, isIdempotent }) {
+    async verify({ path, lines, isIdempotent, table = 'invoice' }) {
       const id = sentByPath[path]++;
       const post = () => clients.call('post', { port, path, lines }, id);
       const first = await post();
       if (isIdempotent && (await post()) !== first) throw new Error(`${name}: a retry got another response.`);
       const [sent, { effects }] = [sentInAll(), await counters()];
       if (effects !== sent) throw new Error(`${name}: ${sent} requests had ${effects} effects.`);
-      const paid = await database?.query(`SELECT count(*)::int FROM invoice WHERE status = 'PAID'`);
+      const paid = await database?.query(`SELECT count(*)::int FROM ${table} WHERE status = 'PAID'`);
       if (paid && paid.rows[0].count !== sent)
-        throw new Error(`${name}: ${sent} requests paid ${paid.rows[0].count} invoices.`);
+        throw new Error(`${name}: ${sent} requests paid ${paid.rows[0].count} rows.`);
     },
     /**
      * The application's memory usage after a full garbage collection.

@@ -6,6 +6,7 @@ import { DataSource } from 'typeorm';
 import { decorate } from '../setup/decorate.mjs';
 import { load, OPTIONS } from '../setup/measured-build.mjs';
 import { pgLayer, prismaLayer } from './data-layers.mjs';
+import { renew, withSubscriptions } from './subscriptions.mjs';
 import { chargeCard, markPaid, order, payWithPendingRow, readAndSave, reserve, saveBody } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
@@ -31,6 +32,7 @@ export const CONTENDERS = {
   fenced_prisma: (urls) => inFencedTransaction(urls, prismaLayer, prismaAdapter),
   save: ({ redis }) => locked(redis, readAndSave),
   save_body: ({ redis }) => locked(redis, saveBody),
+  subscription: ({ redis }) => withSubscriptions(locked(redis, renew, 'subscription:<id>')),
   no_locks: ({ redis }) => withoutLocks(redis),
   pending_row: ({ redis }) => locked(redis, payWithPendingRow),
   ungathered_update: (urls) => withoutGathering(CONTENDERS.update(urls)),
@@ -81,14 +83,14 @@ function libraryModule(store, idempotency) {
   });
 }
 
-/** @param {string} store @param {import('./work.mjs').DatabaseWork} work @returns {Contender} */
-function locked(store, work) {
+/** @param {string} store @param {import('./work.mjs').DatabaseWork} work @param {string} [key] @returns {Contender} */
+function locked(store, work, key = 'invoice:<id>') {
   class Invoices {
     async handle(id, requestId, body) {
       return work(this.database, id, requestId, body);
     }
   }
-  decorate(Invoices, 'handle', [Locked('invoice:<id>')], []);
+  decorate(Invoices, 'handle', [Locked(key)], []);
   return fenced(Invoices, [libraryModule(store)]);
 }
 

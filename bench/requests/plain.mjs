@@ -7,6 +7,7 @@ import { DataSource } from 'typeorm';
 import { requirePeer } from '../setup/peers.mjs';
 import { pgLayer, prismaLayer } from './data-layers.mjs';
 import { tokenLock, tunedFence } from './hand-written-fence.mjs';
+import { renew, withSubscriptions } from './subscriptions.mjs';
 import { effects, markPaid, order, payWithPendingRow, readAndSave } from './work.mjs';
 
 /** @typedef {import('./application.mjs').Contender} Contender */
@@ -16,6 +17,8 @@ import { effects, markPaid, order, payWithPendingRow, readAndSave } from './work
 /** @type {Record<string, (urls: import('./application.mjs').Urls) => Contender>} */
 export const CONTENDERS = {
   plain_update: ({ redis }) => withDatabase((database) => underMutex(redis, markPaid.bind(null, database))),
+  plain_subscription: ({ redis }) =>
+    withSubscriptions(withDatabase((database) => underMutex(redis, renew.bind(null, database)))),
   plain_no_locks: () => withDatabase((database) => readAndSave.bind(null, database)),
   tuned_fence: (urls) =>
     withFence(urls.redis, async (database) => {

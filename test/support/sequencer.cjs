@@ -4,7 +4,7 @@ const { sep } = require('node:path');
 const { default: Sequencer } = require('@jest/test-sequencer');
 
 const takesLong = ({ path }) =>
-  /\/(?:conformance|simulated-ticks|\w+-driver\.|newest\/|nest-versions|readme\/|old-generation|(?:package|new-projects|contract|transaction-rules)\.full)[^/]*$/.test(
+  /\/(?:conformance|simulated-ticks|\w+-driver\.|newest\/|nest-versions|readme\/|allocations|(?:package|new-projects|contract|transaction-rules)\.full)[^/]*$/.test(
     path.replaceAll(sep, '/'),
   );
 
