@@ -90,15 +90,44 @@ describeOn(['redis', 'postgres'], 'Ticks on the command line', (start) => {
     expect((await open()).filter(({ plannedAt }) => [interrupted, missed].includes(plannedAt))).toEqual([]);
   });
 
+  async function runUntil(code: string) {
+    const log: unknown[] = [];
+    const logger = { log() {}, warn() {}, error: (line: unknown) => log.push(line) };
+    const app = await NestFactory.createApplicationContext(AppModule, { logger });
+    await eventually(() => expect(log.join()).toContain(code), 30_000).finally(() => app.close());
+  }
+
+  it('are repeated in one step until one fails, each once although two operators ask', async () => {
+    const work = (setup.work = jest.fn().mockRejectedValue(new Error('no paper')));
+    setup.options = { namespace: 'repeated' };
+    await runUntil('RUN_FAILED');
+    await sleep(5_000);
+    await runUntil('RUN_MISSED');
+    const show = async () => {
+      const { code, said } = await cli('repeat', 'report', '--all');
+      expect(code).toBe(1);
+      const run = () => runSuggested(said, '--reason', 'Refilled');
+      return { times: [...said.match(/^\d{4}-\S+Z$/gm)!], run };
+    };
+    const ran = () => work.mock.calls.map(([plannedAt]: [Date]) => plannedAt.toISOString());
+
+    work.mockClear();
+    const first = await show();
+    expect(await first.run()).toMatchObject({ code: 1, said: expect.stringContaining('has failed: ') });
+    expect(await first.run()).toMatchObject({ code: 1, said: expect.stringContaining('no longer those') });
+    expect(ran()).toEqual([first.times[0]]);
+
+    work.mockReset();
+    const second = await show();
+    expect(second.times).toEqual(expect.arrayContaining(first.times.slice(1)));
+    expect(second.times).not.toContain(first.times[0]);
+    await Promise.all([second.run(), second.run()]);
+    expect(ran().sort()).toEqual(second.times);
+  });
+
   it('are marked as handled in one step, if they were missed and were shown', async () => {
     const work = (setup.work = jest.fn().mockRejectedValue(new Error('no paper')));
     setup.options = { namespace: 'missed' };
-    const runUntil = async (code: string) => {
-      const log: unknown[] = [];
-      const logger = { log() {}, warn() {}, error: (line: unknown) => log.push(line) };
-      const app = await NestFactory.createApplicationContext(AppModule, { logger });
-      await eventually(() => expect(log.join()).toContain(code), 30_000).finally(() => app.close());
-    };
     await runUntil('RUN_FAILED');
     await sleep(4_000);
     await runUntil('RUN_MISSED');

@@ -4,6 +4,7 @@ import { isConfirmable, rootCauseMessage, shellCommand, warn } from '../core/ind
 import {
   JOBS_IN_SCRIPT,
   markMissedTicksHandled,
+  repeatMissedTicks,
   runsOf,
   selectMissedTicks,
   shownState,
@@ -22,7 +23,7 @@ type Command = (jobs: ScheduledJobs) => Promise<CommandResult>;
 export async function tickCommand(args: CliArgs): Promise<CommandResult> {
   if (!args.app)
     throw new UsageError('Which application? Name the compiled root module: --app dist/app.module.js');
-  const command = args.command === 'ticks' ? list(args) : args.all ? markAll(args) : change(args);
+  const command = args.command === 'ticks' ? list(args) : args.all ? changeAll(args) : change(args);
   const root = await loadRootModule(args.app);
   const { NestFactory } = await import('@nestjs/core');
   const app = await NestFactory.create(root, {
@@ -58,6 +59,7 @@ function list({ app }: CliArgs): Command {
       '',
       `To run a tick again: ${suggest('repeat')}`,
       `To close it without a run: ${suggest('mark-handled')}`,
+      `To run all missed ticks of a job: ${shellCommand('repeat', 'JOB', { all: true, app })}`,
       `To close all missed ticks of a job: ${shellCommand('mark-handled', 'JOB', { all: true, app })}`,
     ];
     return { text: text.join('\n'), data: { ticks }, isFine: true };
@@ -65,27 +67,33 @@ function list({ app }: CliArgs): Command {
 }
 
 /** Without a revision, it only shows the ticks. */
-function markAll({ key: job, app, revision, reason: given }: CliArgs): Command {
+function changeAll({ command, key: job, app, revision, reason: given, confirm }: CliArgs): Command {
+  const isRepeat = command === 'repeat';
+  if (isRepeat && confirm)
+    throw new UsageError('Nothing was changed: --confirm applies to one tick. Name it with --at.');
   const reason = given?.trim() ?? '';
-  if (!job) throw new UsageError('Which job? Write: npx nestjs-distributed-lock mark-handled JOB --all');
+  if (!job) throw new UsageError(`Which job? Write: npx nestjs-distributed-lock ${command} JOB --all`);
   if (revision !== undefined && !reason)
     throw new UsageError("Nothing was changed. Give a reason, such as --reason 'Billed by hand'.");
   const show = async (jobs: ScheduledJobs, finding: string): Promise<CommandResult> => {
     const { times, revision } = await selectMissedTicks(jobs, job);
     const data = { changed: false, job, times, revision };
     if (times.length === 0) return { text: `${finding} "${job}" has no missed tick.`, data, isFine: false };
-    const command = shellCommand('mark-handled', job, { all: true, app, revision });
+    const next = shellCommand(command, job, { all: true, app, revision });
     const text = [
       ...times,
       '',
-      `${finding} These ticks of "${job}" were missed. Repeat those whose work is still needed.`,
-      `To close exactly these without a run:\n  ${command} --reason ''`,
+      `${finding} These ticks of "${job}" were missed. ${isRepeat ? 'Mark those as handled whose work is not needed' : 'Repeat those whose work is still needed'}.`,
+      `${isRepeat ? 'To run exactly these, oldest first' : 'To close exactly these without a run'}:\n  ${next} --reason ''`,
     ];
     return { text: text.join('\n'), data, isFine: false };
   };
   return async (jobs) => {
     if (revision === undefined) return show(jobs, 'Nothing was changed yet.');
-    const report = await markMissedTicksHandled(jobs, job, { revision, reason });
+    const report = await (isRepeat ? repeatMissedTicks : markMissedTicksHandled)(jobs, job, {
+      revision,
+      reason,
+    });
     if (report.outcome === 'moved-on') return show(jobs, report.message);
     const changed = report.outcome === 'changed';
     return { text: report.message, data: { changed, job, ...report, reason }, isFine: changed };

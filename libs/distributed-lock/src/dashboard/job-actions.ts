@@ -5,6 +5,7 @@ import { errorLine } from '../idempotency/index.js';
 import {
   escapingLogger,
   markMissedTicksHandled,
+  repeatMissedTicks,
   selectMissedTicks,
   type ScheduledJobs,
 } from '../nest/index.js';
@@ -27,8 +28,11 @@ export class JobActions {
     private readonly clock: Clock,
   ) {}
 
+  /** With the `revision` of {@link missedTicks} in place of a planned time, it repeats all those ticks. */
   repeat(body: Body): Promise<Reply> {
     return replyOf(() => {
+      const { revision } = body;
+      if (typeof revision === 'string') return this.#repeatAll(nameIn(body), revision, reasonIn(body));
       const [job, plannedAt] = [nameIn(body), plannedAtIn(body)];
       return this.#start(job, body, (request) => this.jobs.repeatObserved(job, plannedAt, request));
     });
@@ -69,6 +73,27 @@ export class JobActions {
         default:
           throw new InvalidField('The field action must be pause, resume or run.');
       }
+    });
+  }
+
+  /** As for one tick, 202 means that the runs go on after the response. */
+  #repeatAll(job: string, revision: string, reason: string): Promise<Reply> {
+    let timer: { cancel(): void } | undefined;
+    let hasResponded = false;
+    return new Promise((resolve, reject) => {
+      const onBegun = (total: number): void => {
+        timer = this.clock.schedule(REPEAT_RESPONSE_MS, () => {
+          hasResponded = true;
+          const ticks = total === 1 ? `1 tick of "${job}" is` : `${total} ticks of "${job}" are`;
+          resolve([202, { outcome: 'running', message: `${ticks} being repeated.` }]);
+        });
+      };
+      void repeatMissedTicks(this.jobs, job, { revision, reason }, onBegun)
+        .then((report) => {
+          if (hasResponded && report.outcome !== 'changed') escapingLogger.error(report.message);
+          resolve([200, report]);
+        }, reject)
+        .finally(() => timer?.cancel());
     });
   }
 
