@@ -165,7 +165,7 @@ export class MongoRecordStore implements IdempotencyStore {
 }
 
 function claiming(claim: RecordClaim): readonly Fields[] {
-  const { ownerId, fingerprint, takeOver, maxAttempts } = claim;
+  const { ownerId, fingerprint, takeOver, maxAttempts, untilSettledMs = 0 } = claim;
   const running = {
     ...leased(claim),
     state: 'running',
@@ -183,7 +183,7 @@ function claiming(claim: RecordClaim): readonly Fields[] {
     [is(STATE, 'absent'), { ...running, takenOver: false, changedRequest: false }],
     [ownedBy(ownerId), leased(claim)],
     [mayTakeOver, { ...running, takenOver: true, changedRequest }],
-    [HAS_LAPSED, abandoned(claim.leaseMs + claim.keepMs)],
+    [HAS_LAPSED, abandoned(claim.leaseMs + claim.keepMs + untilSettledMs)],
   );
 }
 
