@@ -62,6 +62,7 @@ export function dashboard(): string {
 function titleOf({ name, kind }: Signal): string {
   const words = name.replace('distributed_lock.', '').replace(/[._]/g, ' ');
   const title = words.charAt(0).toUpperCase() + words.slice(1);
+  if (name.endsWith('_timestamp')) return title.replace(/timestamp$/, 'age');
   if (kind === 'histogram') return `${title} (99 % are shorter)`;
   return kind === 'counter' ? `${title}, in five minutes` : title;
 }
@@ -73,7 +74,8 @@ function queryOf(signal: Signal): string {
     return `histogram_quantile(0.99, sum by (le, ${labels}) (${inFiveMinutes(selector(`${name}_bucket`))}))`;
   if (signal.kind === 'counter') return `sum by (${labels}) (${inFiveMinutes(selector(name))})`;
   const { joined } = signal as StateSignal;
-  return `${joined} by (${labels}) (${selector(name)})`;
+  const value = `${joined} by (${labels}) (${selector(name)})`;
+  return signal.name.endsWith('_timestamp') ? `time() - ${value}` : value;
 }
 
 /** OpenTelemetry's JavaScript exporter omits the unit from metric names. */

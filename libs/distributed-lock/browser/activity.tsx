@@ -13,6 +13,7 @@ import {
   processName,
   roughDuration,
 } from './format.js';
+import { withKnownName } from './settled-names.js';
 import { state } from './state.js';
 import { KeyLink, Timeline } from './widgets.js';
 
@@ -57,19 +58,23 @@ export function Activity({ view }: { view: DashboardView }): JSX.Element {
         <Section title="Settled by operators">
           <p class="small">Calls that an operator changed, last 24 hours.</p>
           <ul>
-            {settled.slice(0, 5).map((call) => (
-              <li>
-                <div class="pair">
-                  <a class="key" href={callHash({ key: call.id })}>
-                    {callName(call)}
-                  </a>
-                  <span class="soft small">{ago(call.agoMs)}</span>
-                </div>
-                <p class="small">{identityOf({ ...call, method: call.label })}</p>
-                {call.others && <p class="small">and {plural(call.others.length, 'other call')}</p>}
-                <p class="small soft">{printable(`${call.change}: ${call.reason}`)}</p>
-              </li>
-            ))}
+            {settled
+              .slice(0, 5)
+              .map(withKnownName)
+              .map((call) => (
+                <li>
+                  <div class="pair">
+                    <a class="key" href={callHash({ key: call.id })}>
+                      {callName(call)}
+                    </a>
+                    <span class="soft small">{ago(call.agoMs)}</span>
+                  </div>
+                  <p class="small">{identityOf({ ...call, method: call.label })}</p>
+                  {!call.key && <p class="small soft">Its key and caller are in the line CALL_SETTLED.</p>}
+                  {call.others && <p class="small">and {plural(call.others.length, 'other call')}</p>}
+                  <p class="small soft">{printable(`${call.change}: ${call.reason}`)}</p>
+                </li>
+              ))}
           </ul>
         </Section>
       )}

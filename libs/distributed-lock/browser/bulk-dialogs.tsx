@@ -6,8 +6,9 @@ import { useEffect, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { printable } from '../src/core/errors/printable.js';
 import { BEFORE_FORGET_ALL } from '../src/idempotency/operator/call-texts.js';
-import { forgetAll, markAllHandled, selectCalls, selectTicks, showChange, type BulkResult } from './api.js';
+import { changeTicks, forgetAll, selectCalls, selectTicks, showChange, type BulkResult } from './api.js';
 import { callName, count, duration, identityOf, plural, timeOf } from './format.js';
+import { rememberNames } from './settled-names.js';
 import { showToast, update } from './state.js';
 import { DialogButtons, ReasonField } from './widgets.js';
 
@@ -15,7 +16,10 @@ export function ForgetAllDialog({ text }: { text: string }): JSX.Element {
   return (
     <BulkDialog
       select={() => selectCalls(text)}
-      change={(revision, reason) => forgetAll(text, revision, reason)}
+      change={({ calls, revision }, reason) => {
+        rememberNames(calls);
+        return forgetAll(text, revision, reason);
+      }}
       rowsOf={({ calls }) =>
         calls.map((call) => (
           <>
@@ -39,16 +43,41 @@ export function ForgetAllDialog({ text }: { text: string }): JSX.Element {
   );
 }
 
-export function MissedTicksDialog({ name, onClose }: { name: string; onClose: () => void }): JSX.Element {
+const TICK_CHANGES = {
+  repeat: {
+    route: 'repeat',
+    title: (ticks: string) => `Repeat ${ticks}?`,
+    advice:
+      'The job runs once for each tick, oldest first, until a run fails. A tick that needs a confirmation is left.',
+    verb: 'Repeat',
+  },
+  handled: {
+    route: 'repeat/handled',
+    title: (ticks: string) => `Mark ${ticks} as handled?`,
+    advice: 'The job does not run. These ticks count as done, and can no longer be repeated.',
+    verb: 'Mark',
+  },
+} as const;
+
+export function MissedTicksDialog({
+  kind,
+  name,
+  onClose,
+}: {
+  kind: keyof typeof TICK_CHANGES;
+  name: string;
+  onClose: () => void;
+}): JSX.Element {
+  const { route, title, advice, verb } = TICK_CHANGES[kind];
   return (
     <BulkDialog
       select={() => selectTicks(name)}
-      change={(revision, reason) => markAllHandled(name, revision, reason)}
+      change={({ revision }, reason) => changeTicks(route, { name, revision, reason })}
       rowsOf={({ times }) => times.map((time) => timeOf(new Date(time)))}
-      title={(total) => `Mark ${plural(total, 'tick')} as handled?`}
+      title={(total) => title(plural(total, 'tick'))}
       subject={`Missed ticks of ${name}. Failed and interrupted ticks are left out.`}
-      advice="The job does not run. These ticks count as done, and can no longer be repeated."
-      button={(total) => (total === 1 ? 'Mark this tick' : `Mark these ${count(total)}`)}
+      advice={advice}
+      button={(total) => (total === 1 ? `${verb} this tick` : `${verb} these ${count(total)}`)}
       onClose={onClose}
     />
   );
@@ -56,7 +85,7 @@ export function MissedTicksDialog({ name, onClose }: { name: string; onClose: ()
 
 interface BulkProps<List> {
   readonly select: () => Promise<List | Error>;
-  readonly change: (revision: string, reason: string) => Promise<BulkResult | Error>;
+  readonly change: (shown: List, reason: string) => Promise<BulkResult | Error>;
   readonly rowsOf: (list: List) => readonly ComponentChildren[];
   readonly title: (total: number) => string;
   readonly subject: string;
@@ -81,8 +110,8 @@ function BulkDialog<List extends { readonly revision: string }>(props: BulkProps
     if (!shown) return;
     const reason = new FormData(event.currentTarget as HTMLFormElement).get('reason') as string;
     setSending(true);
-    const result = await change(shown.revision, reason);
-    if (result instanceof Error || result.outcome !== 'changed') {
+    const result = await change(shown, reason);
+    if (result instanceof Error || result.outcome === 'partial' || result.outcome === 'moved-on') {
       setList(await select());
       setProblem(result.message);
       return setSending(false);

@@ -11,6 +11,7 @@ import { findCalls } from './api.js';
 import { ForgetAll, Row } from './calls.js';
 import { callName, classes, duration, lockHash, plural } from './format.js';
 import { usePolled } from './polling.js';
+import { withKnownName } from './settled-names.js';
 import { update, type CallQuery } from './state.js';
 import { Time } from './widgets.js';
 
@@ -47,7 +48,7 @@ export function CallDetail({ view, address }: { view: DashboardView; address: Ca
   const changes = (view.settled ?? []).filter(({ id: first, others }) =>
     [address.key, ...shown.keys()].some((id) => id === first || others?.includes(shortId(id))),
   );
-  const settled = changes.find(({ id, key }) => id === address.key && key);
+  const settled = changes.map(withKnownName).find(({ id, key }) => id === address.key && key);
   if (settled && !calls[0]?.key) name.current = callName(settled);
   return (
     <section id="detail" aria-labelledby="detail-key">

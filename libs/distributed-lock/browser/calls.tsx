@@ -6,7 +6,7 @@ import type { DashboardView } from '../src/dashboard/view.js';
 import { shellCommand } from '../src/core/activity/format.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { printable } from '../src/core/errors/printable.js';
-import { isStoppedRecord } from '../src/idempotency/operator/call-texts.js';
+import { describeScan, isStoppedRecord } from '../src/idempotency/operator/call-texts.js';
 import { readCalls, searchCalls } from './api.js';
 import {
   callHash,
@@ -18,6 +18,7 @@ import {
   identityOf,
   keyIn,
   plural,
+  timeOf,
 } from './format.js';
 import { tickInLogLine } from './job-search.js';
 import { usePolled } from './polling.js';
@@ -69,6 +70,7 @@ export function Calls({ calls }: { calls: NonNullable<DashboardView['calls']> })
           <span class="soft">Page {cursors.length + 1}</span>
         </nav>
       )}
+      <LastScan at={calls.scannedAt} />
       <Lookup />
     </section>
   );
@@ -90,9 +92,14 @@ function FoundCalls({ find }: { find: string }): JSX.Element {
       </ul>
       {rows.length === 0 && <p class="soft">{none}</p>}
       {rows.length > 0 && <p class="soft small">{rows.length < FULL_SEARCH ? MAY_MISS : MAY_BE_MORE}</p>}
+      <LastScan at={found instanceof Error ? undefined : found?.scannedAt} />
       <Lookup />
     </section>
   );
+}
+
+function LastScan({ at }: { at: string | undefined }): JSX.Element | null {
+  return at ? <p class="soft small">{describeScan(timeOf(new Date(at)))}</p> : null;
 }
 
 function Incomplete({ why }: { why: string | undefined }): JSX.Element | null {

@@ -7,6 +7,7 @@ import { outlineOf } from '../src/idempotency/journal/result-shapes.js';
 import { describeAction } from '../src/idempotency/operator/call-texts.js';
 import { settle, showChange } from './api.js';
 import { callName, identityOf } from './format.js';
+import { rememberNames } from './settled-names.js';
 import { showToast, update } from './state.js';
 import { DialogButtons, ReasonField } from './widgets.js';
 
@@ -25,6 +26,7 @@ export function SettleDialog({ call, action }: { call: CallView; action: CallAct
     const fields = new FormData(event.currentTarget as HTMLFormElement);
     const [result, reason] = [fields.get('result') as string | null, fields.get('reason') as string];
     setSending(true);
+    rememberNames([call]);
     const { id, revision, unfinished } = call;
     const step = ['completed', 'refused', 'no-effect'].includes(action) ? unfinished?.step : undefined;
     const report = await settle(id, {

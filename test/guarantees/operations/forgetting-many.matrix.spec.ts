@@ -151,6 +151,23 @@ describeOn(['redis', 'postgres'], 'forget --all', (start) => {
     }
   });
 
+  it('is told by calls when an index was last completed', async () => {
+    const scannedAt = '2026-03-01T06:00:00.000Z';
+    const search = jest
+      .spyOn(StoppedCalls.prototype, 'search')
+      .mockResolvedValue({ calls: [], gap: undefined, scannedAt });
+    const calls = (...more: string[]) => runCommand(['calls', ...more], replicas.place.place);
+    try {
+      expect(await calls()).toMatchObject({
+        code: 0,
+        said: expect.stringContaining(`last scan, at ${scannedAt}`),
+      });
+      expect(JSON.parse((await calls('--json')).said)).toMatchObject({ scannedAt });
+    } finally {
+      search.mockRestore();
+    }
+  });
+
   it.each([
     ['resolve', 'payment', '--all'],
     ['forget', '--all'],

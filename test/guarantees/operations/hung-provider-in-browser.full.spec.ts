@@ -15,6 +15,7 @@ import {
   IdempotencyService,
   Idempotent,
   Locked,
+  LockService,
 } from 'nestjs-distributed-lock';
 import { LockDashboardModule } from 'nestjs-distributed-lock/dashboard';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
@@ -134,15 +135,18 @@ describeWithServers(['chromium'], 'An incident', () => {
         await Promise.all(Array.from({ length: 20 }, (_, i) => pay(first + i)));
       await eventually(() => expect(logged('CALL_STOPPED')).toHaveLength(201), WAIT_MS);
       const left = async () => (await calls.unfinished()).map(({ key }) => key);
-      return { url, origin, provider, pay, left, line: logged('CALL_STOPPED').at(-1)! };
+      return { app, url, origin, provider, pay, left, line: logged('CALL_STOPPED').at(-1)! };
     }
 
     it(
       'is settled in the dashboard, from one log line',
       async () => {
-        const { url, origin, provider, pay, left, line } = await bootShop();
+        const { app, url, origin, provider, pay, left, line } = await bootShop();
         await open(url);
         await shows('h1', /201 calls are unfinished/);
+        expect(/last scan/.test(await page.locator('#calls').innerText())).toBe(
+          place.place!.startsWith('redis:'),
+        );
         await paste(line);
         await shows(
           '#detail',
@@ -168,6 +172,10 @@ describeWithServers(['chromium'], 'An incident', () => {
           '#side',
           /<img src=x.*\d[^]*POST \/invoices\/:id\/pay · caller user-7\s+and 199 other calls/,
         );
+        const { inspector } = app.get(LockService);
+        const reported = (await inspector.snapshot(inspector.mainStore))!.past.settled;
+        expect(reported).toMatchObject([{ key: '' }]);
+        expect(JSON.stringify(reported)).not.toMatch(/<img|user-7/);
 
         provider.isUp = true;
         expect([await pay(0), await pay(0), provider.charges]).toEqual([201, 201, 1]);
@@ -266,27 +274,54 @@ describeWithServers(['chromium'], 'An incident', () => {
       SLOW_MS,
     );
 
+    /** Opens the dashboard of an application that has missed some ticks. Returns the planned times of the job's runs. */
+    async function missTicks() {
+      const runs: string[] = [];
+      const job = () => {
+        class Reports {
+          @Cron('* * * * * *')
+          @Locked('report')
+          async write(plannedAt: Date) {
+            runs.push(plannedAt.toISOString());
+          }
+        }
+        return { providers: [Reports] };
+      };
+      const first = await boot(job());
+      await eventually(() => expect(runs).not.toEqual([]), WAIT_MS);
+      await first.close();
+      await new Promise((resolve) => setTimeout(resolve, 4_000));
+      const app = await boot(job());
+      await eventually(() => expect(logged('RUN_MISSED')).not.toEqual([]), WAIT_MS);
+      await open(await app.getUrl());
+      return runs;
+    }
+
+    it(
+      'repeats the missed ticks of a job in one step',
+      async () => {
+        const runs = await missTicks();
+        await press('Repeat all missed ticks: report');
+        await shows('#bulk-title', /^Repeat \d+ ticks\?$/);
+        const count = await page.locator('dialog li').count();
+        await page.getByLabel('Reason').fill('Still needed');
+        await press(`Repeat these ${count}`);
+        await shows('#note', new RegExp(`^${count} ticks of "report" are (being )?repeated`));
+        await eventually(() => {
+          const times = logged('RUN_REPEAT_REQUESTED')
+            .filter((line) => line.includes('Still needed'))
+            .map((line) => /\d{4}-\S+Z/.exec(line)![0]);
+          expect(times).toHaveLength(count);
+          expect(runs.filter((time) => times.includes(time))).toEqual(times.toSorted());
+        }, WAIT_MS);
+      },
+      SLOW_MS,
+    );
+
     it(
       'marks the missed ticks of a job as handled in one step',
       async () => {
-        let runs = 0;
-        const job = () => {
-          class Reports {
-            @Cron('* * * * * *')
-            @Locked('report')
-            async write() {
-              runs += 1;
-            }
-          }
-          return { providers: [Reports] };
-        };
-        const first = await boot(job());
-        await eventually(() => expect(runs).toBeGreaterThan(0), WAIT_MS);
-        await first.close();
-        await new Promise((resolve) => setTimeout(resolve, 4_000));
-        const app = await boot(job());
-        await eventually(() => expect(logged('RUN_MISSED')).not.toEqual([]), WAIT_MS);
-        await open(await app.getUrl());
+        await missTicks();
         await shows('#jobs', /set allowJobControl/);
         await press('Mark all missed ticks as handled: report');
         await shows('#bulk-title', /^Mark \d+ ticks as handled\?$/);

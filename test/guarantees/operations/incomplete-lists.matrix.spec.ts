@@ -89,6 +89,14 @@ describeOn(['memory', 'redis', 'postgres', 'mariadb', 'sqlite', 'mongodb'], 'A l
     expect([await gauge('search_incomplete'), await gauge('unfinished_calls')]).toEqual([0, 1]);
   });
 
+  it('says in the metric when an index was last completed', async () => {
+    const { calls, gauge, store, turns, scans } = await boot(() => Promise.resolve());
+    [turns, scans].forEach((spy) => spy?.mockRestore());
+    const { scannedAt } = await calls.unfinished();
+    expect(scannedAt instanceof Date).toBe(store.openIndex !== undefined);
+    expect(await gauge('last_scan_timestamp')).toBe(Math.floor(Number(scannedAt) / 1_000));
+  });
+
   it('keeps its count in an outage, and says that it may be incomplete', async () => {
     await crash();
     const { calls, state, gauge, turns } = await boot(() => Promise.resolve());

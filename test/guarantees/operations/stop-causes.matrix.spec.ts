@@ -4,7 +4,12 @@ import { hash } from 'node:crypto';
 import { createRequire } from 'node:module';
 
 import { Logger } from '@nestjs/common';
-import { IdempotencyService, memoryIdempotencyStore } from 'nestjs-distributed-lock';
+import {
+  IdempotencyLeaseLostError,
+  IdempotencyService,
+  type IdempotencyStore,
+  memoryIdempotencyStore,
+} from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
@@ -109,6 +114,20 @@ describeOnEachStore('A stopped call', (start) => {
       expect(await daysOf(await crash(options))).toBe(days);
     });
 
+    it.each([
+      ['a century', undefined, 36_530],
+      ['its unknownRetentionMs', 7 * DAY_MS, 7],
+    ])('for %s once it has used up maxAttempts', async (_, unknownRetentionMs, days) => {
+      const options = { call: { onCrash: 'rerun', maxAttempts: 2, unknownRetentionMs } } as const;
+      await crash(options);
+      const id = await crash(options);
+      const { pay, calls } = await replicas.boot(options);
+      expect(await pay(() => 'ran')).toBe(STOPPED);
+      expect([await daysOf(id), await daysOf(noteIdOf(id))]).toEqual([days, Math.min(days, 30)]);
+      await calls.resolve('payment:1', 'paid');
+      expect(await daysOf(id)).toBe(1);
+    });
+
     it('for a day once it is resolved in code', async () => {
       const id = await crash();
       await (await replicas.boot()).calls.resolve('payment:1', 'paid');
@@ -127,12 +146,14 @@ describeOnEachStore('A stopped call', (start) => {
 
 describe('As time passes', () => {
   let clock: ManualClock;
+  let store: IdempotencyStore;
   let calls: IdempotencyService;
   let warnings: jest.SpyInstance;
 
   beforeEach(() => {
     clock = new ManualClock(Date.now());
-    calls = new IdempotencyService({ store: memoryIdempotencyStore({ clock }), clock });
+    store = memoryIdempotencyStore({ clock });
+    calls = new IdempotencyService({ store, clock });
     jest.spyOn(Logger.prototype, 'error').mockImplementation();
     warnings = jest.spyOn(Logger.prototype, 'warn').mockImplementation().mockClear();
   });
@@ -148,6 +169,26 @@ describe('As time passes', () => {
     await clock.advance(365 * DAY_MS);
     expect(await pay(() => 'ran')).toBe(STOPPED);
     expect(await calls.unfinished()).toMatchObject([{ key: 'payout:1' }]);
+  });
+
+  it('a call that has used up maxAttempts is rejected and listed after a year, and leaves nothing once it is settled', async () => {
+    const claims = jest.spyOn(store, 'claim');
+    const pay = (work: () => unknown) =>
+      outcomeOf(calls.runOnce('payout:1', { onCrash: 'rerun', maxAttempts: 1 }, work));
+    await pay(() => Promise.reject(new IdempotencyLeaseLostError('lost', { reason: 'expired' })));
+    expect(await pay(() => 'ran')).toBe(STOPPED);
+    await clock.advance(365 * DAY_MS);
+    const restarted = new IdempotencyService({ store, clock });
+    const ofOtherApplication = new IdempotencyService({ store, clock, namespace: 'other' });
+    expect(await restarted.unfinished()).toMatchObject([{ key: 'payout:1' }]);
+    expect(await ofOtherApplication.unfinished()).toEqual([]);
+    expect(await pay(() => 'ran')).toBe(STOPPED);
+
+    await restarted.forget('payout:1');
+    await Promise.all([restarted.close(), ofOtherApplication.close()]);
+    const written = new Set(claims.mock.calls.map(([{ id }]) => id));
+    const left = await Promise.all([...written].map((id) => store.read(id, TIMEOUT_MS)));
+    expect(left.filter(Boolean)).toEqual([]);
   });
 
   it('a call that hangs is logged once and listed after five minutes, and is not counted as stopped', async () => {

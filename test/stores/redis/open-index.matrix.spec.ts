@@ -115,6 +115,25 @@ function findsStoppedCalls(deployment: () => Deployment, kind: ClientKind) {
     expect(await (await boot()).listed()).toEqual(keys);
   });
 
+  it('says up to when it has the calls without an entry, until a scan has added them', async () => {
+    const { calls, listed, kill } = await boot();
+    const { scannedAt } = await calls.unfinished();
+    expect(scannedAt).toEqual(new Date(Number(await send('HGET', `${keyPrefix}open:scan`, 'lastMs'))));
+    await kill('pay:1');
+    await eventually(async () => expect(await entries()).toBe(1));
+    await send('DEL', `${keyPrefix}open`);
+    const { inspector } = (await boot()).calls;
+    const lists = [await inspector.page('', 10), await inspector.page('', 10, true)];
+    expect([...lists, await inspector.search('pay', 10)]).toMatchObject(
+      Array(3).fill({ calls: [], scannedAt: scannedAt!.toISOString() }),
+    );
+    expect(await inspector.overdue()).toMatchObject({ count: 0, scannedAt: scannedAt!.toISOString() });
+
+    await inspector.scan();
+    expect(await listed()).toEqual(['pay:1']);
+    expect((await calls.unfinished()).scannedAt).not.toEqual(scannedAt);
+  });
+
   it('keeps the entry of a running call, and none of a duplicate, a result, a replay or a failure', async () => {
     const { calls } = await boot();
     const [begun, finished] = [deferred(), deferred()];
@@ -212,8 +231,11 @@ describeWithServers(['redis'], 'The index of open records on one server', () => 
     expect(warnings).toContain('BACKGROUND_TASK_FAILED');
     expect((await calls.inspector.page('', 10)).incomplete).toContain('+scan');
     expect((await calls.inspector.overdue()).incomplete).toContain('+scan');
+    const { incomplete, scannedAt } = await calls.unfinished();
+    expect([incomplete, scannedAt]).toEqual([expect.stringContaining('+scan'), undefined]);
     await send('ACL', 'SETUSER', 'app', '+scan');
     expect((await calls.inspector.page('', 10)).incomplete).toBeUndefined();
+    expect((await calls.unfinished()).incomplete).toBeUndefined();
   });
 });
 

@@ -21,6 +21,8 @@ export interface CallsSnapshot {
   readonly reported: readonly CallView[];
   /** Why stopped calls may be missing, although the store responds. Undefined if none is. */
   readonly incomplete?: string | undefined;
+  /** Only on Redis: an ISO date. A call that the index lacks is listed only if it had stopped by then. */
+  readonly scannedAt?: string | undefined;
   /** True if the idempotency store did not respond, so the other fields say nothing about the calls. */
   readonly isUnavailable: boolean;
 }
@@ -79,7 +81,7 @@ export class CallWatch {
       this.#mayProbe = false;
       await inspector.lookForSteps();
     }
-    const { calls, next, incomplete } = await inspector.page('', CALLS_PER_PAGE, true);
+    const { calls, next, incomplete, scannedAt } = await inspector.page('', CALLS_PER_PAGE, true);
     const others = [...this.#suspects.values()].filter(({ id }) => !calls.some((call) => call.id === id));
     const [count, ...checked] = await Promise.all([
       next ? inspector.overdue().then((overdue) => overdue.count) : 0,
@@ -91,6 +93,7 @@ export class CallWatch {
       count: Math.max(count, calls.length),
       reported: checked.filter((row) => row !== null),
       incomplete,
+      scannedAt,
       isUnavailable: false,
     };
   }

@@ -5,7 +5,7 @@
 export interface ReportedRecord {
   readonly id: string;
   readonly label: string;
-  /** Empty with `encryption`. Except in a {@link SettledCall}, also empty for a client's key, which may be personal data. */
+  /** Empty with `encryption`, and for a client's key, which may be personal data. */
   readonly key: string;
 }
 
@@ -16,11 +16,6 @@ export interface UnknownOutcome extends ReportedRecord {
 
 /** A change that an operator made to a record or to its steps. */
 export interface SettledCall extends ReportedRecord {
-  /** The other parts of its name. With `encryption`, they are absent, and the key is empty. 2.0 does not report them. */
-  readonly operation?: string | undefined;
-  readonly caller?: string | undefined;
-  readonly tenant?: string | null | undefined;
-  readonly requestKey?: string | undefined;
   /** The {@link shortId} of each other call that was changed in the same step. */
   readonly others?: readonly string[];
   /** What was done, in words. */

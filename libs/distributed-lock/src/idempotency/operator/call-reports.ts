@@ -53,11 +53,8 @@ export class CallReports {
     change: Pick<SettledCall, 'change' | 'reason' | 'isLogged'>,
     others: readonly NamedRecord[] = [],
   ): Promise<void> {
-    // The operator needs the name to repeat the request, and the record no longer has it.
-    const { key, operation, caller, tenant, requestKey } = record;
     await this.locks?.inspector.publishSettled({
       ...this.#reported(record),
-      ...(!this.isEncrypted && { key, operation, caller, tenant, requestKey }),
       ...(others.length > 0 && { others: others.map(({ id }) => shortId(id)) }),
       ...change,
     });

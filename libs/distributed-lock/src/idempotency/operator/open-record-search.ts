@@ -53,6 +53,11 @@ interface EndedScan {
 }
 
 export class OpenRecordSearch {
+  /**
+   * When the index was last completed by a scan, as an ISO date. Nobody can tell whether it lacks a call that has stopped since.
+   * Undefined without an index, and before its first scan has ended.
+   */
+  scannedAt: string | undefined;
   /** `patience` waits for `end` for at most {@link PATIENCE_MS}. Both reject only in an outage. */
   #running: { readonly end: Promise<void>; readonly patience: Promise<void> } | undefined;
   #last: EndedScan | undefined;
@@ -85,10 +90,15 @@ export class OpenRecordSearch {
 
   async #readIndex(index: OpenIndex, isPolled: boolean): Promise<Gap | undefined> {
     const earlier = this.#last;
-    const { isDue, hasScanned } = await this.#send((timeoutMs) => index.takeScanTurn(timeoutMs));
+    const takeTurn = (): ReturnType<OpenIndex['takeScanTurn']> =>
+      this.#send((timeoutMs) => index.takeScanTurn(timeoutMs));
+    const turn = await takeTurn();
+    const { isDue, hasScanned } = turn;
     if (isDue || (!hasScanned && !isPolled)) this.#startScan();
     if (isDue || !hasScanned) await this.#running?.[isPolled ? 'patience' : 'end'];
+    const { scannedAtMs } = this.#last === earlier || this.#last?.gap ? turn : await takeTurn();
     this.dependencies.onFound(await this.#send((timeoutMs) => index.ids(timeoutMs)));
+    this.scannedAt = scannedAtMs === undefined ? undefined : new Date(scannedAtMs).toISOString();
     if (hasScanned) return undefined;
     return this.#last?.gap ?? (this.#last === earlier ? STILL_SEARCHING : undefined);
   }
