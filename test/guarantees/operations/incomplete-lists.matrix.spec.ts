@@ -90,8 +90,8 @@ describeOn(['memory', 'redis', 'postgres', 'mariadb', 'sqlite', 'mongodb'], 'A l
   });
 
   it('says in the metric when an index was last completed', async () => {
-    const { calls, gauge, store, turns, scans } = await boot(() => Promise.resolve());
-    [turns, scans].forEach((spy) => spy?.mockRestore());
+    const { calls, gauge, store, turns } = await boot(() => Promise.resolve());
+    turns?.mockRestore();
     const { scannedAt } = await calls.unfinished();
     expect(scannedAt instanceof Date).toBe(store.openIndex !== undefined);
     expect(await gauge('last_scan_timestamp')).toBe(Math.floor(Number(scannedAt) / 1_000));
