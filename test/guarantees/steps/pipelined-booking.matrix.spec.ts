@@ -47,7 +47,7 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
   afterAll(() => database.stop());
 
   /** An application with one connection, whose round trips are counted. */
-  async function start(extra: object = {}) {
+  async function start(extra: object = {}, options: object = {}) {
     const stores = await storesAt('memory:');
     const locks = new LockService({ stores: { default: stores.locks } });
     const calls = new IdempotencyService({ store: stores.records!(), locks, namespace: 'shop' });
@@ -56,6 +56,7 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
       poolSize: 1,
       applicationName: 'shop',
       extra,
+      ...options,
     });
     opened.atEnd(() =>
       calls
@@ -109,7 +110,7 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
     const { book, dataSource } = await start();
     await book();
     const prepared = await dataSource.query<unknown[]>('SELECT FROM pg_prepared_statements');
-    expect(prepared).toHaveLength(isDirect ? 4 : 0);
+    expect(prepared).toHaveLength(isDirect ? 6 : 0); // four, and two checks of their tables
   });
 
   it.each([undefined, 'REPEATABLE READ'] as const)(
@@ -256,6 +257,39 @@ function testBookings(startDatabase: () => Promise<TestDatabase>, isDirect: bool
     await book();
     expect(counts.roundTrips).toBe(3);
     expect(await stored()).toMatchObject({ paid: 1, markers: ['done', 'done', 'done', 'done'] });
+  });
+
+  it('writes its marker to a new table that comes first on the search path', async () => {
+    await observer.query('CREATE SCHEMA tenant');
+    opened.atEnd(() => observer.query('DROP SCHEMA tenant CASCADE'));
+    const { book, dataSource } = await start();
+    await dataSource.query('SET search_path = tenant, public');
+    await book();
+    await observer.query('CREATE TABLE tenant.idempotency_record (LIKE idempotency_record INCLUDING ALL)');
+    await book();
+    await book();
+    await dataSource.query('RESET search_path');
+    expect(await stored()).toMatchObject({ paid: 1, markers: ['done'] });
+    expect(await observer.query('SELECT FROM tenant.idempotency_record')).toHaveLength(2);
+  });
+
+  it('does not start the work of a role that may not use the schema of its tables', async () => {
+    const role = `clerk_${process.pid}`;
+    await observer.query(`CREATE ROLE ${role}; GRANT ALL ON ALL TABLES IN SCHEMA public TO ${role};
+      REVOKE USAGE ON SCHEMA public FROM PUBLIC`);
+    opened.atEnd(() =>
+      observer.query(`GRANT USAGE ON SCHEMA public TO PUBLIC; DROP OWNED BY ${role}; DROP ROLE ${role}`),
+    );
+    const { book, counts, dataSource } = await start({}, { schema: 'public' });
+    // Otherwise the role would change the search path, and the server would parse each statement again.
+    await dataSource.query("SET search_path = ''");
+    await book();
+    const error = await book({ before: () => dataSource.query(`SET ROLE ${role}`) }).catch(
+      (cause: unknown) => cause,
+    );
+    await dataSource.query('RESET ROLE; RESET search_path');
+    expect(error).toMatchObject({ message: expect.stringContaining('permission denied for schema public') });
+    expect(counts.entered).toBe(0);
   });
 
   it('sends its statements one by one on a client that takes no pipeline from it', async () => {
