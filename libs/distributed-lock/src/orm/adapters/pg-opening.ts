@@ -48,19 +48,27 @@ export function beginningWith(
   const client = connection as PgClient;
   const pipelines = directClients.get(client);
   if (!pipelines || !query.prepared) return undefined;
+  const { promise: begun, resolve: confirm } = Promise.withResolvers<void>();
+  const first: PipelinedStatement = { sql: begin };
+  const sendBoth = async (second: PipelinedStatement, isPrepared: boolean): Promise<AdapterResult> => {
+    try {
+      const result = await send(client, pipelines, [first, second], isPrepared);
+      confirm();
+      return result;
+    } catch (error) {
+      if (!first.result) failedBegins.add(error as Error);
+      throw error;
+    }
+  };
   let isHeld = true;
   const afterBegin =
     (later: AdapterQuery, isPrepared: boolean): AdapterQuery =>
     (sql, parameters) => {
       if (!isHeld) return later(sql, parameters);
       isHeld = false;
-      const first: PipelinedStatement = { sql: begin };
-      return send(client, pipelines, [first, { sql, parameters }], isPrepared).catch((error: Error) => {
-        if (!first.result) failedBegins.add(error);
-        throw error;
-      });
+      return sendBoth({ sql, parameters }, isPrepared);
     };
-  return Object.assign(afterBegin(query, false), { prepared: afterBegin(query.prepared, true) });
+  return Object.assign(afterBegin(query, false), { prepared: afterBegin(query.prepared, true), begun });
 }
 
 /** Resolves with the result of the last statement. */
