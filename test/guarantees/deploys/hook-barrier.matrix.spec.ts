@@ -33,6 +33,7 @@ class Deposits {
   @Post(':id')
   @Locked('account:<id>')
   async deposit(@Param('id') id: string) {
+    locks.shutdownSignal.throwIfAborted();
     log.push(`booked ${id}`);
   }
 }
@@ -258,7 +259,8 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
         @Bull.Process()
         async process({ data: { id } }: { data: { id: number } }) {
           await this.locks.withLock('from', note(`debited ${id}`));
-          await until('the shutdown has begun', () => this.locks.shutdownSignal.aborted);
+          if (id === 1) await until('the shutdown has begun', () => this.locks.shutdownSignal.aborted);
+          else this.locks.shutdownSignal.throwIfAborted();
           await sleep(150);
           await this.locks.withLock('to', note(`credited ${id}`));
         }
@@ -288,7 +290,7 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
       expect(await queue.getWaitingCount()).toBe(2);
     });
 
-    it('fetches again if a hook waits for its jobs', async () => {
+    it('fetches again if a hook waits for its jobs, and does not tell those to stop', async () => {
       const awaitJobs = () => until('all jobs are done', () => log.includes('credited 3'));
       await closeBesideJob(hooks({ beforeApplicationShutdown: awaitJobs }));
       expect(log).toHaveLength(6);
@@ -301,13 +303,18 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
     ['a map', 'beforeApplicationShutdown', (worker: Worker) => new Map([['payouts', worker]])],
   ])('of a plain Worker in %s, which closes in %s', (_, hook, hold) => {
     /** Begins the shutdown while four jobs are running, and 196 are queued. */
-    async function closeBesideBacklog(work: (job: Job) => Promise<unknown>) {
+    async function closeBesideBacklog(
+      work: (job: Job) => Promise<unknown>,
+      beforeClose = () => Promise.resolve(),
+    ) {
       const [name, connection] = [`payouts-${(queues += 1)}`, { url: redis.url }];
       const queue = new Queue(name, { connection });
       opened.atEnd(() => queue.close());
       const worker = new Worker(name, work, { connection, concurrency: 4 });
       opened.atEnd(() => worker.close());
-      await boot({ providers: [hooks({ held: hold(worker), [hook]: () => worker.close() })] });
+      await boot({
+        providers: [hooks({ held: hold(worker), [hook]: () => beforeClose().then(() => worker.close()) })],
+      });
       await queue.addBulk(Array.from({ length: 200 }, () => ({ name: 'payout', data: {} })));
       await until('four jobs have begun', () => log.length >= 4);
       await close();
@@ -323,6 +330,16 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
 
     it('finishes its running jobs, and keeps the others', async () => {
       expect(await closeBesideBacklog(payOut)).toEqual({ completed: 4, failed: 0, waiting: 196 });
+    });
+
+    it('fails no job that it fetches during a slow hook', async () => {
+      const work = async (job: Job) => {
+        if (Number(job.id) <= 4) return payOut(job);
+        log.push('fetched');
+        locks.shutdownSignal.throwIfAborted();
+      };
+      const slowly = () => until('all jobs are fetched', () => log.length === 200);
+      expect(await closeBesideBacklog(work, slowly)).toEqual({ completed: 200, failed: 0, waiting: 0 });
     });
 
     it('fails no job that refuses to begin during a shutdown', async () => {
