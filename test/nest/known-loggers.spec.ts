@@ -2,7 +2,7 @@
 import { Logger, PinoLogger } from 'nestjs-pino';
 import { pinoHttp } from 'pino-http';
 
-import { onlyLogs } from '../../libs/distributed-lock/src/nest/diagnostics/known-loggers.js';
+import { onlyLogs } from '../../libs/distributed-lock/test/job-internals.js';
 
 describe('the loggers of pino', () => {
   const { logger } = pinoHttp({}, { write: () => undefined });

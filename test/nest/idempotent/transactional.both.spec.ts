@@ -107,14 +107,14 @@ class Billing {
   /** What the methods that debit do. */
   debit!: () => Promise<string>;
 
-  @Idempotent('debit:<id>', { sharedKey: true, transactional: { claim: 'inside' } })
-  async debitInside(id: string, @CurrentManager() _manager?: EntityManager): Promise<string> {
+  @Idempotent('debit:<0>', { sharedKey: true, transactional: { claim: 'inside' } })
+  async debitInside(_id: string, @CurrentManager() _manager?: EntityManager): Promise<string> {
     return this.debit();
   }
 
-  @Idempotent('debit:<id>', { sharedKey: true, transactional: { claim: 'inside' } })
-  @Locked('invoice:<id>', { ttlMs: 60_000, waitMs: 20_000 })
-  async debitInsideUnderLock(id: string, @CurrentManager() _manager?: EntityManager): Promise<string> {
+  @Idempotent('debit:<0>', { sharedKey: true, transactional: { claim: 'inside' } })
+  @Locked('invoice:<0>', { ttlMs: 60_000, waitMs: 20_000 })
+  async debitInsideUnderLock(_id: string, @CurrentManager() _manager?: EntityManager): Promise<string> {
     return this.debit();
   }
 

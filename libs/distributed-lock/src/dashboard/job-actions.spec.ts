@@ -1,5 +1,6 @@
-import { ManualClock } from '../testing/index.js';
-import { escapingLogger, selectMissedTicks, type ScheduledJobs } from '../nest/index.js';
+import { Logger } from '@nestjs/common';
+
+import { ManualClock } from '../../test/lock-bench.js';
 import { JobActions } from './job-actions.js';
 
 const TIMES = ['01', '02', '03'].map((day) => `2026-03-${day}T06:00:00.000Z`);
@@ -14,11 +15,11 @@ it('repeats missed ticks after its response, up to one that another operator has
   ];
   const repeatObserved = jest.fn((_name: string, _plannedAt: Date) => (begun.resolve(), firstRun.promise));
   const overviewOf = () => Promise.resolve({ name: 'report', runs: [], unresolvedTicks: ticks });
-  const jobs = { overviewOf, repeatObserved } as unknown as ScheduledJobs;
-  jest.spyOn(escapingLogger, 'error').mockImplementation(logged.resolve);
+  const actions = new JobActions({ overviewOf, repeatObserved } as never, clock);
+  jest.spyOn(Logger.prototype, 'error').mockImplementation(logged.resolve);
 
-  const { revision } = await selectMissedTicks(jobs, 'report');
-  const reply = new JobActions(jobs, clock).repeat({ name: 'report', revision, reason: 'Still needed' });
+  const [, { revision }] = (await actions.missedTicks({ name: 'report' })) as [number, { revision: string }];
+  const reply = actions.repeat({ name: 'report', revision, reason: 'Still needed' });
   await begun.promise;
   await clock.advance(5_000);
   expect(await reply).toEqual([
