@@ -111,7 +111,7 @@ const UNUSED_METHODS: Readonly<Record<string, string>> = {
   Lifecycle:
     'run runAdmitted runFetched afterGrace drain resume close delay hasArrivedInTime holdBack policyFor noteEffects notePending ' +
     'rejectIfTooSlow timeWork noteCall closeWhenDrained delayForDrain isAcceptedWork stop stopping hasCalls ' +
-    'begun isInLateWork halfOver longWaitEnd endLongWaits endLongWaitsOfJobs',
+    'begun signalOfWork signals halfOver longWaitEnd endLongWaits endLongWaitsOfJobs',
   LocalKey: 'lookUpHolder responseWithoutSending nextResponse outageEnd noteFailure heldHere',
   LockError: 'extensions predates',
   LockKeyInvalidError: 'statusCode',

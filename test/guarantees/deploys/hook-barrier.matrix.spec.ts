@@ -11,6 +11,7 @@ import { Test } from '@nestjs/testing';
 import { Queue, Worker, type Job } from 'bullmq';
 import BullQueue from 'bull';
 import { DistributedLockModule, Locked, LockService, memoryStore } from 'nestjs-distributed-lock';
+import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
@@ -190,6 +191,34 @@ describe('a call outside any request, while a hook waits', () => {
     end();
     await Promise.all([handled, closed]);
     expect(log).toEqual(['call ended', 'handled', 'closed']);
+  });
+
+  it('is not told to stop, so that a consumer rejects no message', async () => {
+    await boot({ providers: [database()] });
+    const end = await closeBesideCall();
+    const isToldToStop = await locks.withLock('message', () => locks.shutdownSignal.aborted);
+    end();
+    await closed;
+    expect([isToldToStop, locks.shutdownSignal.aborted]).toEqual([false, true]);
+  });
+
+  it('that begins during a slow hook gets the whole grace period', async () => {
+    const clock = new ManualClock();
+    const [slow, done] = [gate(), gate()];
+    const shutdownGraceMs = 2_000;
+    const defaults = { ttlMs: 600_000 };
+    const providers = [hooks({ onModuleDestroy: () => (log.push('hook'), slow.opened) })];
+    await boot({ providers }, { clock, defaults, shutdownGraceMs });
+    const end = await closeBesideCall();
+    await clock.advance(shutdownGraceMs);
+    await until('the hook has let work in', () => log.includes('hook') && !locks.lifecycle.gate);
+    end();
+    const draining = once(locks.lifecycle.closing, 'abort');
+    const call = locks.withLock('late', () => (slow.open(), done.opened.then(() => 'done')));
+    await draining;
+    await clock.advance(shutdownGraceMs - 1);
+    done.open();
+    expect(await call).toBe('done');
   });
 
   it('is not starved, if a running call awaits it through a queue of the process', async () => {

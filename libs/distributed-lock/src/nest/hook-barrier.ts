@@ -42,6 +42,7 @@ export class HookBarrier {
   /** It counts a released call until that call counts as running. */
   #brieflyHeld = 0;
   #slowHook: Timer | undefined;
+  #hasLetWorkIn = false;
   #hasEnded = false;
 
   /** @param clock the module's clock. A test may advance it to end the wait early */
@@ -67,19 +68,21 @@ export class HookBarrier {
   /**
    * Call it just before the drain.
    *
-   * @returns the grace period of the drain. It is at least half, for work that a hook has only now told to stop
+   * @returns the grace period of the drain. It is at least half, for work that a hook has only now told to stop. Work
+   * that a slow hook has let in gets all of it
    */
   end(): number {
     this.#hasEnded = true;
     this.#open();
     const { graceMs } = this.queues;
-    return Math.ceil(Math.max(graceMs - this.#usedMs, graceMs / 2));
+    return this.#hasLetWorkIn ? graceMs : Math.ceil(Math.max(graceMs - this.#usedMs, graceMs / 2));
   }
 
   #start(hook: () => unknown): unknown {
     this.#slowHook?.cancel();
     if (this.lifecycle.gate)
       this.#slowHook = realClock.schedule(SLOW_HOOK_MS, () => {
+        this.#hasLetWorkIn = true;
         this.#open();
         this.queues.workers.resume();
       });

@@ -1,11 +1,15 @@
 // Defines `Job`, the scope of one queue message, or of the outermost locked, idempotent or scheduled call. `Lifecycle`
 // and `Execution` create the jobs. The TypeORM guard tracks database reads per job.
 
+import { nextSequenceNumber } from '../runtime/clock.js';
+
 /**
  * A unit of work outside a request, such as a queue message or a scheduled run. State that is kept per job is dropped
  * when it ends.
  */
 export class Job {
+  /** A sequence number. A lock that creates its job late sets its own. */
+  begunAt = nextSequenceNumber();
   #over = false;
   #key: object | undefined;
 
