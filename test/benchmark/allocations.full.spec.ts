@@ -12,15 +12,15 @@ import { describeWithServers } from '../support/servers/index.js';
 
 /** Measured kilobytes per request, including those of Nest, TypeORM and the drivers. Lower a figure when its path improves. */
 const ALLOCATED_KB = {
-  lock: 78,
-  route: 220,
-  replay: 134,
-  update: 203,
-  save: 419,
-  entities: 789,
-  'no-locks': 271,
-  transaction: 216,
-  book: 662,
+  lock: 76,
+  route: 138,
+  replay: 94,
+  update: 204,
+  save: 410,
+  entities: 776,
+  'no-locks': 268,
+  transaction: 210,
+  book: 629,
 };
 const ALLOWED_GROWTH = 1.1;
 /** Bytes per request. Release 1.0 exceeds each limit. */
