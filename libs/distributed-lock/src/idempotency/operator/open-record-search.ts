@@ -36,7 +36,7 @@ const MIN_REUSE_MS = 5_000;
 /** How long a polled list waits for a scan. The metrics give up after a second. */
 const PATIENCE_MS = 500;
 /** A polled list that is older than this says so. */
-const OUTDATED_MS = 30_000;
+export const OUTDATED_MS = 30_000;
 
 interface Dependencies {
   readonly store: IdempotencyStore;
@@ -48,6 +48,8 @@ interface Dependencies {
 interface EndedScan {
   readonly endedAtMs: number;
   readonly tookMs: number;
+  /** The shorter duration of this scan and the one before. One slow scan may be due to a stall of this process. */
+  readonly usualMs: number;
   /** A failure is reused like a result. Otherwise a page that polls would repeat a scan that times out without a pause. */
   readonly gap: Gap | undefined;
 }
@@ -107,7 +109,7 @@ export class OpenRecordSearch {
     const { clock } = this.dependencies;
     // A scan that has begun earlier may have passed a record that was written since.
     if (!isPolled) await this.#running?.end;
-    const reuseMs = this.#last ? Math.max(this.#last.tookMs * SCAN_REUSE, MIN_REUSE_MS) : 0;
+    const reuseMs = this.#last ? Math.max(this.#last.usualMs * SCAN_REUSE, MIN_REUSE_MS) : 0;
     if (!isPolled || clock.monotonicMs() >= (this.#last?.endedAtMs ?? 0) + reuseMs) this.#startScan();
     await this.#running?.[isPolled ? 'patience' : 'end'];
     return this.#last
@@ -139,7 +141,9 @@ export class OpenRecordSearch {
       gap = gapOfFailure(cause, store);
     }
     const endedAtMs = clock.monotonicMs();
-    this.#last = { endedAtMs, tookMs: endedAtMs - startedAtMs, gap };
+    const tookMs = endedAtMs - startedAtMs;
+    const usualMs = gap ? tookMs : Math.min(tookMs, this.#last?.tookMs ?? tookMs);
+    this.#last = { endedAtMs, tookMs, usualMs, gap };
   }
 
   #send<T>(command: (timeoutMs: number) => Promise<T>): Promise<T> {
