@@ -12,7 +12,7 @@ const require = createRequire(MANIFEST);
 const { version: ioredis } = createRequire(import.meta.url)('ioredis/package.json');
 
 const VERSIONS = {
-  'redis-semaphore': '5.8.0',
+  'redis-semaphore': '6.0.0',
   '@node-idempotency/nestjs': '1.0.4',
   '@node-idempotency/storage-adapter-redis': '1.0.2',
   ioredis, // for redis-semaphore
