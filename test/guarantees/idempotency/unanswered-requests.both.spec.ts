@@ -92,6 +92,27 @@ describeOnEachStore('A throw after a request without an answer', (start) => {
     });
   });
 
+  it('names each host without an answer, and is not settled with the calls of only one of them', async () => {
+    const { pay, calls } = await replicas.boot();
+    const analytics = await PaymentProvider.start();
+    const { origin } = analytics;
+    try {
+      const track = () => withFetch({ port: analytics.port }).catch(() => undefined);
+      analytics.plan(502, 502);
+      provider.plan('hang');
+      await pay(() => track().then(() => Promise.reject(new Error('declined'))), 'declined');
+      await pay(() => track().then(() => withFetch()), 'charged');
+    } finally {
+      await analytics.stop();
+    }
+
+    const causes = (await calls.unfinished()).map(({ lastError }) => lastError!.split('. ')[0]);
+    expect(causes).toEqual([
+      `POST ${origin} got no answer`,
+      `POST ${origin} and POST ${provider.origin} are unanswered`,
+    ]);
+  });
+
   it('costs a call whose request is answered no command', async () => {
     const { pay, sent } = await replicas.boot();
     await pay(() => 'paid', 'first');

@@ -13,6 +13,7 @@ import { FastifyAdapter } from '@nestjs/platform-fastify';
 import { Test } from '@nestjs/testing';
 import {
   DistributedLockModule,
+  IdempotencyService,
   Idempotent,
   Locked,
   memoryStore,
@@ -74,6 +75,21 @@ export class Billing {
   @Idempotent('notice:<0>')
   async notify(_name: string) {
     this.runs += 1;
+  }
+
+  @Idempotent()
+  async stoppingTopUp(_walletId: string, _cents: number) {
+    this.#stop();
+  }
+
+  @Idempotent('receipt:<0>')
+  async stoppingReceipt(_name: string) {
+    this.#stop();
+  }
+
+  #stop(): never {
+    this.runs += 1;
+    throw Object.assign(new Error('The bank has hung up.'), { outcome: 'unknown' });
   }
 
   @Idempotent('checkout:<walletId>')
@@ -156,6 +172,10 @@ export class BillingApp {
 
   get billing(): Billing {
     return this.app.get(Billing);
+  }
+
+  get calls(): IdempotencyService {
+    return this.app.get(IdempotencyService);
   }
 
   /** Sends the requests in turn, to handlers that make `call`. The runs are counted from 0. */
