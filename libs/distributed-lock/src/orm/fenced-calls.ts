@@ -2,17 +2,31 @@
 
 import { type CallTracker, contextChain, type LockService, type OuterTransaction } from '../core/index.js';
 import { IdempotentCall, type Transaction } from '../transaction/index.js';
+import type { TransactionScope } from './transaction-scope.js';
 
 interface Database {
+  readonly calls: FencedCalls;
   /** The transactions that the record of a new call waits for, even if it sends no statement. */
   awaitedByCalls(): readonly Transaction[];
+}
+
+/** A fenced transaction as a part of the async context. A getter in an object literal would keep each one in V8's old generation. */
+export class TransactionPart<Open extends { readonly scope: TransactionScope }> {
+  constructor(
+    readonly database: Database,
+    readonly transaction: Open,
+  ) {}
+
+  /** A failed transaction stays in the context, so that the other branches of a `Promise.all()` do not begin their own. */
+  get over(): boolean {
+    const { scope } = this.transaction;
+    return scope.isClosed && !scope.failure;
+  }
 }
 
 const byApplication = new WeakMap<LockService, FencedCalls>();
 
 export class FencedCalls implements CallTracker {
-  /** Keyed by the parts of the async context that are transactions. */
-  readonly databases = new WeakMap<object, Database>();
   readonly #calls = new WeakSet<object>();
 
   static of(locks: LockService): FencedCalls {
@@ -25,7 +39,8 @@ export class FencedCalls implements CallTracker {
     return new IdempotentCall(key).run((call) => {
       this.#calls.add(call);
       for (const part of contextChain.parts)
-        for (const scope of this.databases.get(part)?.awaitedByCalls() ?? []) call.join(scope, false);
+        if (part instanceof TransactionPart && part.database.calls === this)
+          for (const scope of part.database.awaitedByCalls()) call.join(scope, false);
       return contextChain.run(call, work);
     });
   }

@@ -1,7 +1,7 @@
 // A fenced transaction publishes digests of its keys in its session, and the write trigger looks among them for the
 // digest of a row's key. This file has both sides. Installed triggers depend on the format, so it must never change.
 
-import { createHash } from 'node:crypto';
+import { hash } from 'node:crypto';
 
 import { type KeyTemplate, matchKey, spellingsOf } from '../../core/index.js';
 import { asBinaryText } from '../text/dialect.js';
@@ -22,15 +22,19 @@ export const HAS_KEYS: Readonly<Record<ServerDialect, string>> = {
   mysql: `LENGTH(${KEYS_VARIABLE}) > 0`,
 };
 
+const markedLiterals = new WeakMap<KeyTemplate, readonly string[]>();
+
 /** The digests of `key`, each followed by a comma: one for each way in which a row may spell its values. */
 export function keyDigests(template: KeyTemplate, key: string): string {
-  const [first = '', ...literals] = template.literals.map(markSeparators);
+  const [first = '', ...literals] = markedLiterals.getOrInsertComputed(template, ({ literals }) =>
+    literals.map(markSeparators),
+  );
   let texts = [first];
   for (const [i, value] of (matchKey(template, key) ?? []).entries())
     texts = texts
       .flatMap((text) => spellingsOf(value).map((spelling) => `${text}${spelling}${literals[i]}`))
       .slice(0, MOST_SPELLINGS);
-  return texts.map((text) => `${createHash('sha256').update(text).digest('hex').slice(0, DIGITS)},`).join('');
+  return texts.map((text) => `${hash('sha256', text).slice(0, DIGITS)},`).join('');
 }
 
 /**

@@ -28,9 +28,16 @@ export function primaryKeyOf({ metadata }: HasMetadata, row: object): readonly s
   return parts.length > 0 && parts.every((part) => part !== undefined) ? parts : undefined;
 }
 
-export function rowIdOf(entity: FencedEntity, row: object): string | undefined {
-  const parts = primaryKeyOf(entity, row);
-  return parts && JSON.stringify([entity.metadata.tablePath, ...parts]);
+/** The table and the {@link primaryKeyOf} in one text. Each part follows its length, so two rows never share an id. */
+export function rowIdOf({ metadata }: HasMetadata, row: object): string | undefined {
+  if (metadata.primaryColumns.length === 0) return undefined;
+  let id = `${metadata.tablePath.length} ${metadata.tablePath}`;
+  for (const column of metadata.primaryColumns) {
+    const part = textOf(storedValue(column, row));
+    if (part === undefined) return undefined;
+    id += ` ${part.length} ${part}`;
+  }
+  return id;
 }
 
 /** The lock key of a row. Null if it is incomplete or invalid: the guard reports that when the row is written. */

@@ -55,6 +55,7 @@ interface RunningQuery {
 }
 
 const running = new ContextSlot<RunningQuery>();
+const keyNames = new WeakMap<EntityMetadata, string>();
 
 export class RowVersions implements SelectInterceptor {
   /** Keeps the equal rows of different DataSources apart. */
@@ -93,8 +94,7 @@ export class RowVersions implements SelectInterceptor {
   /** Two entities may map one table by different keys, so the id names its columns. */
   idOf(entity: FencedEntity, row: object): string | undefined {
     const id = rowIdOf(entity, row);
-    const columns = entity.metadata.primaryColumns.map(({ databaseName }) => databaseName);
-    return id && `${this.#source} ${columns.join()} ${id}`;
+    return id && `${this.#source} ${keyNames.getOrInsertComputed(entity.metadata, keyNamesOf)} ${id}`;
   }
 
   /** The rows keep no trace of the added columns. */
@@ -189,6 +189,10 @@ export class RowVersions implements SelectInterceptor {
         versions.set(id, { of: id, token, schema: text.slice(text.indexOf(' ') + 1) });
     }
   }
+}
+
+function keyNamesOf({ primaryColumns }: EntityMetadata): string {
+  return primaryColumns.map(({ databaseName }) => databaseName).join();
 }
 
 /** After its release, a lock no longer keeps the query out of TypeORM's cache, which would store the added column. */
