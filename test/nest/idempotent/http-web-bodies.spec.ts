@@ -2,8 +2,17 @@
 import { once } from 'node:events';
 import { Readable } from 'node:stream';
 
-import { Controller, GoneException, Inject, Param, Post } from '@nestjs/common';
+import {
+  type CallHandler,
+  Controller,
+  GoneException,
+  Inject,
+  Param,
+  Post,
+  UseInterceptors,
+} from '@nestjs/common';
 import { Idempotent, Locked } from 'nestjs-distributed-lock';
+import { map } from 'rxjs';
 
 import { Calls, describeOnEachAdapter, type TestResponse } from './http-adapters.js';
 
@@ -27,11 +36,18 @@ const COMPLETE_BODIES: Record<string, () => unknown> = {
   words: () => chunks(new Uint16Array([1, 2]), new ArrayBuffer(2)),
   text: () => Readable.from(['re', 'ceipt']),
 };
+const RESPONSES = ['receipt', 'decline', 'blob', 'empty', 'redirect'];
 const BODIES: typeof COMPLETE_BODIES = {
   ...COMPLETE_BODIES,
   objects: () => chunks({ row: 1 }, null, undefined, { row: 2 }),
   web: () => ReadableStream.from(['re', 'ceipt']),
 };
+
+const mapping = (wrap: (data: unknown) => unknown) => ({
+  intercept: (_: unknown, next: CallHandler) => next.handle().pipe(map(wrap)),
+});
+const ENVELOPE = mapping((data) => ({ data }));
+const UNLESS_RESPONSE = mapping((data) => (data instanceof Response ? data : { result: { data } }));
 
 @Controller()
 class Shop {
@@ -45,6 +61,20 @@ class Shop {
   @Post('once/:name')
   @Idempotent()
   async once(@Param('name') name: string) {
+    return this.calls.run(BODIES[name]!);
+  }
+
+  @Post('envelope/:name')
+  @UseInterceptors(ENVELOPE)
+  @Idempotent()
+  async inEnvelope(@Param('name') name: string) {
+    return this.calls.run(BODIES[name]!);
+  }
+
+  @Post('exempt/:name')
+  @UseInterceptors(UNLESS_RESPONSE)
+  @Idempotent()
+  async exempt(@Param('name') name: string) {
     return this.calls.run(BODIES[name]!);
   }
 
@@ -88,6 +118,16 @@ describeOnEachAdapter('a route', { controllers: [Shop] }, (app) => {
     expect(app().calls.count).toBe(1);
   });
 
+  it.each([
+    ...Object.keys(BODIES).map((name) => ['envelope', name]),
+    ...RESPONSES.map((name) => ['exempt', name]),
+  ])('replays through the interceptor "%s" the body "%s" as it was sent', async (route, name) => {
+    const expected = seen(await app().send(`/plain/${name}`));
+    const responses = await app().twice(`/${route}/${name}`, { key: 'order-7' });
+    expect(responses.map(seen)).toEqual([expected, expected]);
+    expect(app().calls.count).toBe(1);
+  });
+
   it.each(Object.keys(COMPLETE_BODIES))(
     'replays the body "%s" after its client has hung up',
     async (name) => {
@@ -120,12 +160,9 @@ describeOnEachAdapter('a route', { controllers: [Shop] }, (app) => {
     expect(app().calls.count).toBe(1);
   });
 
-  it.each(['receipt', 'decline', 'blob', 'empty', 'redirect'])(
-    'sends the locked Response "%s"',
-    async (name) => {
-      expect(seen(await app().send(`/locked/${name}`))).toEqual(seen(await app().send(`/plain/${name}`)));
-    },
-  );
+  it.each(RESPONSES)('sends the locked Response "%s"', async (name) => {
+    expect(seen(await app().send(`/locked/${name}`))).toEqual(seen(await app().send(`/plain/${name}`)));
+  });
 
   it('marks the replay of an error that its own finalErrors has stored', async () => {
     const responses = await app().twice('/gone', { key: 'order-7' });
