@@ -5,16 +5,27 @@ import { setTimeout as sleep } from 'node:timers/promises';
 
 import * as Bull from '@nestjs/bull';
 import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq';
-import { Controller, Inject, Param, Post, type INestApplication, type ModuleMetadata } from '@nestjs/common';
+import {
+  Controller,
+  Inject,
+  Param,
+  Post,
+  Sse,
+  type INestApplication,
+  type ModuleMetadata,
+} from '@nestjs/common';
 import { CqrsModule, EventBus, EventsHandler } from '@nestjs/cqrs';
+import { type ClientProxy, ClientProxyFactory, MessagePattern, Transport } from '@nestjs/microservices';
 import { Test } from '@nestjs/testing';
 import { Queue, Worker, type Job } from 'bullmq';
 import BullQueue from 'bull';
 import { DistributedLockModule, Locked, LockService, memoryStore } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
+import { concatMap, Subject, tap } from 'rxjs';
 
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
+import { freePort } from '../../support/servers/free-port.js';
 import { describeWithServers, startRedis, type TestServer } from '../../support/servers/index.js';
 import { gate, holdDrain } from './draining.js';
 
@@ -39,6 +50,21 @@ class Deposits {
   }
 }
 
+/** Each stream makes a call before it begins, and one for each event. */
+@Controller()
+class Tickers {
+  readonly events = new Subject<string>();
+
+  @Sse('ticker')
+  @MessagePattern('ticker')
+  async ticker() {
+    await locks.withLock('room', () => undefined);
+    const book = (data: string) =>
+      locks.withLock('room', () => sleep(50).then(() => (log.push(data), { data })));
+    return this.events.pipe(tap({ subscribe: note('subscribed') }), concatMap(book));
+  }
+}
+
 async function boot({ imports = [], providers }: ModuleMetadata, options = {}) {
   [log, closed] = [[], undefined];
   const module = await Test.createTestingModule({
@@ -46,7 +72,7 @@ async function boot({ imports = [], providers }: ModuleMetadata, options = {}) {
       DistributedLockModule.forRoot({ store: memoryStore(), shutdownGraceMs: 3_600_000, ...options }),
       ...imports,
     ],
-    controllers: [Deposits],
+    controllers: [Deposits, Tickers],
     providers,
   }).compile();
   app = module.createNestApplication({ logger: false });
@@ -239,6 +265,47 @@ describe('a call outside any request, while a hook waits', () => {
     })();
     await Promise.all([close(), loop]);
     expect(log.slice(-2)).toEqual(['handled', 'closed']);
+  });
+});
+
+describe('a stream that a hook ends', () => {
+  const endStream = hooks({
+    onModuleDestroy: () => (log.push('closed'), app.get(Tickers).events.complete()),
+  });
+
+  async function openEvents() {
+    await boot({ providers: [endStream] });
+    void fetch(`${await app.getUrl()}/ticker`, { headers: { connection: 'close' } }).then((sent) =>
+      sent.text(),
+    );
+    await until('the stream is open', () => log.includes('subscribed'));
+  }
+
+  it('does not delay that hook with server-sent events', async () => {
+    await openEvents();
+    await close();
+    expect(log).toEqual(['subscribed', 'closed']);
+  });
+
+  it('delays that hook only while one of its calls runs', async () => {
+    await openEvents();
+    app.get(Tickers).events.next('booked');
+    await close();
+    expect(log).toEqual(['subscribed', 'booked', 'closed']);
+  });
+
+  it('does not delay that hook on a transport, once it has emitted', async () => {
+    await boot({ providers: [endStream] });
+    const tcp = { transport: Transport.TCP, options: { host: '127.0.0.1', port: await freePort() } } as const;
+    await app.connectMicroservice(tcp).listen();
+    const client: ClientProxy = ClientProxyFactory.create(tcp);
+    opened.atEnd(() => client.close());
+    client.send('ticker', {}).subscribe({ next: note('received'), error: () => undefined });
+    await until('the stream is open', () => log.includes('subscribed'));
+    app.get(Tickers).events.next('booked');
+    await until('the event has arrived', () => log.includes('received'));
+    await close();
+    expect(log).toEqual(['subscribed', 'booked', 'received', 'closed']);
   });
 });
 

@@ -26,7 +26,7 @@ export class Period {
   /** How many pieces of work have begun, including those that have ended. */
   begun = 0;
   active = 0;
-  /** The part of `active` that is only a key in use, such as that of a standby or of a lease without work. */
+  /** The part of `active` that is only an open stream, or a key in use, such as that of a standby or of a lease without work. */
   keys = 0;
   /** The locked calls, and the running requests and queue jobs that have made a call. No drain waits for this count. */
   callers = 0;

@@ -116,6 +116,11 @@ export function sendsEvents(place: Place): boolean {
   return metadataAt(place, SERVER_SENT_EVENTS) !== undefined;
 }
 
+/** As {@link sendsEvents}, for the handler of an execution context. */
+export function isEventSource(handler: object): boolean {
+  return Reflect.hasMetadata(SERVER_SENT_EVENTS, handler);
+}
+
 /** Whether the handler sends the response itself: it has `@Res()` without `passthrough`, or `@Next()`. */
 export function sendsOwnResponse({ owner, name }: Place): boolean {
   if (Reflect.getMetadata(PASSTHROUGH, owner.constructor, name) === true) return false;
