@@ -14,7 +14,7 @@ const nowMs = performance.now.bind(performance);
 // eslint-disable-next-line @typescript-eslint/unbound-method -- it is only compared
 const scheduleOfSystem = systemClock.schedule;
 /** True if Jest, Vitest or Sinon had already installed fake timers when this file was imported. */
-const wasFakeAtImport = 'clock' in setNodeTimer || '_isMockFunction' in setNodeTimer;
+export const wasFakeAtImport = 'clock' in setNodeTimer || '_isMockFunction' in setNodeTimer;
 
 /**
  * Returns a scheduler for timers that are usually cancelled, which share one Node timer. With a custom clock or fake
