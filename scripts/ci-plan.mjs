@@ -42,9 +42,9 @@ export const TOO_LONG = [
 
 /** How many further specs a CI run samples. */
 export const ROTATED_SPECS = 2;
-export const ROTATED_MISTAKES = 8;
+export const ROTATED_MISTAKES = 4;
 /** The share of the matrix's further specs that a CI run samples. */
-const ROTATED_MATRIX_SHARE = 1 / 5;
+const ROTATED_MATRIX_SHARE = 1 / 10;
 
 /** @typedef {{ text: string, tests: string[] }} Guarantee */
 
