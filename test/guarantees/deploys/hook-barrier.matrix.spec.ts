@@ -27,11 +27,17 @@ import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';
 import { freePort } from '../../support/servers/free-port.js';
 import { describeWithServers, startRedis, type TestServer } from '../../support/servers/index.js';
+import { testedVersions } from '../../../scripts/tested-versions.mjs';
 import { gate, holdDrain } from './draining.js';
+
+/** From 12.0.2 on, `@nestjs/bullmq` closes its workers in `onModuleDestroy`. */
+const NEST_CLOSES_WORKERS = testedVersions('@nestjs/bullmq').at(-1) !== '12.0.0';
 
 const opened = new Opened();
 let app: INestApplication;
 let locks: LockService;
+/** The `shutdownSignal` of code that belongs to no job. */
+let outsideJobs: AbortSignal;
 let log: string[];
 let closed: Promise<void> | undefined;
 
@@ -78,6 +84,7 @@ async function boot({ imports = [], providers }: ModuleMetadata, options = {}) {
   app = module.createNestApplication({ logger: false });
   await app.listen(0, '127.0.0.1');
   locks = app.get(LockService);
+  outsideJobs = locks.shutdownSignal;
   opened.atEnd(close);
 }
 
@@ -373,7 +380,11 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
       const queue = (isBull ? new BullQueue(name, redis.url) : new Queue(name, { connection })) as Queue;
       opened.atEnd(() => queue.close());
       await queue.addBulk(
-        [1, 2, 3].map((id) => ({ name: isBull ? '__default__' : 'transfer', data: { id } })),
+        [1, 2, 3].map((id) => ({
+          name: isBull ? '__default__' : 'transfer',
+          data: { id },
+          opts: { attempts: 2 },
+        })),
       );
       await until('the first job has begun', () => log.length > 0);
       await close();
@@ -386,12 +397,44 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
       expect(await queue.getWaitingCount()).toBe(2);
     });
 
+    if (library === 'BullMQ' && NEST_CLOSES_WORKERS) return;
+
     it('fetches again if a hook waits for its jobs, and does not tell those to stop', async () => {
       const awaitJobs = () => until('all jobs are done', () => log.includes('credited 3'));
       await closeBesideJob(hooks({ beforeApplicationShutdown: awaitJobs }));
       expect(log).toHaveLength(6);
     });
   });
+
+  it.each([
+    [1, { completed: 1, failed: 0, waiting: 0 }],
+    [2, { completed: 0, failed: 0, waiting: 1 }],
+  ])(
+    'tells a job with %i attempts to stop only if it runs again, when a hook awaits it',
+    async (attempts, counts) => {
+      const [name, connection] = [`exports-${(queues += 1)}`, { url: redis.url }];
+      @Processor(name)
+      class Exports extends WorkerHost {
+        async process() {
+          const signal = locks.shutdownSignal;
+          await locks.withLock('export', note('began'));
+          await once(outsideJobs, 'abort');
+          signal.throwIfAborted();
+          locks.shutdownSignal.throwIfAborted();
+        }
+      }
+      if (!NEST_CLOSES_WORKERS)
+        Object.assign(Exports.prototype, { onModuleDestroy: () => app.get(Exports).worker.close() });
+      await boot({ imports: [BullModule.registerQueue({ name, connection })], providers: [Exports] });
+      await app.get(getQueueToken(name)).getJobCounts();
+      const queue = new Queue(name, { connection });
+      opened.atEnd(() => queue.close());
+      await queue.add('export', {}, { attempts });
+      await until('the job has begun', () => log.length > 0);
+      await close();
+      expect(await queue.getJobCounts('completed', 'failed', 'waiting')).toEqual(counts);
+    },
+  );
 
   describe.each([
     ['a field', 'onModuleDestroy', (worker: Worker) => worker],
@@ -420,7 +463,7 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
     const payOut = ({ id }: Job) =>
       locks.withLock(`payout:${id}`, async () => {
         log.push('began');
-        await until('the shutdown has begun', () => locks.shutdownSignal.aborted);
+        await until('the shutdown has begun', () => outsideJobs.aborted);
         await sleep(400 + 200 * (Number(id) % 4));
       });
 
@@ -436,6 +479,11 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
       };
       const slowly = () => until('all jobs are fetched', () => log.length === 200);
       expect(await closeBesideBacklog(work, slowly)).toEqual({ completed: 200, failed: 0, waiting: 0 });
+    });
+
+    it('fails no running job that throws at shutdownSignal', async () => {
+      const work = (job: Job) => payOut(job).then(() => locks.shutdownSignal.throwIfAborted());
+      expect(await closeBesideBacklog(work)).toEqual({ completed: 4, failed: 0, waiting: 196 });
     });
 
     it('fails no job that refuses to begin during a shutdown', async () => {
