@@ -45,7 +45,7 @@ async function startReplica({ name, transport, needsAck }: Queue, isSlow = false
     @EventPattern<string>(name)
     async transfer(@Payload() { id }: { id: number }, @Ctx() context: RmqContext) {
       await this.locks.withLock(`from:${id}`, () => debited.push(id));
-      if (isSlow) await until('the shutdown has begun', () => this.locks.shutdownSignal.aborted);
+      if (isSlow) await until('the shutdown has begun', () => shutdownSignal.aborted);
       await sleep(isSlow ? 150 : 0);
       await this.locks.withLock(`to:${id}`, () => (isOpen ? booked : lost).push(id));
       if (needsAck) context.getChannelRef().ack(context.getMessage());
@@ -59,12 +59,14 @@ async function startReplica({ name, transport, needsAck }: Queue, isSlow = false
   }).compile();
   const app = module.createNestApplication({ logger: false });
   app.connectMicroservice(transport);
+  // Read outside any message: one that arrives during the hooks gets a signal that aborts after them.
+  const { shutdownSignal } = app.get(LockService);
   await app.init();
   await app.startAllMicroservices();
   let closed: Promise<void> | undefined;
   const close = () => (closed ??= app.close());
   opened.atEnd(close);
-  const beginShutdown = () => (void close(), once(app.get(LockService).shutdownSignal, 'abort'));
+  const beginShutdown = () => (void close(), once(shutdownSignal, 'abort'));
   return { app, debited, booked, lost, close, beginShutdown };
 }
 
