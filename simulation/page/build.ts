@@ -1,11 +1,9 @@
 import { createHash } from 'node:crypto';
 import { mkdir, readFile, writeFile } from 'node:fs/promises';
 import { join, resolve } from 'node:path';
-import { minify } from '@swc/core';
 import { build, type Plugin } from 'esbuild';
 import { GIVEN } from '../given.js';
 import { bundleWorld, type SourceChange } from '../load-world.js';
-import { INTERNAL_NAMES, withoutProse, withoutUnused } from './smaller.js';
 
 const BROWSER = resolve(import.meta.dirname, 'browser');
 /** What idempotency uses of Node's `Buffer` in a story: sizes of results, and the revision of an unfinished call. */
@@ -27,9 +25,9 @@ export async function buildPage(folder: string, changes: readonly SourceChange[]
   await mkdir(folder, { recursive: true });
   const everything = await bundleWorld(changes);
   const version = createHash('sha256').update(everything).digest('hex').slice(0, 8);
-  const little = withoutProse(await bundleWorld(changes, [withoutUnused]));
-  await bundle('main.ts', join(folder, 'page.js'), simulatedWorld(little, version));
-  await bundle('story.ts', join(folder, 'story.js'), simulatedWorld(BUFFER + everything, version));
+  const world = simulatedWorld(BUFFER + everything, version);
+  await bundle('main.ts', join(folder, 'page.js'), world);
+  await bundle('story.ts', join(folder, 'story.js'), world);
   await build({ entryPoints: [`${BROWSER}/page.css`, `${BROWSER}/story.css`], outdir: folder, minify: true });
   const html = await readFile(`${BROWSER}/index.html`, 'utf8');
   await writeFile(join(folder, 'index.html'), html.replace(/(<pre>.*?<\/pre>)|\n\s*/gs, '$1 '));
@@ -37,23 +35,16 @@ export async function buildPage(folder: string, changes: readonly SourceChange[]
 }
 
 async function bundle(entry: string, outfile: string, world: Plugin): Promise<void> {
-  const { outputFiles } = await build({
+  await build({
     entryPoints: [`${BROWSER}/${entry}`],
     bundle: true,
-    write: false,
+    outfile,
     format: 'iife',
     target: 'es2022',
     minify: true,
     keepNames: entry === 'story.ts', // errors are shown with their names
-    ...(entry === 'main.ts' && { mangleProps: INTERNAL_NAMES }),
     plugins: [world],
   });
-  // What is small already gets smaller by a sixteenth.
-  const { code } = await minify(outputFiles[0]?.text ?? '', {
-    compress: { toplevel: true, passes: 3, pure_getters: true },
-    mangle: { toplevel: true },
-  });
-  await writeFile(outfile, code);
 }
 
 /** Has the place of simulated-world.ts. */

@@ -3,7 +3,6 @@ import { bundleWorld, loadWorld, type LoadedWorld } from '../load-world.js';
 import { linkTo, minuteIn, printOfMinute } from './browser/link.js';
 import { DEFAULTS, lostBy, MINUTE_MS, storyOf, waitedBy, type Minute } from './browser/minute.js';
 import { opening } from './browser/opening.js';
-import { withoutProse, withoutUnused } from './smaller.js';
 
 /** All that the page promises: SEEDS=2000 npx jest simulation/page/minutes */
 const SEEDS = Number(process.env['SEEDS'] ?? 40);
@@ -80,11 +79,10 @@ describe('a minute on the page "Break it yourself"', () => {
     expect(secondsUntil(beats.length)).toBeLessThan(60);
   });
 
-  it('goes the same way in the small world of the page, and after a link', async () => {
-    const small = loadWorld(withoutProse(await bundleWorld([], [withoutUnused])));
+  it('goes the same way after a link', () => {
     for (const seed of seeds.slice(0, 20)) {
       const minute = anyMinute(seed);
-      const { tape } = small.live(storyOf(minuteIn(new URLSearchParams(linkTo(minute))) ?? minute));
+      const { tape } = world.live(storyOf(minuteIn(new URLSearchParams(linkTo(minute))) ?? minute));
       expect([seed, tape && printOfMinute(tape)]).toEqual([seed, printOfMinute(live(minute).tape)]);
     }
   });
