@@ -84,7 +84,7 @@ export function loadBundle<T>(code: string, more: Readonly<Record<string, unknow
 }
 
 /** Lets each slash of the pattern match a backslash too, which esbuild's paths have on Windows. */
-export function pathFilter({ source }: RegExp): RegExp {
+function pathFilter({ source }: RegExp): RegExp {
   return new RegExp(source.replaceAll('\\/', '[\\\\/]'));
 }
 

@@ -1,7 +1,7 @@
 // A TCP proxy that delays the servers' replies, and counts sequential round trips. `book.mjs` runs it in a process of its own.
 import { once } from 'node:events';
 import { connect, createServer } from 'node:net';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 /** @typedef {import('node:net').Socket} Socket */
 
@@ -19,7 +19,7 @@ async function sleepPrecisely(ms) {
   const endMs = performance.now() + ms;
   while (performance.now() < endMs) {
     Atomics.wait(NEVER_NOTIFIED, 0, 0, Math.min(SLICE_MS, endMs - performance.now()));
-    await nextTurn();
+    await nextIteration();
   }
 }
 

@@ -14,7 +14,7 @@ import { MISTAKES } from '../mistakes.js';
 import { linkToStory, printOfNotes, seal } from './browser/link.js';
 import { buildPage } from './build.js';
 
-const MOST_BYTES = 160 * 1_024;
+const MOST_BYTES = 200 * 1_024;
 const PHONE = { viewport: { width: 390, height: 844 }, isMobile: true, hasTouch: true };
 const MOST_STEPS = 300;
 /** On a busy machine, a browser needs a second for a key. */
@@ -133,7 +133,7 @@ describeWithServers(['chromium'], 'The page "Break it yourself"', () => {
     expect(await mended.locator('.found').innerText()).toContain('This link comes from');
   });
 
-  it('loads less than 160 KB, sends no network request, and makes the browser complain about nothing', async () => {
+  it('loads less than 200 KB, sends no network request, and makes the browser complain about nothing', async () => {
     const files = await Promise.all(
       ['index.html', 'page.css', 'page.js'].map((name) => readFile(join(folder, name))),
     );

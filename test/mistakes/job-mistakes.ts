@@ -138,7 +138,7 @@ export const JOB_MISTAKES = [
     name: 'a retry that onBusy drops hides the failure before it',
     ...JOBS,
     spec: 'test/nest/jobs/skipped-retries.spec.ts',
-    file: 'nest/jobs/tick-attempts.ts',
+    file: 'nest/jobs/tick-tries.ts',
     instead: 'if (!held.isSkipped()) ',
     write: '',
     test: 'drops a retry',

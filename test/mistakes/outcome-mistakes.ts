@@ -22,7 +22,7 @@ export const OUTCOME_MISTAKES = [
     name: 'false outcome: an unresponsive connection returns to its pool',
     file: 'orm/adapter-transactions.ts',
     instead:
-      'await closeOrHoldBack({ session: ownSession, close: connection.close, terminate }, releaseCaller);',
+      'await closeOrDeferRelease({ session: ownSession, close: connection.close, terminate }, releaseCaller);',
     write: ';',
     ...QUERY_TIMEOUTS,
     test: 'cannot be closed leaves no write',

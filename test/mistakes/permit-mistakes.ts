@@ -21,7 +21,7 @@ export const PERMIT_MISTAKES = [
   {
     ...ON_POSTGRES,
     name: 'a search without a response does not release its slot',
-    file: 'core/acquisition/attempts.ts',
+    file: 'core/acquisition/acquire-tries.ts',
     instead: 'this.releaseUnused(pending, cause',
     write: 'this.releaseUnused({ ...pending, claim }, cause',
     test: 'the response to a grant is lost',

@@ -7,7 +7,7 @@
  *
  * The sweep then lets each message of a call meet each fault. It runs a seeded sample; `SWEEP=1` runs all of it.
  */
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextIteration, setTimeout as sleep } from 'node:timers/promises';
 
 import { currentLease, type Lease, memoryStore } from 'nestjs-distributed-lock';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
@@ -158,9 +158,9 @@ async function brokenConnection(cell: Cell, fault: Fault, step: Step): Promise<v
   armAt('checkout', 'BEGIN');
   // The pool notices its broken connections during this round trip, or in the turn of the event loop that ends it.
   expect(await payment.balance()).toBe(0);
-  await nextTurn();
+  await nextIteration();
   // postgres.js 3 notices only at `close`, a turn after `error`. It never settles a BEGIN that it sends in between.
-  await nextTurn();
+  await nextIteration();
   await payment.call({
     beforeWrite: () => armAt('a statement'),
     afterWrite: () => {

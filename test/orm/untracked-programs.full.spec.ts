@@ -1,6 +1,6 @@
 /* Generated programs around an ORM's own transaction: each hazard is reported, and each correct program can run. */
 import { AsyncResource } from 'node:async_hooks';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import * as fc from 'fast-check';
 import { Idempotent, Locked } from 'nestjs-distributed-lock';
@@ -103,7 +103,7 @@ function serviceOf({ order, handle, way, body }: Program, name: string, client: 
   const decorators = {
     locked: Locked('account:1', options),
     idempotent: Idempotent(`${name}:<0>`, { fingerprint: false, ...options }),
-    traced: wrapper((proceed, ...args) => nextTurn().then(() => proceed(...args))),
+    traced: wrapper((proceed, ...args) => nextIteration().then(() => proceed(...args))),
     passing: wrapper(async (proceed, id, _passed, _open, ...rest) => {
       if (handle === 'open') return client.begin((tx) => proceed(id, pass(tx), () => tx, ...rest));
       if (handle === 'root') return proceed(id, pass(client.root), undefined, ...rest);

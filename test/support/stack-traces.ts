@@ -1,8 +1,8 @@
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 /** Throws after an `await`, so that only an async stack trace can name its callers. */
 export async function failLater(): Promise<never> {
-  await nextTurn();
+  await nextIteration();
   throw new Error('failed later');
 }
 

@@ -3,7 +3,7 @@
 // that has no steps, and the search for such calls.
 
 export { contextChain, KeySpace } from '../src/core/index.js';
-export { entryAfter, markerDatabasesOf } from '../src/idempotency/index.js';
+export { entryAfter, commitMarkerDatabasesOf } from '../src/idempotency/index.js';
 export { AttemptBody } from '../src/idempotency/claims/attempt-body.js';
 export { identify } from '../src/idempotency/records/record-identity.js';
 export { idempotencyOf } from '../src/nest/index.js';

@@ -1,5 +1,8 @@
 import { contextLeases } from '../../../libs/distributed-lock/src/core/index.js';
-import type { MarkerDatabase, StoredResult } from '../../../libs/distributed-lock/src/idempotency/index.js';
+import type {
+  CommitMarkerDatabase,
+  StoredResult,
+} from '../../../libs/distributed-lock/src/idempotency/index.js';
 import type { Bank } from '../bank.js';
 import type { Machine } from '../machine.js';
 
@@ -15,7 +18,7 @@ export class Books {
   constructor(private readonly bank: Bank) {}
 
   /** The database, as a process on `machine` reaches it. */
-  for(machine: Machine): MarkerDatabase {
+  for(machine: Machine): CommitMarkerDatabase {
     const { bank } = this;
     return {
       tenant: undefined,

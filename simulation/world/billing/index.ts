@@ -1,7 +1,7 @@
 import { didNotRun, LockService } from '../../../libs/distributed-lock/src/core/index.js';
 import {
   IdempotencyService,
-  markerDatabasesOf,
+  commitMarkerDatabasesOf,
   type Attempt,
   type Recovery,
   type StepOptions,
@@ -163,7 +163,7 @@ class Replica {
       defaults: { ttlMs, waitMs: ttlMs, outageWaitMs: story.outageWaitMs },
     }));
     locks.fences.add(bank.fenceFor(machine));
-    markerDatabasesOf(locks.fences).add(billing.books.for(machine));
+    commitMarkerDatabasesOf(locks.fences).add(billing.books.for(machine));
     const defaults = { leaseMs: ttlMs, waitMs: ttlMs };
     this.#records = new IdempotencyService({
       store: recordServer.for(machine),

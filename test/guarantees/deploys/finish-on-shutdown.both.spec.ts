@@ -1,7 +1,7 @@
 // Which calls a drain admits, and when it ends. late-requests.matrix.spec.ts has the transports.
 
 import { once } from 'node:events';
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextIteration, setTimeout as sleep } from 'node:timers/promises';
 
 import { Controller, Module, Post } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
@@ -118,7 +118,7 @@ describe('a shutdown, by default,', () => {
     const end = await drain();
     await clock.advance(GRACE_MS / 2);
     const result = settled(call.locked(1));
-    const during = await Promise.race([result, nextTurn('held back')]);
+    const during = await Promise.race([result, nextIteration('held back')]);
     await end();
     expect([during, await result]).toEqual(['held back', 1]);
   });

@@ -3,7 +3,7 @@
 import { once } from 'node:events';
 import { Agent, createServer, request, type IncomingMessage } from 'node:http';
 import type { AddressInfo } from 'node:net';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import { ApolloDriver } from '@nestjs/apollo';
 import {
@@ -206,7 +206,7 @@ describe('a handler for which a late request has made a call', () => {
       @Mutation()
       end() {
         this.meters.accept();
-        return [{}, nextTurn({})];
+        return [{}, nextIteration({})];
       }
 
       @ResolveField()

@@ -1,7 +1,7 @@
 import { randomUUID } from 'node:crypto';
 import { once } from 'node:events';
 import type { Server } from 'node:http';
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextIteration, setTimeout as sleep } from 'node:timers/promises';
 
 import {
   Controller,
@@ -47,7 +47,7 @@ describe('a hook that delays the shutdown, as Terminus does', () => {
     isOver = false;
 
     async beforeApplicationShutdown() {
-      await nextTurn();
+      await nextIteration();
       this.isOver = !this.locks.lifecycle.closing.aborted;
     }
   }
@@ -194,7 +194,7 @@ describe('a consumer that the library does not know', () => {
             .get(Payouts)
             [method](randomUUID())
             .catch(() => (failed += 1));
-          await nextTurn();
+          await nextIteration();
         }
       })();
       await sleep(1_500);

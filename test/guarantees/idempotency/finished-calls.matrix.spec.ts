@@ -1,5 +1,5 @@
 // A process makes calls with new keys for weeks, so it must keep nothing for a call that has finished.
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 
@@ -20,7 +20,7 @@ async function setsOf(work: () => Promise<void>) {
     return add.call(this, value);
   };
   await work().finally(() => (Set.prototype.add = add));
-  await nextTurn();
+  await nextIteration();
   setFlagsFromString('--expose-gc');
   runInNewContext('gc()');
   return { filled: filled.length, kept: filled.filter((set) => set.deref()).length };

@@ -1,6 +1,6 @@
 import { once } from 'node:events';
 import type { Server } from 'node:http';
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextIteration, setTimeout as sleep } from 'node:timers/promises';
 
 import {
   Controller,
@@ -124,13 +124,13 @@ class Payments {
   @Post('declared/:id')
   @Delegates()
   async declared(@Param('id') id: string) {
-    await nextTurn();
+    await nextIteration();
     return this.billing.pay(id.trim());
   }
 
   @Post('undecorated/:id')
   async undecorated(@Param('id') id: string) {
-    await nextTurn();
+    await nextIteration();
     return this.billing.pay(id);
   }
 
@@ -243,7 +243,7 @@ describe('a shutdown', () => {
       @Leading('returns')
       async returns({ signal }: Lease) {
         await once(signal, 'abort');
-        log.push(await nextTurn('stopped'));
+        log.push(await nextIteration('stopped'));
       }
 
       @Leading('throws')
@@ -302,7 +302,9 @@ describe('an idempotent call', () => {
   it('does not use up maxAttempts on a busy inner lock', async () => {
     const { locks, rival, calls } = services();
     const pay = () =>
-      calls.runOnce('k', { maxAttempts: 2 }, () => nextTurn().then(() => locks.withLock('a', () => 'paid')));
+      calls.runOnce('k', { maxAttempts: 2 }, () =>
+        nextIteration().then(() => locks.withLock('a', () => 'paid')),
+      );
     const lease = await rival.acquire('a');
     for (let i = 0; i < 4; i += 1)
       await expect(pay()).rejects.toMatchObject({ code: 'LOCK_TIMEOUT', outcome: 'unknown' });
@@ -354,7 +356,7 @@ describe('an idempotent call', () => {
   it('does not pass on not-started of a call that it could not observe, despite onlyDelegates', async () => {
     const { locks, rival, calls } = services();
     await rival.acquire('a');
-    const outside = nextTurn().then(() => locks.withLock('a', () => 'paid'));
+    const outside = nextIteration().then(() => locks.withLock('a', () => 'paid'));
     const call = calls.runOnce('k', { onlyDelegates: true }, () => outside);
     await expect(call).rejects.toMatchObject({ code: 'LOCK_TIMEOUT', outcome: 'unknown' });
   });

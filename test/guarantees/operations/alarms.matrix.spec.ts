@@ -1,5 +1,5 @@
 // What the person on call reads in the log, and where its commands lead.
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import { Controller, Injectable, Module, Param, Post, type INestApplication } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
@@ -127,7 +127,7 @@ describeWithServers(['redis'], 'The log of an application', () => {
     for (let seen = -1; seen < commands.mock.results.length;) {
       seen = commands.mock.results.length;
       await Promise.allSettled(commands.mock.results.map(({ value }) => value));
-      for (let turn = 0; turn < 3; turn += 1) await nextTurn();
+      for (let turn = 0; turn < 3; turn += 1) await nextIteration();
     }
   }
   /** Runs sweeps and polls. Each step is shorter than a command's timeout, and begins with no command in flight. */

@@ -1,5 +1,5 @@
 // A statement that waits for a second connection is rejected only if the pool can never give it one.
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextIteration, setTimeout as sleep } from 'node:timers/promises';
 
 import { DataSource, type DataSourceOptions } from 'typeorm';
 
@@ -68,7 +68,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A statement beside a transaction',
     const isWaiting = deferred();
     const deadlocked = dataSource.transaction(() => {
       const counting = dataSource.query('SELECT 1');
-      void nextTurn().then(() => isWaiting.resolve());
+      void nextIteration().then(() => isWaiting.resolve());
       return counting;
     });
     const later = isWaiting.promise.then(() => dataSource.transaction((manager) => manager.count(Label)));
@@ -86,7 +86,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A statement beside a transaction',
     const deadlocked = dataSource.transaction(async () => {
       const counting = shared.query('SELECT 1');
       other = elsewhere(() =>
-        nextTurn().then(() => shared.query("INSERT INTO label (name) VALUES ('late')")),
+        nextIteration().then(() => shared.query("INSERT INTO label (name) VALUES ('late')")),
       );
       other.catch(() => undefined);
       await counting;

@@ -1,6 +1,6 @@
 import { AsyncLocalStorage } from 'node:async_hooks';
 import { EventEmitter } from 'node:events';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import { Logger } from '@nestjs/common';
 import { EventEmitter2 } from '@nestjs/event-emitter';
@@ -34,7 +34,7 @@ function seenBy(submit: (work: Work) => unknown): Promise<(number | undefined)[]
       new Promise<(number | undefined)[]>((resolve, reject) => {
         const work = async (): Promise<void> => {
           const before = caller.getStore();
-          await nextTurn();
+          await nextIteration();
           resolve([before, caller.getStore()]);
         };
         caller.run(owner, () => void Promise.resolve(submit(work)).catch(reject));

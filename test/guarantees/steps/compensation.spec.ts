@@ -3,7 +3,7 @@ import { runInNewContext } from 'node:vm';
 import { ConflictException } from '@nestjs/common';
 import { type Attempt, UndoneError } from 'nestjs-distributed-lock';
 
-import { markerDatabasesOf, mockDatabase } from '../../../libs/distributed-lock/test/step-internals.js';
+import { commitMarkerDatabasesOf, mockDatabase } from '../../../libs/distributed-lock/test/step-internals.js';
 import { billingWith, deployment, logged, SWEEP_MS } from './deployment.js';
 import { deliver, dropRequest } from './faulty-store.js';
 import { UNFINISHED } from './one-call.js';
@@ -317,7 +317,7 @@ describe('after a lost refund and a restart', () => {
         { classes },
       );
       const replica = await boot(Billing);
-      markerDatabasesOf(replica.locks.fences).add(mockDatabase(undefined));
+      commitMarkerDatabasesOf(replica.locks.fences).add(mockDatabase(undefined));
       return replica;
     };
     provider.faults.push(undefined as never, 'lost');
@@ -385,7 +385,7 @@ describe('the recovery on another replica gets', () => {
     );
     const start = async () => {
       const replica = await boot(Billing);
-      markerDatabasesOf(replica.locks.fences).add(mockDatabase(undefined));
+      commitMarkerDatabasesOf(replica.locks.fences).add(mockDatabase(undefined));
       return replica;
     };
     provider.faults.push(undefined as never, 'timeout');
@@ -521,7 +521,7 @@ describe('a stored error of a transaction', () => {
       });
     const runOnNewReplica = (classes = {}) => {
       const fences = {};
-      markerDatabasesOf(fences).add(database);
+      commitMarkerDatabasesOf(fences).add(database);
       return told(replica({ fences }).runOnce(key, { classes }, pay));
     };
     provider.faults.push('timeout', undefined as never, 'timeout');

@@ -1,7 +1,7 @@
 import { type Attempt, IdempotencyService, type IdempotencyServiceOptions } from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 
-import { markerDatabasesOf, mockDatabase } from '../../../libs/distributed-lock/test/step-internals.js';
+import { commitMarkerDatabasesOf, mockDatabase } from '../../../libs/distributed-lock/test/step-internals.js';
 import { connectionTo, sharedStore } from './faulty-store.js';
 import { Declined, Provider, RateLimited, told } from './provider.js';
 
@@ -17,7 +17,7 @@ export function oneCall(options: Partial<IdempotencyServiceOptions> = {}) {
   const { store, puts } = connectionTo(records);
   const [fences, ledger, provider] = [{}, [] as string[], new Provider()];
   const database = mockDatabase(ledger);
-  markerDatabasesOf(fences).add(database);
+  commitMarkerDatabasesOf(fences).add(database);
   const replica = (changes: Partial<IdempotencyServiceOptions> = {}) =>
     new IdempotencyService({
       store,

@@ -113,7 +113,7 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     'if (tenant === undefined)':
       "It spares a DataSource the checks inside another one's transaction. A shared context gives the same results, as it does for tenants.",
   },
-  'typeorm/guard/transactions/transaction-owners.ts': {
+  'typeorm/guard/transactions/transaction-leases.ts': {
     'if (tracked === leases || transaction.leases.size':
       "It saves a scan of the transaction's locks for each statement. They are tracked already.",
   },

@@ -1,5 +1,5 @@
 // Mistakes in an idempotent route: what the library reports, and that its advice gives a safe result.
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import { ConflictException, Controller, Injectable, Post } from '@nestjs/common';
 import { Idempotent, Locked, type IdempotentOptions } from 'nestjs-distributed-lock';
@@ -74,7 +74,11 @@ describe('a route with onlyDelegates and a busy lock', () => {
   });
 
   it('has no effect before its retry if it awaits one call after another', async () => {
-    await start({}, async (invoices) => [await invoices.settle(), await nextTurn(), await invoices.mail()]);
+    await start({}, async (invoices) => [
+      await invoices.settle(),
+      await nextIteration(),
+      await invoices.mail(),
+    ]);
     const release = await LockTesting.holdElsewhere('invoice');
     expect([await post(), effects]).toEqual([423, []]);
     await release();

@@ -1,5 +1,5 @@
 // An idempotent route calls a service whose lock is busy.
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import {
   Catch,
@@ -263,7 +263,7 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
       const filter: Provider = { provide: APP_FILTER, useClass: CatchAll };
       await start({}, settle, { providers: [filter] });
       expect(problemOf(await post())).toMatchObject({ sent: 503 });
-      await nextTurn();
+      await nextIteration();
       expect(caught).toEqual([]);
     });
 

@@ -1,5 +1,5 @@
 // Stacks @Idempotent and @Locked with decorators of other libraries, around bodies that meet a busy inner lock.
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import { Test } from '@nestjs/testing';
 import * as fc from 'fast-check';
@@ -56,9 +56,9 @@ const FOREIGN = {
   transaction: wrapping(
     (original) =>
       async function (this: unknown, ...args) {
-        await nextTurn();
+        await nextIteration();
         const result = await original.apply(this, args);
-        await nextTurn();
+        await nextIteration();
         return result;
       },
   ),
@@ -121,7 +121,7 @@ function billingClass() {
     }
 
     async nestedAfterRead(id: string) {
-      await nextTurn();
+      await nextIteration();
       await this.book(id.trim());
       return this.chargeLocked(id);
     }
@@ -164,7 +164,7 @@ async function run({ body, onlyDelegates, stack }: Program) {
       .get(Billing)
       [body]('7')
       .catch((error: unknown) => error);
-    await nextTurn();
+    await nextIteration();
     return settled;
   };
   const lease = await app.get(LockService).acquire('invoice:7');

@@ -1,5 +1,5 @@
 import type { IncomingMessage } from 'node:http';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import { ConsoleLogger, Controller, Headers, Inject, type ModuleMetadata, Req } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
@@ -68,7 +68,7 @@ async function expectProtectedService({ providers = [], ...metadata }: ModuleMet
   const balances: Record<string, number> = {};
   app.get('deposits').credit = async (user: string, amount: number) => {
     const before = balances[user] ?? 0;
-    await nextTurn();
+    await nextIteration();
     balances[user] = before + amount;
   };
   const requests = ['ann', 'bob'].flatMap((user) =>

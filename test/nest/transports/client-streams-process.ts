@@ -3,7 +3,7 @@
 import 'reflect-metadata';
 
 import { type EventEmitter, once } from 'node:events';
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextIteration, setTimeout as sleep } from 'node:timers/promises';
 
 import { Controller, type ExecutionContext, Inject, Module, UseGuards } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
@@ -99,7 +99,7 @@ class Imports {
   @GrpcStreamMethod()
   @Locked('import', { returns: 'observable' })
   async afterAwait(rows: Observable<Row>): Promise<Observable<Receipt>> {
-    await nextTurn().then(nextTurn);
+    await nextIteration().then(nextIteration);
     return receiptOf(rows);
   }
 
@@ -161,7 +161,7 @@ class Imports {
 
   @Locked('import')
   async prepare(_rows: Observable<Row>): Promise<void> {
-    await nextTurn();
+    await nextIteration();
   }
 
   @Locked('import')
@@ -251,7 +251,7 @@ const commands = {
     const receipt = lastValueFrom(imports[handler]!(rows));
     receipt.catch(() => undefined); // It is awaited below.
     const call = await called;
-    const arrival = (event: string) => Promise.race([once(call, event), receipt]).then(() => nextTurn());
+    const arrival = (event: string) => Promise.race([once(call, event), receipt]).then(() => nextIteration());
     for (let id = 1; id <= 5; id += 1) {
       if (id === early + 1) endDelay();
       rows.next({ id });

@@ -1,5 +1,5 @@
 import { once } from 'node:events';
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 import { inspect } from 'node:util';
 
 import {
@@ -90,7 +90,7 @@ class Handlers {
 
   @EventPattern('paid')
   async paid(_event: object) {
-    log.push(await nextTurn('handled'));
+    log.push(await nextIteration('handled'));
   }
 
   @EventPattern('transfer')

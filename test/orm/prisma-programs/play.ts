@@ -1,5 +1,5 @@
 /* Plays a generated program on a `tx` of Prisma, and records what each step reports to the application. */
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import type { PrismaClient } from '../prisma-client.js';
 import type { Batch, Branches, Fault, Pause, Step } from './programs.js';
@@ -19,7 +19,7 @@ export const BALANCE = 10;
 const MISSING = { id: -1 };
 
 export async function pause(turns: number): Promise<void> {
-  for (let turn = 0; turn < turns; turn += 1) await nextTurn();
+  for (let turn = 0; turn < turns; turn += 1) await nextIteration();
 }
 
 export class Play {

@@ -2,7 +2,7 @@
  * Crosses each data layer with each way from `tx` to its connection. A cell is one way under one condition. The cells in
  * OPEN must break the promise, and all others must keep it. An unhandled error fails its test, as anywhere in Jest.
  */
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import { type Lease, LockService, memoryStore } from 'nestjs-distributed-lock';
 import { createLockTables } from 'nestjs-distributed-lock/typeorm';
@@ -153,7 +153,7 @@ async function writeStale(scene: Scene, writer: Writer, condition: string) {
       await write(7);
       const loop = async () => {
         for (let late = 0; !isOver && late < MOST_LATE_WRITES; late += Number(lease.signal.aborted))
-          await write(7).then(() => nextTurn());
+          await write(7).then(() => nextIteration());
       };
       branch = condition === LOOPING ? loop() : succeeded.opened.then(() => write(7));
       started.open();

@@ -1,4 +1,4 @@
-// Deletes expired records and markers in batches, once or periodically. `IdempotencyService.purge()` and `purgeEvery()` call it.
+// Deletes expired records and commit markers in batches, once or periodically. `IdempotencyService.purge()` and `purgeEvery()` call it.
 
 import {
   applyRules,

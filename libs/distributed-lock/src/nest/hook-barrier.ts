@@ -3,7 +3,7 @@
 
 import {
   currentRequest,
-  nextTurn,
+  nextIteration,
   pause,
   shuttingDown,
   systemClock,
@@ -11,22 +11,22 @@ import {
   type Lifecycle,
   type Timer,
 } from '../core/index.js';
-import { MAX_HOLD_MS, QUIET_MS, type Queues } from './finishing-drain.js';
+import { MAX_DEFERRAL_MS, QUIET_MS, type Queues } from './finishing-drain.js';
 import { realClock } from './real-clock.js';
 import { type DispatchedRequest, isMessage, mayReject } from './transports/late-requests.js';
 
-/** A hook that takes longer may be a delay in which the application still serves, or may await a call that is held back. */
+/** A hook that takes longer may be a delay in which the application still serves, or may await a call that is deferred. */
 const SLOW_HOOK_MS = 250;
-/** How long the queue workers fetch when the held calls are released. */
+/** How long the queue workers fetch when the deferred calls are released. */
 const FETCH_MS = 100;
 const POLL_MS = 10;
 /** Long enough for a quiet moment between two calls of a loop. */
-const BRIEF_HOLD_MS = 3 * QUIET_MS;
+const BRIEF_DEFERRAL_MS = 3 * QUIET_MS;
 
 /**
- * While a hook waits, the calls of new work are held back. Otherwise steady traffic would never let it run.
+ * While a hook waits, the calls of new work are deferred. Otherwise steady traffic would never let it run.
  *
- * Only an HTTP request is held across hooks, because its client can retry. Any other call is held briefly: it may have a
+ * Only an HTTP request is deferred across hooks, because its client can retry. Any other call is deferred briefly: it may have a
  * message that nobody sends again, or a running call may await it.
  */
 export class HookBarrier {
@@ -35,12 +35,12 @@ export class HookBarrier {
   /** How much of the grace period the hooks have waited. */
   #usedMs = 0;
   #closedAtMs: number | undefined;
-  /** Aborts to release the calls that are held back. */
+  /** Aborts to release the calls that are deferred. */
   #release = new AbortController();
-  /** Aborts to release the calls that are held briefly. */
+  /** Aborts to release the calls that are deferred briefly. */
   #briefRelease = new AbortController();
   /** It counts a released call until that call counts as running. */
-  #brieflyHeld = 0;
+  #brieflyDeferred = 0;
   #slowHook: Timer | undefined;
   #hasLetWorkIn = false;
   #hasEnded = false;
@@ -54,7 +54,7 @@ export class HookBarrier {
 
   /** True if a hook would have to wait now. */
   get isBlocking(): boolean {
-    const hasWork = this.lifecycle.hasCalls || this.#brieflyHeld > 0;
+    const hasWork = this.lifecycle.hasCalls || this.#brieflyDeferred > 0;
     return this.#waiting !== undefined || (hasWork && this.#usedMs < this.queues.graceMs);
   }
 
@@ -99,24 +99,24 @@ export class HookBarrier {
       clock.schedule(untilHalfMs, () => this.lifecycle.endLongWaits()),
       clock.schedule(leftMs, () => timeUp.abort()),
     ]);
-    // A running call may await a queued job, or a held call outside its async context. Work that starts in the first half can still finish.
-    const holdMs = Math.min(graceMs / 3, MAX_HOLD_MS);
-    const releaseAfterHold = (passedMs: number): void => {
-      if (passedMs + holdMs + FETCH_MS > untilHalfMs) return;
-      const timer = realClock.schedule(holdMs, () => {
-        this.#releaseHeldCalls();
+    // A running call may await a queued job, or a deferred call outside its async context. Work that starts in the first half can still finish.
+    const deferralMs = Math.min(graceMs / 3, MAX_DEFERRAL_MS);
+    const releaseAfterDeferral = (passedMs: number): void => {
+      if (passedMs + deferralMs + FETCH_MS > untilHalfMs) return;
+      const timer = realClock.schedule(deferralMs, () => {
+        this.#releaseDeferredCalls();
         workers.resume();
         timers.push(realClock.schedule(FETCH_MS, () => workers.pause()));
-        releaseAfterHold(passedMs + holdMs);
+        releaseAfterDeferral(passedMs + deferralMs);
       });
       timers.push(timer);
     };
-    releaseAfterHold(0);
+    releaseAfterDeferral(0);
     this.#close();
     await untilNoCall(this.lifecycle, timeUp.signal);
-    // The calls that are held now get one more chance before the hook. A loop has another one each time.
-    if (this.#releaseBrieflyHeld()) await untilNoCall(this.lifecycle, timeUp.signal);
-    this.#releaseBrieflyHeld();
+    // The calls that are deferred now get one more chance before the hook. A loop has another one each time.
+    if (this.#releaseBrieflyDeferred()) await untilNoCall(this.lifecycle, timeUp.signal);
+    this.#releaseBrieflyDeferred();
     for (const timer of timers) timer.cancel();
     workers.pause();
     this.#usedMs += timeUp.signal.aborted ? leftMs : realClock.monotonicMs() - startedAtMs;
@@ -134,18 +134,18 @@ export class HookBarrier {
   #open(): void {
     this.#slowHook?.cancel();
     this.lifecycle.gate = undefined;
-    this.#releaseHeldCalls();
-    this.#releaseBrieflyHeld();
+    this.#releaseDeferredCalls();
+    this.#releaseBrieflyDeferred();
   }
 
-  /** False if no call was held. */
-  #releaseBrieflyHeld(): boolean {
+  /** False if no call was deferred. */
+  #releaseBrieflyDeferred(): boolean {
     this.#briefRelease.abort();
     this.#briefRelease = new AbortController();
-    return this.#brieflyHeld > 0;
+    return this.#brieflyDeferred > 0;
   }
 
-  #releaseHeldCalls(): void {
+  #releaseDeferredCalls(): void {
     this.#release.abort();
     this.#release = new AbortController();
   }
@@ -154,15 +154,18 @@ export class HookBarrier {
   async #pass(closedAtMs: number, signals: readonly AbortSignal[]): Promise<void> {
     const request = currentRequest() as DispatchedRequest | undefined;
     if (request?.over !== false || isMessage(request) || !mayReject(request, closedAtMs))
-      return this.#holdBriefly(signals);
+      return this.#deferBriefly(signals);
     await pause(realClock, { timeoutMs: Infinity, signals: [...signals, this.#release.signal] });
     if (this.#hasEnded && !request.over) throw shuttingDown('The work');
   }
 
-  async #holdBriefly(signals: readonly AbortSignal[]): Promise<void> {
-    this.#brieflyHeld += 1;
-    await pause(realClock, { timeoutMs: BRIEF_HOLD_MS, signals: [...signals, this.#briefRelease.signal] });
-    nextTurn(() => (this.#brieflyHeld -= 1));
+  async #deferBriefly(signals: readonly AbortSignal[]): Promise<void> {
+    this.#brieflyDeferred += 1;
+    await pause(realClock, {
+      timeoutMs: BRIEF_DEFERRAL_MS,
+      signals: [...signals, this.#briefRelease.signal],
+    });
+    nextIteration(() => (this.#brieflyDeferred -= 1));
   }
 }
 
@@ -172,7 +175,7 @@ async function untilNoCall(lifecycle: Lifecycle, timeUp: AbortSignal): Promise<v
     const { hasCalls, begun } = lifecycle;
     await pause(realClock, { timeoutMs: hasCalls ? POLL_MS : QUIET_MS, signals: [timeUp] });
     if (hasCalls) continue;
-    await new Promise<void>((resolve) => nextTurn(resolve));
+    await new Promise<void>((resolve) => nextIteration(resolve));
     if (!lifecycle.hasCalls && lifecycle.begun === begun) return;
   }
 }

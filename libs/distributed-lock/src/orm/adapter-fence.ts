@@ -35,9 +35,9 @@ import {
   type SqlSession,
 } from '../sql/index.js';
 import { keyDigests } from '../sql/write-trigger/index.js';
-import { type PinOwner, SessionWatch, TenantKeys } from '../transaction/index.js';
+import { type PinnedToken, SessionWatch, TenantKeys } from '../transaction/index.js';
 import type { Nesting } from './nesting.js';
-import type { Owners } from './owners.js';
+import type { Owners } from './transaction-tokens.js';
 import { PoolMeter } from './pool-meter.js';
 import { inspectTriggers } from './required-triggers.js';
 import { identify, type TableIdentity } from './same-database.js';
@@ -106,7 +106,7 @@ export class AdapterFence extends DatabaseFence {
    * The locks and received fencing tokens that apply to a transaction that needs no lock, such as an event listener's.
    * A lock whose call has ended normally is left out.
    */
-  inheritedOwners(): Owners {
+  inheritedTokens(): Owners {
     const inherited = contextLeases().filter((lease) => this.concerns(lease));
     const held = inherited.filter(
       ({ over, state: { kind } }) => kind === 'lease-lost' || (!over && kind !== 'released'),
@@ -118,7 +118,7 @@ export class AdapterFence extends DatabaseFence {
    * The fencing tokens that the current call has received from its caller, for keys that match one of the key
    * templates.
    */
-  receivedTokens(): readonly PinOwner[] {
+  receivedTokens(): readonly PinnedToken[] {
     return receivedTokens()
       .filter(({ key }) => this.#templateOf(key))
       .map(({ key, token }) => ({ key, token, qualifiedKey: this.#tenantKeys.qualify(key) }));
@@ -191,7 +191,7 @@ export class AdapterFence extends DatabaseFence {
    */
   async pin(
     session: SqlSession,
-    owner: PinOwner,
+    owner: PinnedToken,
     isNeeded = (): boolean => true,
   ): Promise<'pinned' | 'superseded'> {
     const rejection = await this.tryPin(session, owner);
@@ -202,12 +202,12 @@ export class AdapterFence extends DatabaseFence {
   }
 
   /** Like {@link pin}, as part of another statement on PostgreSQL. */
-  pinExpression(owner: PinOwner): PinExpression {
+  pinExpression(owner: PinnedToken): PinExpression {
     return (bind) => this.rows.pinExpression(owner, bind);
   }
 
   /** What tells the write trigger that a transaction runs under these keys. */
-  digestsOf(owners: readonly PinOwner[]): string {
+  digestsOf(owners: readonly PinnedToken[]): string {
     let digests = '';
     for (const { key } of owners) {
       const template = this.#templateOf(key);
@@ -220,7 +220,7 @@ export class AdapterFence extends DatabaseFence {
     return this.options.verify();
   }
 
-  protected reportStale(_data: ProtectedData, token: PinOwner): Promise<void> {
+  protected reportStale(_data: ProtectedData, token: PinnedToken): Promise<void> {
     return this.reportRejected(token);
   }
 

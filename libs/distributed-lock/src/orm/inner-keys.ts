@@ -2,7 +2,7 @@
 // fence row is pinned, or will be before COMMIT. `InnerCalls` sends the statements. See ADR 47.
 
 import type { Lease } from '../core/index.js';
-import type { PinOwner } from '../transaction/index.js';
+import type { PinnedToken } from '../transaction/index.js';
 import type { AdapterFence } from './adapter-fence.js';
 import type { SessionKeys } from './session-protocols.js';
 import type { SqlTransactionScope } from './transaction-scope.js';
@@ -29,7 +29,7 @@ export class InnerKeys {
   }
 
   /** Returns the keys to publish for these retained locks and received tokens. */
-  add(leases: readonly Lease[], tokens: readonly PinOwner[]): SessionKeys {
+  add(leases: readonly Lease[], tokens: readonly PinnedToken[]): SessionKeys {
     const { scope, fence } = this;
     const valid = leases.filter((lease) => this.#isValid(lease));
     for (const lease of valid) this.#published.add(lease);
@@ -44,7 +44,7 @@ export class InnerKeys {
   }
 
   /** Returns the keys that remain, or undefined if there is nothing to withdraw. */
-  withdrawReleased(tokens: readonly PinOwner[]): SessionKeys | undefined {
+  withdrawReleased(tokens: readonly PinnedToken[]): SessionKeys | undefined {
     const before = this.#withdrawn.size;
     for (const lease of this.#published) if (!this.#isValid(lease)) this.#withdrawn.add(lease);
     return this.#withdrawn.size > before ? this.add([...this.#published], tokens) : undefined;

@@ -1,6 +1,6 @@
 // Requires a write trigger for each key of a `FencedDatabase`. Without one, a write that forgets `tx` stays after a rollback.
 
-import { type KeyTemplate, type PassMarker, verdictOf, type Warning, warningOf } from '../core/index.js';
+import { type KeyTemplate, type PassFlag, verdictOf, type Warning, warningOf } from '../core/index.js';
 import { passRows } from '../sql/fence/index.js';
 import type { SqlDatabase, SqlSession } from '../sql/index.js';
 import { triggerKeys } from '../sql/write-trigger/index.js';
@@ -22,7 +22,7 @@ export async function inspectTriggers(
 ): Promise<TriggerReport> {
   const dialect = database.dialect === 'postgres' ? 'postgres' : 'mysql';
   const found = templates.length > 0 ? await triggerKeys(session, dialect) : undefined;
-  const markerOf = (keys: readonly KeyTemplate[]): PassMarker =>
+  const passFlagOf = (keys: readonly KeyTemplate[]): PassFlag =>
     passRows(
       database,
       session,
@@ -33,7 +33,7 @@ export async function inspectTriggers(
   const warnings: Warning[] = [];
   for (const template of templates) {
     if (!found?.isComplete || passing.includes(template)) continue;
-    const verdict = await verdictOf(false, markerOf([template]));
+    const verdict = await verdictOf(false, passFlagOf([template]));
     (verdict === 'reject' ? mistakes : warnings).push(
       warningOf('WRITE_TRIGGER_MISSING', { key: template.text, dialect }),
     );
@@ -41,6 +41,6 @@ export async function inspectTriggers(
   return {
     mistakes,
     warnings,
-    remember: async () => passing.length > 0 && verdictOf(true, markerOf(passing)),
+    remember: async () => passing.length > 0 && verdictOf(true, passFlagOf(passing)),
   };
 }

@@ -29,7 +29,7 @@ export function closeSocket(connection: PgConnection | undefined): void {
  * Resolves when the ORM may have the connection back: it has broken, it responds again, or its session has ended. If the
  * connection cannot be closed, that can take long, so `releaseCaller` is called before.
  */
-export async function closeOrHoldBack(
+export async function closeOrDeferRelease(
   { session, close, terminate }: UnresponsiveConnection,
   releaseCaller: () => void,
 ): Promise<void> {

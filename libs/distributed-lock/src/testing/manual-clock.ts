@@ -1,6 +1,6 @@
 // A fake `Clock`, which tests advance explicitly. The entry point `/testing` exports it.
 
-import { nextTurn, type Clock } from '../core/index.js';
+import { nextIteration, type Clock } from '../core/index.js';
 
 interface Scheduled {
   readonly atMs: number;
@@ -92,5 +92,5 @@ export class ManualClock implements Clock {
 
 /** Waits for one event-loop tick, which is enough for promise chains that need no timer. */
 function settle(): Promise<void> {
-  return new Promise((resolve) => nextTurn(resolve));
+  return new Promise((resolve) => nextIteration(resolve));
 }

@@ -4,7 +4,7 @@
 import { LockConfigInvalidError } from '../core/index.js';
 import type {
   IdempotencyStore,
-  MarkerDatabase,
+  CommitMarkerDatabase,
   RecordTransactions,
   StoredResult,
 } from '../idempotency/index.js';
@@ -47,8 +47,8 @@ export function mockRecordTransactions(
   };
 }
 
-/** Creates a database that stores markers in memory. It cannot roll back what a transaction has done to `manager`. */
-export function mockDatabase(manager: unknown): MarkerDatabase {
+/** Creates a database that stores commit markers in memory. It cannot roll back what a transaction has done to `manager`. */
+export function mockDatabase(manager: unknown): CommitMarkerDatabase {
   const markers = new Map<string, StoredResult>();
   return {
     tenant: undefined,

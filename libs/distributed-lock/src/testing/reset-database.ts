@@ -1,7 +1,7 @@
 // Brings the library's state in line with a database that a test has emptied. `LockTesting.resetDatabase()` calls it.
 
 import { LockConfigInvalidError, LockService, warnOnce } from '../core/index.js';
-import { markerDatabasesOf } from '../idempotency/index.js';
+import { commitMarkerDatabasesOf } from '../idempotency/index.js';
 import { idempotencyOf } from '../nest/index.js';
 
 /** A Nest application or testing module, or its `LockService`. */
@@ -16,7 +16,7 @@ export async function resetDatabase(target: ResetTarget, empty: (() => unknown) 
   if (empty !== undefined && typeof empty !== 'function')
     throw invalid('needs a function as its second argument: () => dataSource.synchronize(true)');
   await locks.fences.resetForTest(empty);
-  await markerDatabasesOf(locks.fences).resetForTest();
+  await commitMarkerDatabasesOf(locks.fences).resetForTest();
   for (const store of locks.allStores) await store.resetForTest?.();
   const idempotency = idempotencyOf(locks)?.service;
   if (idempotency && !(await idempotency.resetForTest()))

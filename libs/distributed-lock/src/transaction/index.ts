@@ -20,7 +20,7 @@ export {
   type FenceRow,
   isNewestToken,
   ownerRejection,
-  type PinOwner,
+  type PinnedToken,
   PURGED_FENCE_HINT,
   requireFromThePast,
   staleTokenError,

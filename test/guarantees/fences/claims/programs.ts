@@ -1,5 +1,5 @@
 // Applications that write accounts in one database. Their time only passes when a test says so, or while one of them waits.
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextIteration, setTimeout as sleep } from 'node:timers/promises';
 
 import { type INestApplicationContext, Module, type ModuleMetadata } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
@@ -142,7 +142,7 @@ export class Programs {
   }
 
   async #idle(): Promise<void> {
-    do await Promise.allSettled(this.#pending).then(() => nextTurn());
+    do await Promise.allSettled(this.#pending).then(() => nextIteration());
     while (this.#pending.size > 0);
   }
 

@@ -9,7 +9,10 @@ import {
 } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-import { idempotencyOf, markerDatabasesOf } from '../../../../libs/distributed-lock/test/step-internals.js';
+import {
+  idempotencyOf,
+  commitMarkerDatabasesOf,
+} from '../../../../libs/distributed-lock/test/step-internals.js';
 import { Dice } from '../../../../simulation/world/dice.js';
 import { limiter } from '../limiter.js';
 import { type Books, LEASE_MS, World } from './world.js';
@@ -63,7 +66,7 @@ export class PayoutScenario {
       namespace: 'shop',
       idempotency: { store: world.store(), defaults: { leaseMs: LEASE_MS, maxAttempts: 100 } },
     });
-    markerDatabasesOf(locks.fences).add(world.database());
+    commitMarkerDatabasesOf(locks.fences).add(world.database());
     const calls = idempotencyOf(locks)!.service;
     const payouts = this.#compile();
     world.faultRate = this.#dice.pick([0.02, 0.05, 0.1]);

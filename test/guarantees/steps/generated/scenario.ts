@@ -3,7 +3,10 @@
 import type { IdempotencyService, UnfinishedCall } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-import { idempotencyOf, markerDatabasesOf } from '../../../../libs/distributed-lock/test/step-internals.js';
+import {
+  idempotencyOf,
+  commitMarkerDatabasesOf,
+} from '../../../../libs/distributed-lock/test/step-internals.js';
 import { Dice } from '../../../../simulation/world/dice.js';
 import { compile, generateProgram, PRICE, type Program, type Stage } from './programs.js';
 import { LEASE_MS, World } from './world.js';
@@ -54,7 +57,7 @@ export class Scenario {
       namespace: 'shop',
       idempotency: { store: world.store(), defaults: { leaseMs: LEASE_MS, retentionMs: RETENTION_MS } },
     });
-    markerDatabasesOf(locks.fences).add(world.database());
+    commitMarkerDatabasesOf(locks.fences).add(world.database());
     this.#calls = idempotencyOf(locks)!.service;
     this.#shop = compile(this.program, world, this.#stage);
   }

@@ -1,4 +1,4 @@
-// Remembers the owner ids under which this process may hold a key although no call uses it: failed attempts, unused
+// Remembers the owner ids under which this process may hold a key although no call uses it: failed tries, unused
 // grants and failed releases. `StoreLocks` (acquiring.ts) releases them before it believes that a key is busy.
 // Otherwise a call with `onBusy: 'skip'` would drop its work because of its own process.
 
@@ -9,7 +9,7 @@ import { withinTime } from '../runtime/wait.js';
 import { lookAtKey } from '../store/permit-slots.js';
 import type { Busy, LockClaim, LockStore, ReleaseAnswer, ReleaseRequest } from '../store/store.js';
 import { LATEST_ARRIVAL_MS } from '../store/unsent.js';
-import type { AcquirePolicy, FailedAttempt, LockRequest } from './acquire-policy.js';
+import type { AcquirePolicy, FailedTry, LockRequest } from './acquire-policy.js';
 
 /** If a key has more leftovers, the store is asked for its holders, and only those are released. */
 const MAX_RELEASES = 8;
@@ -19,7 +19,7 @@ const MAX_LEFTOVERS = 20_000;
 interface Leftover {
   readonly qualifiedKey: string;
   readonly release: ReleaseRequest;
-  /** True for a failed attempt, whose request may reach the store after its release. */
+  /** True for a failed try, whose request may reach the store after its release. */
   readonly mayArriveLate: boolean;
   /** Set by the first check, because a stalled store keeps a request for however long it stalls. */
   forgetAtMs?: number;
@@ -74,11 +74,11 @@ export class LeftoverGrants {
     busy: Busy,
     versionBefore: number,
     policy: AcquirePolicy,
-  ): Busy | Promise<Busy | FailedAttempt | 'retry'> {
+  ): Busy | Promise<Busy | FailedTry | 'retry'> {
     if (versionBefore === 0 && this.versionOf(policy.request.qualifiedKey) === 0) return busy;
-    const { request, attemptTimeoutMs, limit } = policy;
-    const releaseAll = (): Promise<void> => this.#releaseAll(request, attemptTimeoutMs);
-    return withinTime<void, Busy | FailedAttempt | 'retry'>(this.clock, attemptTimeoutMs, releaseAll, {
+    const { request, tryTimeoutMs, limit } = policy;
+    const releaseAll = (): Promise<void> => this.#releaseAll(request, tryTimeoutMs);
+    return withinTime<void, Busy | FailedTry | 'retry'>(this.clock, tryTimeoutMs, releaseAll, {
       signals: limit.signals,
       read: () => (this.versionOf(request.qualifiedKey) === versionBefore ? busy : 'retry'),
       recover: (cause) => ({ kind: 'failed', cause }),

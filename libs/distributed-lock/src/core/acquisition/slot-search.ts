@@ -1,5 +1,5 @@
-// Finds a free permit in a store that keeps permits as slots (../store/permit-slots.ts). For `Attempts`, one search is
-// one attempt.
+// Finds a free permit in a store that keeps permits as slots (../store/permit-slots.ts). For `AcquireTries`, one search is
+// one try.
 
 import { random } from '../runtime/platform.js';
 import { holderNumber, slotOwnerId, slotsOf, type SlotStore } from '../store/permit-slots.js';
@@ -10,8 +10,8 @@ export const SEARCH_COMMANDS = 3;
 
 type Snapshot = readonly (Holder | null)[];
 
-/** The attempt that a search serves. */
-interface SearchingAttempt {
+/** The try that a search serves. */
+interface SearchingTry {
   /** The search sets it before each claim. Only the last one can be granted or unknown, and so need a release. */
   claim: LockClaim;
   readonly isUnwanted: boolean;
@@ -31,20 +31,20 @@ export class SlotSearches {
   constructor(private readonly store: SlotStore) {}
 
   /** Reports `busy` only if one read has found all slots taken. The first claim needs no read, since it often succeeds. */
-  async run(attempt: SearchingAttempt, permits: number, timeoutMs: number): Promise<Grant | Busy> {
-    const { key, ttlMs } = attempt.claim;
-    const ownerId = slotOwnerId(attempt.claim.ownerId, permits);
+  async run(served: SearchingTry, permits: number, timeoutMs: number): Promise<Grant | Busy> {
+    const { key, ttlMs } = served.claim;
+    const ownerId = slotOwnerId(served.claim.ownerId, permits);
     const slots = slotsOf(key, permits);
     let candidates = slots;
-    while (!attempt.hasFailed && !attempt.isUnwanted) {
+    while (!served.hasFailed && !served.isUnwanted) {
       const unclaimed = candidates.filter((slot) => !this.#claims.has(slot));
       // A random choice keeps replicas from racing for the same slot.
       const chosen = unclaimed[Math.floor(random() * unclaimed.length)];
       if (chosen === undefined) {
         await Promise.race(candidates.map((slot) => this.#claims.get(slot) as Promise<unknown>));
       } else {
-        attempt.claim = { key: chosen, ownerId, ttlMs };
-        const { kind } = await this.#claim(attempt.claim, timeoutMs);
+        served.claim = { key: chosen, ownerId, ttlMs };
+        const { kind } = await this.#claim(served.claim, timeoutMs);
         if (kind === 'granted') return { kind, token: holderNumber(ownerId) };
       }
       const snapshot = await this.#read(slots, timeoutMs);

@@ -58,7 +58,7 @@ export class Period {
   }
 }
 
-/** Holds back new work, so that the running calls can come to an end before the drain has begun. */
+/** Defers new work, so that the running calls can come to an end before the drain has begun. */
 export interface CallGate {
   /** When it closed for the first time, by the clock of the requests' arrival times. */
   readonly closedAtMs: number;
@@ -71,7 +71,7 @@ export interface DrainPolicy {
   /** Called at the start of each locked or idempotent call, in its async context. */
   noteCall(): void;
   /** During a drain, returns what the current call of new work must wait for, if anything. `signals` end that wait. */
-  holdBack(period: Period, signals: readonly AbortSignal[]): Promise<unknown> | undefined;
+  deferCall(period: Period, signals: readonly AbortSignal[]): Promise<unknown> | undefined;
   /** Call it when the work of a call begins. The returned function notes how long that took, if a shutdown has begun by then. */
   timeWork(kindOf: () => string): () => void;
   /** True if the last work of this kind took longer than the time that the shutdown has left. */

@@ -74,7 +74,7 @@ export async function acquireAll<Request extends HoldOptions>(
 
 /**
  * Acquires the locks in the given order. The first few are acquired one by one. After that, each batch is as large as
- * the run of free keys before it, so the number of attempts that busy keys waste stays linear.
+ * the run of free keys before it, so the number of tries that busy keys waste stays linear.
  *
  * @param holds receives the locks, also after a failure
  * @param acquireFree appends the locks up to the first busy one to `holds`

@@ -16,7 +16,7 @@ export const PERMITS_RULE = new NumberRule('permits', {
   whole: true,
   default: undefined,
   atLeast: 1,
-  atMost: 1_000, // the store scans all owners of a key on each attempt
+  atMost: 1_000, // the store scans all owners of a key on each try
   advice: `A SQL store allows at most ${MAX_SLOTS}. Omit permits to allow one call at a time.`,
 });
 

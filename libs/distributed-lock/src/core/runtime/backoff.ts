@@ -27,7 +27,7 @@ export class Backoff {
   }
 }
 
-/** The delay after `steps` increases, for a loop that counts its attempts anyway. */
+/** The delay after `steps` increases, for a loop that counts its tries anyway. */
 export function backoffMs({ firstMs, maxMs = Infinity, factor = 2 }: BackoffPolicy, steps: number): number {
   return Math.min(firstMs * factor ** steps, maxMs);
 }

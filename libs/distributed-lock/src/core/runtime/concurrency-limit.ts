@@ -2,7 +2,7 @@
 // acquisition, releases, fences and the commands of idempotent calls use them.
 
 import { systemClock, type Clock, type Timer } from './clock.js';
-import { nextTurn } from './platform.js';
+import { nextIteration } from './platform.js';
 import { TransientSet } from './transient-collections.js';
 import {
   ResponseTimeoutError,
@@ -204,7 +204,7 @@ export class ConcurrencyLimit {
  * The time slice of {@link EventLoopPacer}: how long calls may run in one event-loop iteration before the rest must
  * wait for the next.
  */
-const TURN_MS = 5;
+const TIME_SLICE_MS = 5;
 /** How many queued calls {@link EventLoopPacer} resumes at once before it checks whether its time slice is used up. */
 const GROUP_SIZE = 20;
 
@@ -218,7 +218,7 @@ export class EventLoopPacer {
   /** The end of the current time slice. Until then, callers may continue immediately. */
   #overAtMs = -Infinity;
   /** True once the event-loop iteration in which the time slice began has ended. */
-  #hasTurned = true;
+  #hasIterationEnded = true;
 
   constructor(private readonly clock: Clock) {}
 
@@ -234,7 +234,7 @@ export class EventLoopPacer {
   step(queueKey: unknown): Promise<void> | undefined {
     const nowMs = this.clock.monotonicMs();
     const queue = this.#queues.get(queueKey);
-    if (nowMs >= this.#overAtMs && this.#hasTurned) this.#begin(nowMs);
+    if (nowMs >= this.#overAtMs && this.#hasIterationEnded) this.#begin(nowMs);
     if (!queue && nowMs < this.#overAtMs) return undefined;
     return new Promise((resume) => {
       if (queue) queue.push(resume);
@@ -243,13 +243,13 @@ export class EventLoopPacer {
   }
 
   #begin(nowMs: number): void {
-    this.#overAtMs = nowMs + TURN_MS;
-    this.#hasTurned = false;
-    nextTurn(() => void this.#drain());
+    this.#overAtMs = nowMs + TIME_SLICE_MS;
+    this.#hasIterationEnded = false;
+    nextIteration(() => void this.#drain());
   }
 
   async #drain(): Promise<void> {
-    this.#hasTurned = true;
+    this.#hasIterationEnded = true;
     if (!this.hasBacklog) return;
     this.#begin(this.clock.monotonicMs());
     const overAtMs = this.#overAtMs;

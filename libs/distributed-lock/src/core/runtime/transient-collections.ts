@@ -1,4 +1,4 @@
-// Collections for long-lived owners whose entries last only as long as a call. Use them in place of `Set` and `Map`
+// Collections for long-lived objects whose entries last only as long as a call. Use them in place of `Set` and `Map`
 // wherever every call adds and deletes an entry.
 //
 // When V8 resizes a `Set` or `Map`, the discarded table still points to its entries. If that table is in old space, it
@@ -18,7 +18,7 @@ export interface Place<T> {
   readonly member: T | undefined;
 }
 
-/** For an owner that can keep the place of each member. That saves the hash table of a {@link TransientSet}. */
+/** For an object that can keep the place of each member. That saves the hash table of a {@link TransientSet}. */
 export class TransientList<T extends object> implements Iterable<T> {
   /** The sentinel node, which has no member. The first link follows it, and the last link precedes it. */
   readonly #head = new Link<T>(undefined);

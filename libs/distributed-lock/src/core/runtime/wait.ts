@@ -3,7 +3,7 @@
 
 import { systemClock, type Clock, type Timer } from './clock.js';
 import { deadlinesOf, type Scheduler } from './deadlines.js';
-import { nextTurn } from './platform.js';
+import { nextIteration } from './platform.js';
 import { TransientSet } from './transient-collections.js';
 
 const NO_SIGNALS: readonly AbortSignal[] = [];
@@ -52,10 +52,10 @@ export function withinTime<Response, Result = Response>(
       }
     };
     const giveUp = (): void => settle(recover, new ResponseTimeoutError(timeoutMs));
-    // Create the timer only after the command has been sent, so that it adds no latency. After a timeout, nextTurn()
+    // Create the timer only after the command has been sent, so that it adds no latency. After a timeout, nextIteration()
     // lets Node first read a response that has already arrived: see onResponseTimeout().
     const limit = new Wait(deadlinesOf(clock), { timeoutMs, signals }, (end) => {
-      if (end === 'timed-out') nextTurn(giveUp);
+      if (end === 'timed-out') nextIteration(giveUp);
       else if (end === 'aborted') giveUp();
     });
     limit.unref(); // the command's connection keeps the process alive
@@ -80,7 +80,9 @@ export function withinTime<Response, Result = Response>(
  */
 export function onResponseTimeout(timeoutMs: number, giveUp: () => void): () => void {
   let hasResponded = false;
-  const timer = deadlinesOf(systemClock).schedule(timeoutMs, () => nextTurn(() => hasResponded || giveUp()));
+  const timer = deadlinesOf(systemClock).schedule(timeoutMs, () =>
+    nextIteration(() => hasResponded || giveUp()),
+  );
   timer.unref?.(); // the command's connection keeps the process alive
   return () => {
     hasResponded = true;
@@ -142,7 +144,7 @@ export class ResponseTimeoutError extends Error {
   }
 }
 
-/** The timeout of one renewal or release. A third of the TTL leaves time for two more attempts. */
+/** The timeout of one renewal or release. A third of the TTL leaves time for two more tries. */
 export function commandTimeoutMs(ttlMs: number): number {
   return Math.min(Math.max(ttlMs / 3, 20), 5_000);
 }
@@ -238,7 +240,7 @@ function endNext(waits: Iterator<Wait, undefined>): void {
     if (!wait) return;
     wait.end('aborted');
   }
-  nextTurn(() => endNext(waits));
+  nextIteration(() => endNext(waits));
 }
 
 /**

@@ -29,7 +29,7 @@ export type TickResult = 'succeeded' | 'failed' | 'failed kept' | 'ended';
  * `split` is for jobs that shared one name in version 0.2. It says that the `done` marker under that shared name was
  * written only for replicas of 0.2. Newer replicas must check the `done` marker under the job's own name instead.
  */
-export type Marker =
+export type TickMarker =
   | 'due'
   | 'begun'
   | 'failing'
@@ -54,7 +54,7 @@ export type Marker =
  * - `retained`: `due` and `done` cannot have expired yet.
  * - `may start late`: the tick is young enough for a replica to start it.
  */
-export type Fact = Marker | 'locked' | 'former done' | 'has former name' | 'retained' | 'may start late';
+export type Fact = TickMarker | 'locked' | 'former done' | 'has former name' | 'retained' | 'may start late';
 export type Facts = Readonly<Partial<Record<Fact, boolean>>>;
 
 type Rule<Result> = readonly [when: Facts, result: Result];

@@ -12,7 +12,7 @@ export class BootWait {
   #waitMs = 0;
   #firstFailureAtMs: number | undefined;
 
-  /** All later calls of {@link retrying} share `waitMs`. It counts from the start of the first attempt that fails. */
+  /** All later calls of {@link retrying} share `waitMs`. It counts from the start of the first try that fails. */
   allow(waitMs: number): void {
     this.#waitMs = waitMs;
     this.#firstFailureAtMs = undefined;
@@ -25,7 +25,7 @@ export class BootWait {
 
   /** Calls `open`, and calls it again while its server is unavailable. */
   async retrying(open: () => Promise<void>): Promise<void> {
-    for (let attempt = 1; ; attempt += 1) {
+    for (let tries = 1; ; tries += 1) {
       const startedAtMs = systemClock.monotonicMs();
       try {
         return await open();
@@ -34,7 +34,7 @@ export class BootWait {
         this.#firstFailureAtMs ??= startedAtMs;
         const leftMs = this.#firstFailureAtMs + this.#waitMs - systemClock.monotonicMs();
         if (leftMs <= 0) throw error;
-        if (attempt === 1) warn('STORE_LATE', { reason: (error as Error).message, waitMs: this.#waitMs });
+        if (tries === 1) warn('STORE_LATE', { reason: (error as Error).message, waitMs: this.#waitMs });
         await pause(systemClock, { timeoutMs: Math.min(RETRY_MS, leftMs), signals: [] });
       }
     }

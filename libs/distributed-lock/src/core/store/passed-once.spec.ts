@@ -1,6 +1,6 @@
-import { type PassMarker, verdictOf } from './passed-once.js';
+import { type PassFlag, verdictOf } from './passed-once.js';
 
-function newMarker(): PassMarker {
+function newMarker(): PassFlag {
   let isWritten = false;
   return { exists: async () => isWritten, write: async () => (isWritten = true) };
 }

@@ -2,7 +2,7 @@
 // because a failover, a full disk or a rollback can change it while the application is deployed.
 
 /** Remembers, in the checked server, that a check has passed. */
-export interface PassMarker {
+export interface PassFlag {
   exists(): Promise<boolean>;
   write(): Promise<unknown>;
 }
@@ -11,13 +11,13 @@ export interface PassMarker {
 export type BootVerdict = 'pass' | 'warn' | 'reject';
 
 /**
- * Writes the marker if the check passes, and reads it otherwise. It never throws: a failed write must not stop a healthy
- * boot, and a failed read does not prove that the marker is missing.
+ * Writes the pass flag if the check passes, and reads it otherwise. It never throws: a failed write must not stop a healthy
+ * boot, and a failed read does not prove that the pass flag is missing.
  */
-export async function verdictOf(passesNow: boolean, marker: PassMarker): Promise<BootVerdict> {
+export async function verdictOf(passesNow: boolean, flag: PassFlag): Promise<BootVerdict> {
   try {
-    if (!passesNow) return (await marker.exists()) ? 'warn' : 'reject';
-    await marker.write();
+    if (!passesNow) return (await flag.exists()) ? 'warn' : 'reject';
+    await flag.write();
     return 'pass';
   } catch {
     return passesNow ? 'pass' : 'warn';

@@ -29,20 +29,20 @@ export async function probeLock(store: LockStore, timeoutMs: number, key?: strin
 }
 
 /**
- * Runs `attempt` up to once per cluster member. The store moves on to the next member after each connection failure.
+ * Runs `tryOnce` up to once per cluster member. The store moves on to the next member after each connection failure.
  *
  * @param isFinal true for an error that every member would return
  * @throws the most specific error: a member that is down does not hide another member's certificate error
  */
 export async function tryEachMember<T>(
   members: number,
-  attempt: () => Promise<T>,
+  tryOnce: () => Promise<T>,
   isFinal: (error: unknown) => boolean,
 ): Promise<T> {
   let failure: unknown;
   for (let tried = 0; tried < members; tried += 1) {
     try {
-      return await attempt();
+      return await tryOnce();
     } catch (error) {
       if (isFinal(error)) throw error;
       if (tried === 0 || !/ECONNREFUSED|NoAnswer/.test(String(error))) failure = error;

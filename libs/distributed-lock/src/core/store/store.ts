@@ -73,7 +73,7 @@ export interface LockStore {
   readonly forgetsExtensions?: boolean;
   /** An optional server check at boot. Its error explains what to change. */
   open?(): Promise<void>;
-  /** Makes one attempt to acquire the key for `claim.ttlMs`. Rejects if the result is unknown. */
+  /** Tries once to acquire the key for `claim.ttlMs`. Rejects if the result is unknown. */
   tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy>;
   /**
    * Extends each lease to its `ttlMs` from now. Returns results in the order of `claims`. A rejection means that all of
@@ -124,7 +124,7 @@ export interface LockClaim {
   /** The qualified key: namespace and tenant are part of it. */
   readonly key: string;
   /**
-   * 128 random bits in hex, new for every attempt, followed by the owner's name: 64 characters at most. It is required
+   * 128 random bits in hex, new for every try, followed by the owner's name: 64 characters at most. It is required
    * to renew or release this grant.
    */
   readonly ownerId: string;

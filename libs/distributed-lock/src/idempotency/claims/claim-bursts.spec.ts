@@ -1,4 +1,4 @@
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import * as fc from 'fast-check';
 
@@ -27,7 +27,7 @@ describe('a burst of claims', () => {
     expect(claim).toHaveBeenCalledTimes(0);
     await flushPromises();
     expect(claim).toHaveBeenCalledTimes(128);
-    await nextTurn();
+    await nextIteration();
     expect(claim).toHaveBeenCalledTimes(256);
     expect(await results).toEqual(Array(300).fill('paid'));
   });
@@ -53,7 +53,7 @@ describe('a burst of claims', () => {
       await Promise.all(
         claims.map(({ lock, turns, fails }) => {
           const response = bursts.admit().then(async () => {
-            for (let turn = 0; turn < turns; turn += 1) await nextTurn();
+            for (let turn = 0; turn < turns; turn += 1) await nextIteration();
             if (fails) throw new Error('ECONNRESET');
           });
           const note = (hasFailed: boolean) => () => settled.push({ lock, turns, fails: hasFailed });
@@ -74,7 +74,7 @@ describe('a burst of claims', () => {
         bursts.admit().then(() => response),
       );
     void claim(new Promise(() => undefined));
-    await nextTurn();
-    expect(await Promise.race([claim('claimed'), nextTurn()])).toBe('claimed');
+    await nextIteration();
+    expect(await Promise.race([claim('claimed'), nextIteration()])).toBe('claimed');
   });
 });

@@ -1,9 +1,9 @@
-// Spreads the claims of calls that start together, as in one `Promise.all()`, over turns of the event loop. `ClaimQueue`
+// Spreads the claims of calls that start together, as in one `Promise.all()`, over iterations of the event loop. `ClaimQueue`
 // sends each claim through it. See docs/adr/0056-bursts-of-claims.md.
 
-import { nextTurn } from '../../core/index.js';
+import { nextIteration } from '../../core/index.js';
 
-const CLAIMS_PER_TURN = 128;
+const CLAIMS_PER_ITERATION = 128;
 
 export class ClaimBursts {
   /** Resolves when the newest group of claims may be sent. Undefined between two bursts. */
@@ -17,7 +17,7 @@ export class ClaimBursts {
    * Its timeout and its lease would otherwise run while the rest of the burst starts.
    */
   admit(): Promise<void> {
-    if (!this.#group || this.#groupSize === CLAIMS_PER_TURN) this.#group = this.#nextGroup();
+    if (!this.#group || this.#groupSize === CLAIMS_PER_ITERATION) this.#group = this.#nextGroup();
     this.#groupSize += 1;
     return this.#group;
   }
@@ -36,7 +36,7 @@ export class ClaimBursts {
 
   #nextGroup(): Promise<void> {
     const group =
-      this.#group?.then(() => new Promise<void>((resolve) => nextTurn(resolve))) ?? Promise.resolve();
+      this.#group?.then(() => new Promise<void>((resolve) => nextIteration(resolve))) ?? Promise.resolve();
     this.#groupSize = 0;
     void group.then(() => {
       if (this.#group === group) this.#group = this.#lastByLock = undefined;

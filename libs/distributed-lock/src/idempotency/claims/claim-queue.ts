@@ -22,7 +22,7 @@ interface ClaimTerms<Response> extends Required<Pick<CommandOptions<Response>, '
  * reached the store.
  */
 export class ClaimQueue {
-  /** The store in memory cannot time out, and tests with fake timers expect it to need no turn of the event loop. */
+  /** The store in memory cannot time out, and tests with fake timers expect it to need no iteration of the event loop. */
   readonly #bursts: ClaimBursts | undefined;
   readonly #limit: ConcurrencyLimit | undefined;
   /**

@@ -23,7 +23,7 @@ interface Owner extends Omit<JournalPosition, 'version'> {
 
 /**
  * The fields of `SavedCall` that record which refusals and errors the method has caught, whether the call waits, and
- * where it has markers. A change to them must reach the store before a transaction begins.
+ * where it has commit markers. A change to them must reach the store before a transaction begins.
  */
 const DECISIONS = ['afterRefusals', 'caughtErrors', 'afterErrors', 'waiting', 'usesAuxiliary'] as const;
 

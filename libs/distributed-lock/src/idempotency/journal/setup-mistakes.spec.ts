@@ -1,5 +1,5 @@
 import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
-import { markerDatabasesOf, mockDatabase } from '../../../test/step-internals.js';
+import { commitMarkerDatabasesOf, mockDatabase } from '../../../test/step-internals.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
 import type { Attempt } from '../options/idempotency-options.js';
@@ -19,7 +19,7 @@ describe.each<[string, Operation]>([
 ])('%s of a standalone service', (_, operation) => {
   async function run(namespace: string | undefined) {
     const [clock, fences] = [new ManualClock(), {}];
-    markerDatabasesOf(fences).add(mockDatabase(undefined));
+    commitMarkerDatabasesOf(fences).add(mockDatabase(undefined));
     const calls = new IdempotencyService({
       store: memoryIdempotencyStore({ clock }),
       namespace,

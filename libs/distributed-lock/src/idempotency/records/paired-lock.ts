@@ -3,7 +3,7 @@
 
 import {
   isLockKey,
-  nextTurn,
+  nextIteration,
   types,
   type KeyInput,
   type Lease,
@@ -78,9 +78,9 @@ export class PairedLock {
         return both.then((response) => response.lock ?? { kind: 'busy', retryAfterMs: null });
       },
       // Preserve the order of calls for this lock. An earlier call has requested it, and joins the local wait queue
-      // only in the event-loop turn in which the store responds. So this call waits for that response, plus one turn.
+      // only in the event-loop iteration in which the store responds. So this call waits for that response, plus one iteration.
       queueBehind: (response) => {
-        earlierCall = response.then(() => new Promise<void>((resolve) => nextTurn(resolve)));
+        earlierCall = response.then(() => new Promise<void>((resolve) => nextIteration(resolve)));
       },
     });
     return record ?? store.claim(claim, timeoutMs).then((response) => inOrder(response, earlierCall));

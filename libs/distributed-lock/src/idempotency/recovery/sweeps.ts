@@ -163,21 +163,23 @@ export class Sweeps {
     const { journals, lifecycle } = this.dependencies;
     const seen = new Set<string>();
     const takenByMethod = new Map<string, number>();
-    // `takeDue` fetches a page of due entries, and postpones their next due time by `heldMs`. Each page reuses the
+    // `takeDue` fetches a page of due entries, and postpones their next due time by `postponedMs`. Each page reuses the
     // longest delay that the previous page needed. That is usually close enough, which saves a separate `postpone`
     // command per entry.
-    let heldMs = this.#periodMs;
+    let postponedMs = this.#periodMs;
     while (!this.isPaused && !this.#isStopped && !lifecycle.closing.aborted) {
       const due = await journals.send((journal, space, timeoutMs) =>
-        journal.takeDue(space, PAGE_SIZE, heldMs, timeoutMs),
+        journal.takeDue(space, PAGE_SIZE, postponedMs, timeoutMs),
       );
       // Stop at a page that has only entries seen before. That happens when a sweep lasts longer than one period, so
       // that its first entries become due again.
       const hasGoneRound = due.every(({ id }) => seen.has(id));
       for (const { id } of due) seen.add(id);
-      const holdsMs = await Promise.all(due.map((entry) => this.#enqueue(entry, heldMs, takenByMethod)));
+      const delaysMs = await Promise.all(
+        due.map((entry) => this.#enqueue(entry, postponedMs, takenByMethod)),
+      );
       if (due.length < PAGE_SIZE || hasGoneRound) return;
-      heldMs = Math.max(...holdsMs);
+      postponedMs = Math.max(...delaysMs);
     }
   }
 
@@ -185,22 +187,26 @@ export class Sweeps {
    * Queues the entry, and returns the delay until it should be due again. The delay grows with the backlog of the
    * entry's method, so that each sweep does not read the whole backlog.
    *
-   * @param heldMs the delay that `takeDue` has already set
+   * @param postponedMs the delay that `takeDue` has already set
    */
-  async #enqueue(entry: JournalEntry, heldMs: number, takenByMethod: Map<string, number>): Promise<number> {
+  async #enqueue(
+    entry: JournalEntry,
+    postponedMs: number,
+    takenByMethod: Map<string, number>,
+  ): Promise<number> {
     // A decoding error is reported later, when the queued entry is processed.
     const saved = await this.#decode(entry).catch(() => undefined);
     const method = saved?.call?.method ?? '';
     const taken = (takenByMethod.get(method) ?? 0) + 1;
     takenByMethod.set(method, taken);
     const backlog = Math.max(taken, this.#queue.lengthOf(method) + this.#suspects.lengthOf(method));
-    const holdMs = this.#periodMs * Math.ceil(backlog / BACKLOG_PER_PERIOD);
+    const delayMs = this.#periodMs * Math.ceil(backlog / BACKLOG_PER_PERIOD);
     try {
-      if (heldMs > holdMs || heldMs < holdMs / 2) await this.#postpone(entry, holdMs);
+      if (postponedMs > delayMs || postponedMs < delayMs / 2) await this.#postpone(entry, delayMs);
     } finally {
       if (!this.#isStopped) this.#queue.add(method, entry);
     }
-    return holdMs;
+    return delayMs;
   }
 
   /**

@@ -18,7 +18,12 @@ import { NO_FINGERPRINT } from '../records/record-identity.js';
 import { asciiJson } from '../serialization/ascii-json.js';
 import type { AttemptTransactionOptions } from '../options/step-options.js';
 import type { CallProgress } from './call-progress.js';
-import { KEEP_MARKER_MS, markerDatabasesOf, markerId, type MarkerDatabase } from './markers.js';
+import {
+  KEEP_COMMIT_MARKER_MS,
+  commitMarkerDatabasesOf,
+  markerId,
+  type CommitMarkerDatabase,
+} from './commit-markers.js';
 import { unreadableResult, type SavedValues } from './saved-values.js';
 
 const CODEC = 'typed-json/1';
@@ -44,7 +49,7 @@ const RESTART = Symbol('restart');
 
 export class AttemptTransactions {
   /** The markers that are known to be committed, by their ids. */
-  readonly #committed = new Map<string, MarkerDatabase>();
+  readonly #committed = new Map<string, CommitMarkerDatabase>();
   /** The marker ids of the transactions whose COMMIT this attempt has sent without getting a response. */
   readonly #unconfirmed = new Set<string>();
   /** The names of the transactions that have thrown, although they are committed or may be. */
@@ -93,7 +98,7 @@ export class AttemptTransactions {
     const { call, journal, ownCallId } = this.progress;
     const saved = journal.call;
     if (!saved || saved.callId === ownCallId || saved.callId === this.#foundCallId) return undefined;
-    return markerDatabasesOf(call.fences)
+    return commitMarkerDatabasesOf(call.fences)
       .findAndKeep(saved)
       .then((found) => {
         for (const [database, ids] of found) for (const id of ids) this.#noteCommitted(database, id);
@@ -124,7 +129,7 @@ export class AttemptTransactions {
    */
   async expireMarkers(): Promise<void> {
     const { retentionMs } = this.progress.call.options;
-    const idsIn = (database: MarkerDatabase): string[] =>
+    const idsIn = (database: CommitMarkerDatabase): string[] =>
       [...this.#committed].flatMap(([id, one]) => (one === database ? [id] : []));
     const databases = [...new Set(this.#committed.values())];
     await Promise.allSettled(databases.map((database) => database.expire(idsIn(database), retentionMs)));
@@ -139,7 +144,7 @@ export class AttemptTransactions {
     const { progress } = this;
     const { call, journal } = progress;
     const { label, tenant } = call.identity;
-    const databases = markerDatabasesOf(call.fences);
+    const databases = commitMarkerDatabasesOf(call.fences);
     const leases = contextLeases();
     const database = databases.choose(chosen, tenant, leases);
     if (!chosen && databases.isAmbiguous(database, tenant, leases)) {
@@ -162,7 +167,7 @@ export class AttemptTransactions {
       id = markerId(callId, name);
       const terms = {
         leaseMs: call.options.leaseMs,
-        keepMs: KEEP_MARKER_MS,
+        keepMs: KEEP_COMMIT_MARKER_MS,
         fence: progress.record.fence,
         takeOver: false,
         maxAttempts: 1,
@@ -218,7 +223,10 @@ export class AttemptTransactions {
    * Makes sure that the call's id is stored in the journal, because a rerun needs it to find the transaction's marker.
    * Returns that id, or undefined if the store turned out to hold an earlier attempt's entry.
    */
-  async #storeCall(database: MarkerDatabase, given: TransactionWork<unknown>): Promise<string | undefined> {
+  async #storeCall(
+    database: CommitMarkerDatabase,
+    given: TransactionWork<unknown>,
+  ): Promise<string | undefined> {
     const { progress } = this;
     const { journal } = progress;
     const isStored = this.hasCommitted || [...journal.steps.values()].some(({ state }) => state === 'done');
@@ -242,7 +250,7 @@ export class AttemptTransactions {
         : encryption
           ? ({ outcome: 'value', codec: ENCRYPTED_CODEC, body: await encryption.encrypt(text, id) } as const)
           : ({ outcome: 'value', codec: CODEC, body: asciiJson(text) } as const);
-    return { kind: 'done', result, keepMs: KEEP_MARKER_MS };
+    return { kind: 'done', result, keepMs: KEEP_COMMIT_MARKER_MS };
   }
 
   /** True if the journal has the call of an earlier attempt. */
@@ -260,13 +268,13 @@ export class AttemptTransactions {
     this.#inDoubt.delete(name);
   }
 
-  #noteCommitted(database: MarkerDatabase, id: string): void {
+  #noteCommitted(database: CommitMarkerDatabase, id: string): void {
     this.#committed.set(id, database);
     this.#unconfirmed.delete(id);
     this.progress.journal.update(committingIn(database));
   }
 }
 
-function committingIn({ isAuxiliary }: MarkerDatabase): Partial<SavedCall> {
+function committingIn({ isAuxiliary }: CommitMarkerDatabase): Partial<SavedCall> {
   return { mayHaveCommitted: true, ...(isAuxiliary && { usesAuxiliary: true }) };
 }

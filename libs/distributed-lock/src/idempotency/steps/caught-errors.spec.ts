@@ -7,11 +7,11 @@ it('replays the error of a transaction where DOMException is missing, as in the 
   const descriptor = Object.getOwnPropertyDescriptor(globalThis, 'DOMException')!;
   Reflect.deleteProperty(globalThis, 'DOMException');
   jest.resetModules();
-  const { IdempotencyService, markerDatabasesOf } = await import('../index.js').finally(() =>
+  const { IdempotencyService, commitMarkerDatabasesOf } = await import('../index.js').finally(() =>
     Object.defineProperty(globalThis, 'DOMException', descriptor),
   );
   const [clock, fences] = [new ManualClock(), {}];
-  markerDatabasesOf(fences).add(mockDatabase(undefined));
+  commitMarkerDatabasesOf(fences).add(mockDatabase(undefined));
   const calls = new IdempotencyService({
     store: memoryIdempotencyStore({ clock }),
     namespace: 'shop',
@@ -33,9 +33,9 @@ it('replays the error of a transaction where DOMException is missing, as in the 
 });
 
 it('does not complete a call that swallows the error of its last transaction, and runs that again', async () => {
-  const { IdempotencyService, markerDatabasesOf } = await import('../index.js');
+  const { IdempotencyService, commitMarkerDatabasesOf } = await import('../index.js');
   const [clock, fences] = [new ManualClock(), {}];
-  markerDatabasesOf(fences).add(mockDatabase(undefined));
+  commitMarkerDatabasesOf(fences).add(mockDatabase(undefined));
   const store = memoryIdempotencyStore({ clock });
   const calls = new IdempotencyService({ store, namespace: 'shop', clock, fences });
   const soldOut = new RangeError('sold out');

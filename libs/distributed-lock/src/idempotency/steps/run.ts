@@ -1,6 +1,6 @@
 // What one run of the method has done so far. It is never stored. A retry decorator can cause several runs in one attempt.
 
-import { nextTurn, type Clock, observed } from '../../core/index.js';
+import { nextIteration, type Clock, observed } from '../../core/index.js';
 import type { Operation } from '../journal/saved-call.js';
 import type { FailedRun } from './endings.js';
 import { PlainWrites } from './plain-writes.js';
@@ -138,12 +138,12 @@ export class Run {
   }
 
   /**
-   * Waits one event-loop turn, so that an uncaught error has time to propagate out of the method through its promises.
+   * Waits one event-loop iteration, so that an uncaught error has time to propagate out of the method through its promises.
    * Parallel steps share this wait, so that they resume together and share one write of the journal.
    */
   letErrorsLeave(): Promise<void> {
     return (this.#turn ??= new Promise((resolve) =>
-      nextTurn(() => {
+      nextIteration(() => {
         this.#turn = undefined;
         resolve();
       }),

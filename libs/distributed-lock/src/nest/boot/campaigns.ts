@@ -60,19 +60,19 @@ export class Campaigns implements OnApplicationBootstrap {
     return providersOf(this.modules).flatMap((provider) => {
       const instance: unknown = provider.instance;
       if (typeof instance !== 'object' || instance === null) return [];
-      const owners = chainOf(prototypeOf(instance)).filter((one) => leadingMethodsOf(one).length > 0);
-      if (owners.length === 0 || seen.has(instanceIdOf(instance))) return [];
+      const homeObjects = chainOf(prototypeOf(instance)).filter((one) => leadingMethodsOf(one).length > 0);
+      if (homeObjects.length === 0 || seen.has(instanceIdOf(instance))) return [];
       seen.add(instanceIdOf(instance));
-      return owners.flatMap((owner) => leadersOf(owner, instance, provider));
+      return homeObjects.flatMap((homeObject) => leadersOf(homeObject, instance, provider));
     });
   }
 }
 
-function leadersOf(owner: object, instance: object, provider: NestProvider): Leader[] {
-  return leadingMethodsOf(owner).map(({ name, role, options }) => {
+function leadersOf(homeObject: object, instance: object, provider: NestProvider): Leader[] {
+  return leadingMethodsOf(homeObject).map(({ name, role, options }) => {
     if (!provider.isDependencyTreeStatic()) {
       throw new LockConfigInvalidError(
-        `@Leading on ${labelOf(owner, name)}: the object is created for each request, and a leader has none. ` +
+        `@Leading on ${labelOf(homeObject, name)}: the object is created for each request, and a leader has none. ` +
           'Move the method to a provider with the default scope.',
       );
     }

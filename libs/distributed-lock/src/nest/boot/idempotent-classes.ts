@@ -14,5 +14,5 @@ export function hasIdempotentClass(modules: ModulesContainer): boolean {
     .flatMap(({ metatype }): unknown[] => [metatype, classPrototypeOf(metatype)])
     .filter(isOwn)
     .flatMap((type) => chainOf(type))
-    .some((owner) => decoratedMethodsOf(owner).some(isIdempotent));
+    .some((homeObject) => decoratedMethodsOf(homeObject).some(isIdempotent));
 }

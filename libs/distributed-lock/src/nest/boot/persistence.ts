@@ -58,7 +58,7 @@ export class RequiredPersistence implements OnModuleInit, OnApplicationBootstrap
       : [];
   }
 
-  /** Without `catchUpMs`, no replica starts a tick of the past because its marker is missing. */
+  /** Without `catchUpMs`, no replica starts a tick of the past because its tick marker is missing. */
   #tickStores(): readonly CheckedStore[] {
     const ofMethods = this.providers.lockedMethods.map(({ catchUpMs, options }) => ({
       catchUpMs,

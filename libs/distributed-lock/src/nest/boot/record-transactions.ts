@@ -3,7 +3,7 @@
 import type { ModulesContainer } from '@nestjs/core';
 
 import { LockConfigInvalidError, type LockService, wrapMethod } from '../../core/index.js';
-import { type IdempotencyStore, markerDatabasesOf } from '../../idempotency/index.js';
+import { type IdempotencyStore, commitMarkerDatabasesOf } from '../../idempotency/index.js';
 import { dataSourcesOf, isDeclaredReadOnly } from '../diagnostics/data-sources.js';
 
 /**
@@ -35,6 +35,6 @@ function rejectSecondDatabase({ transactions }: IdempotencyStore, locks: LockSer
   });
 }
 
-function fencedDatabasesOf(locks: LockService): ReturnType<typeof markerDatabasesOf>['all'] {
-  return markerDatabasesOf(locks.fences).all.filter(({ isAuxiliary }) => !isAuxiliary);
+function fencedDatabasesOf(locks: LockService): ReturnType<typeof commitMarkerDatabasesOf>['all'] {
+  return commitMarkerDatabasesOf(locks.fences).all.filter(({ isAuxiliary }) => !isAuxiliary);
 }

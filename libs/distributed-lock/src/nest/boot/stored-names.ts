@@ -72,12 +72,12 @@ function usesIn(provider: NestProvider): Use[] {
     provide: stablePartOf(typeof token === 'function' ? token.name : token),
     module: stablePartOf(host?.name ?? ''),
   };
-  const usesOf = (owner: object, holder: object): Use[] =>
-    decoratedMethodsOf(owner)
+  const usesOf = (homeObject: object, container: object): Use[] =>
+    decoratedMethodsOf(homeObject)
       .filter(isStored)
-      .map((method) => ({ ...common, method, target: holder }));
+      .map((method) => ({ ...common, method, target: container }));
   const staticUses = isClass ? usesOf(metatype, metatype) : [];
-  return [...chainOf(type).flatMap((owner) => usesOf(owner, target)), ...staticUses];
+  return [...chainOf(type).flatMap((homeObject) => usesOf(homeObject, target)), ...staticUses];
 }
 
 /** A route with a header key is identified by its path. */
@@ -144,8 +144,8 @@ function requireOneClass(uses: readonly Use[]): void {
 }
 
 /** A scheduled method is listed once, under the lowest of its decorators. */
-function hasRecordsUnderLabel({ owner, name }: DecoratedMethod): boolean {
-  return decoratedMethodsOf(owner, name).some(
+function hasRecordsUnderLabel({ homeObject, name }: DecoratedMethod): boolean {
+  return decoratedMethodsOf(homeObject, name).some(
     (method) => isIdempotent(method) && isStored(method) && !hasWrittenIdentity(method),
   );
 }

@@ -109,8 +109,8 @@ function endlessRequeues(
   return [...new Set(mistakes)];
 }
 
-function isMethodOf({ host, method }: RabbitHandler, { owner, name }: IdempotentMethod): boolean {
-  return name === method && Object.prototype.isPrototypeOf.call(owner, host);
+function isMethodOf({ host, method }: RabbitHandler, { homeObject, name }: IdempotentMethod): boolean {
+  return name === method && Object.prototype.isPrototypeOf.call(homeObject, host);
 }
 
 function labelOfHandler({ host, method }: RabbitHandler): string {

@@ -34,7 +34,9 @@ export const REPOSITORY_WRITES = new Set([
  * The decorated methods of `start` and its prototype chain, without overridden ones. Each has one entry per decorator.
  */
 export function methodsInUse(start: object): (readonly DecoratedMethod[])[] {
-  const names = chainOf(start).flatMap((owner) => decoratedMethodsOf(owner).map(({ name }) => name));
+  const names = chainOf(start).flatMap((homeObject) =>
+    decoratedMethodsOf(homeObject).map(({ name }) => name),
+  );
   return [...new Set(names)].map((name) => methodInUse(start, name));
 }
 
@@ -43,22 +45,22 @@ export function methodsInUse(start: object): (readonly DecoratedMethod[])[] {
  * first.
  */
 export function methodInUse(start: unknown, name: string | symbol): readonly DecoratedMethod[] {
-  const owner = chainOf(start).find((link) => Object.hasOwn(link, name));
-  return owner ? decoratedMethodsOf(owner, name) : [];
+  const homeObject = chainOf(start).find((link) => Object.hasOwn(link, name));
+  return homeObject ? decoratedMethodsOf(homeObject, name) : [];
 }
 
 /**
  * Whether another library's decorator is above all of ours. Such a decorator may defer or skip a call, so a mistake
  * found in the method's source may not occur at run time.
  */
-export function isWrapped({ owner, name }: DecoratedMethod): boolean {
-  return decoratedMethodsOf(owner, name).at(-1)?.wrapper !== fieldOf(owner, name);
+export function isWrapped({ homeObject, name }: DecoratedMethod): boolean {
+  return decoratedMethodsOf(homeObject, name).at(-1)?.wrapper !== fieldOf(homeObject, name);
 }
 
-/** The body that `holder[name]()` runs. Undefined unless a class declares it, and no decorator has put other code in its place. */
-export function unwrappedBodyOf(holder: object, name: string): AnyNode | undefined {
-  const owner = chainOf(holder).find((link) => Object.hasOwn(link, name));
-  const place = owner && { owner, name, method: fieldOf(owner, name) as Method };
+/** The body that `container[name]()` runs. Undefined unless a class declares it, and no decorator has put other code in its place. */
+export function unwrappedBodyOf(container: object, name: string): AnyNode | undefined {
+  const homeObject = chainOf(container).find((link) => Object.hasOwn(link, name));
+  const place = homeObject && { homeObject, name, method: fieldOf(homeObject, name) as Method };
   const declared = place && declaredSourceOf(place);
   if (!place || !declared || !String(place.method).endsWith(declared)) return undefined;
   const source = readMethodSource(place);
@@ -75,9 +77,9 @@ export function leaseName(method: DecoratedMethod, { parameters }: MethodSource)
 }
 
 /** Reads a property without calling a getter, because a getter may need a request. */
-export function fieldOf(holder: unknown, name: string | symbol): unknown {
-  const owner = chainOf(holder).find((link) => Object.hasOwn(link, name));
-  return owner && Object.getOwnPropertyDescriptor(owner, name)?.value;
+export function fieldOf(container: unknown, name: string | symbol): unknown {
+  const homeObject = chainOf(container).find((link) => Object.hasOwn(link, name));
+  return homeObject && Object.getOwnPropertyDescriptor(homeObject, name)?.value;
 }
 
 export interface MemberCall {
@@ -108,8 +110,10 @@ export function pathOf(node: AnyNode): readonly string[] | undefined {
     case 'SequenceExpression':
       return pathOf(node.expressions.at(-1) as Expression); // Compilers write (0, imported.name)().
     case 'MemberExpression': {
-      const holder = node.computed ? undefined : pathOf(node.object);
-      return holder && node.property.type === 'Identifier' ? [...holder, node.property.name] : undefined;
+      const container = node.computed ? undefined : pathOf(node.object);
+      return container && node.property.type === 'Identifier'
+        ? [...container, node.property.name]
+        : undefined;
     }
     default:
       return undefined;

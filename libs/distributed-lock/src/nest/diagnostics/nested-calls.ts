@@ -45,7 +45,7 @@ export function rejectNestedCalls(target: object): void {
   const methods = new Set(methodsInUse(target).map(innermostLock));
   for (const caller of methods) {
     for (const call of caller ? ownCalls(caller) : []) {
-      const start: unknown = call.on === 'this' ? target : Object.getPrototypeOf(call.caller.owner);
+      const start: unknown = call.on === 'this' ? target : Object.getPrototypeOf(call.caller.homeObject);
       const callee = innermostLock(methodInUse(start, call.name));
       if (callee && !passesLease(call, callee) && isSameKey(call, callee) && isAwaited(call))
         reportSelfDeadlock(call, callee);

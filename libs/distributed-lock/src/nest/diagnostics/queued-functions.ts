@@ -130,7 +130,7 @@ function objectAt(instance: object, path: readonly string[]): unknown {
 function declaredType(instance: object, name: string): { readonly prototype?: unknown } | undefined {
   const type = classOf(instance);
   const source = readMethodSource({
-    owner: instance,
+    homeObject: instance,
     name: 'constructor',
     method: type as never,
   });

@@ -6,11 +6,11 @@ import { MESSAGE_PATTERN, SOCKET_MESSAGE } from './nest-messages.js';
 import { unlessItThrows } from './unless-it-throws.js';
 
 /** The handler methods of a prototype: HTTP routes, message and socket handlers, and GraphQL resolvers. */
-export function handlersOf(owner: object): object[] {
+export function handlersOf(homeObject: object): object[] {
   const marks = [HTTP_METHOD, MESSAGE_PATTERN, SOCKET_MESSAGE, ...GRAPHQL_METHODS];
-  return (unlessItThrows(() => Reflect.ownKeys(owner)) ?? [])
-    .map((name) => ({ owner, name }))
+  return (unlessItThrows(() => Reflect.ownKeys(homeObject)) ?? [])
+    .map((name) => ({ homeObject, name }))
     .filter((place) => place.name !== 'constructor')
     .filter((place) => marks.some((mark) => metadataAt(place, mark) !== undefined))
-    .map(({ name }) => Reflect.get(owner, name) as object);
+    .map(({ name }) => Reflect.get(homeObject, name) as object);
 }

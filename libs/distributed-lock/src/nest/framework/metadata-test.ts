@@ -18,7 +18,7 @@ import {
  */
 export function unknownMetadata(
   modules: ModulesContainer,
-  idempotentMethods: readonly { readonly owner: object }[],
+  idempotentMethods: readonly { readonly homeObject: object }[],
   coversAllRoutes: boolean,
 ): readonly string[] {
   const mistakes = testMetadata();
@@ -26,8 +26,8 @@ export function unknownMetadata(
   const prototypes = [...modules.values()]
     .flatMap(({ controllers }) => [...controllers.values()])
     .map(({ metatype }) => Object(metatype?.prototype) as object);
-  const isInController = ({ owner }: { readonly owner: object }): boolean =>
-    prototypes.some((one) => one === owner || Object.prototype.isPrototypeOf.call(owner, one));
+  const isInController = ({ homeObject }: { readonly homeObject: object }): boolean =>
+    prototypes.some((one) => one === homeObject || Object.prototype.isPrototypeOf.call(homeObject, one));
   return idempotentMethods.some(isInController) ? mistakes : [];
 }
 
@@ -35,12 +35,12 @@ function testMetadata(): readonly string[] {
   class Probe {
     route(): void {}
   }
-  const place = { owner: Probe.prototype, name: 'route' };
-  const { owner, name } = place;
-  const descriptor = Object.getOwnPropertyDescriptor(owner, name) as PropertyDescriptor;
+  const place = { homeObject: Probe.prototype, name: 'route' };
+  const { homeObject, name } = place;
+  const descriptor = Object.getOwnPropertyDescriptor(homeObject, name) as PropertyDescriptor;
   const enhancer = { intercept: (): never => undefined as never };
-  for (const decorate of [Post(), UseInterceptors(enhancer)]) decorate(owner, name, descriptor);
-  for (const [index, decorate] of [Body(), Headers(), Res()].entries()) decorate(owner, name, index);
+  for (const decorate of [Post(), UseInterceptors(enhancer)]) decorate(homeObject, name, descriptor);
+  for (const [index, decorate] of [Body(), Headers(), Res()].entries()) decorate(homeObject, name, index);
   const mistakes: string[] = [];
   const expect = (isRead: boolean, decorators: string, consequence: string): void => {
     if (isRead) return;

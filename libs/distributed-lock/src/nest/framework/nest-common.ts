@@ -46,7 +46,7 @@ const CUSTOM = '__customRouteArgs__';
 
 /** A method, by its prototype and its name. */
 export interface Place {
-  readonly owner: object;
+  readonly homeObject: object;
   readonly name: string | symbol;
 }
 
@@ -54,8 +54,8 @@ export interface Place {
  * Reads the metadata of the function that is on the prototype now, because a decorator may have replaced the declared
  * one.
  */
-export function metadataAt({ owner, name }: Place, key: string): unknown {
-  const method = ownValueOf(owner, name);
+export function metadataAt({ homeObject, name }: Place, key: string): unknown {
+  const method = ownValueOf(homeObject, name);
   return typeof method === 'function'
     ? unlessItThrows((): unknown => Reflect.getMetadata(key, method))
     : undefined;
@@ -122,9 +122,9 @@ export function isEventSource(handler: object): boolean {
 }
 
 /** Whether the handler sends the response itself: it has `@Res()` without `passthrough`, or `@Next()`. */
-export function sendsOwnResponse({ owner, name }: Place): boolean {
-  if (Reflect.getMetadata(PASSTHROUGH, owner.constructor, name) === true) return false;
-  return parametersOf({ owner, name }).some(({ kind }) => RESPONSE_OR_NEXT.includes(kind));
+export function sendsOwnResponse({ homeObject, name }: Place): boolean {
+  if (Reflect.getMetadata(PASSTHROUGH, homeObject.constructor, name) === true) return false;
+  return parametersOf({ homeObject, name }).some(({ kind }) => RESPONSE_OR_NEXT.includes(kind));
 }
 
 /**
@@ -168,7 +168,7 @@ const HIDDEN = Symbol.for('nestjs-distributed-lock/hidden-parameter');
 
 /** Applies a parameter decorator of Nest for an argument that the method never sees. */
 export function addHiddenParameter(place: Place, index: number, decorator: ParameterDecorator): void {
-  decorator(place.owner, place.name, index);
+  decorator(place.homeObject, place.name, index);
   for (const [key, parameter] of Object.entries(routeArgumentsOf(place)))
     if (key.endsWith(`:${index}`)) Object.defineProperty(parameter, HIDDEN, { value: true });
 }
@@ -191,7 +191,7 @@ export function hiddenPositionsOf(place: Place, role: HiddenRole): number[] {
 export function removeHiddenParameters(place: Place, role: HiddenRole): void {
   const kept = { ...routeArgumentsOf(place) };
   for (const { kind, index } of hiddenParametersOf(place, role)) delete kept[`${kind}:${index}`];
-  Reflect.defineMetadata(ROUTE_ARGUMENTS, kept, place.owner.constructor, place.name);
+  Reflect.defineMetadata(ROUTE_ARGUMENTS, kept, place.homeObject.constructor, place.name);
 }
 
 interface RouteParameter {
@@ -208,16 +208,16 @@ function parametersOf(place: Place): RouteParameter[] {
   });
 }
 
-function routeArgumentsOf({ owner, name }: Place): Record<string, { readonly data?: unknown }> {
-  if (typeof owner === 'function') return {}; // A static method cannot be a handler.
-  return (Reflect.getMetadata(ROUTE_ARGUMENTS, owner.constructor, name) ?? {}) as Record<string, object>;
+function routeArgumentsOf({ homeObject, name }: Place): Record<string, { readonly data?: unknown }> {
+  if (typeof homeObject === 'function') return {}; // A static method cannot be a handler.
+  return (Reflect.getMetadata(ROUTE_ARGUMENTS, homeObject.constructor, name) ?? {}) as Record<string, object>;
 }
 
 /** Whether the method or its class has interceptors. Global interceptors do not count. */
 export function hasInterceptors(place: Place): boolean {
   return (
     metadataAt(place, INTERCEPTORS) !== undefined ||
-    Reflect.hasMetadata(INTERCEPTORS, place.owner.constructor)
+    Reflect.hasMetadata(INTERCEPTORS, place.homeObject.constructor)
   );
 }
 

@@ -39,14 +39,14 @@ interface FieldResolver {
 }
 
 /** The `@ResolveField()` methods of a prototype. */
-export function fieldResolversOf(owner: object): FieldResolver[] {
-  return (unlessItThrows(() => Object.getOwnPropertyNames(owner)) ?? [])
-    .filter((name) => metadataAt({ owner, name }, GRAPHQL_FIELD))
+export function fieldResolversOf(homeObject: object): FieldResolver[] {
+  return (unlessItThrows(() => Object.getOwnPropertyNames(homeObject)) ?? [])
+    .filter((name) => metadataAt({ homeObject, name }, GRAPHQL_FIELD))
     .map((name) => ({
-      type: owner.constructor,
-      handler: Reflect.get(owner, name) as unknown,
-      typeName: Reflect.getMetadata(GRAPHQL_NAME, owner.constructor) as unknown,
-      fieldName: metadataAt({ owner, name }, GRAPHQL_NAME) ?? name,
+      type: homeObject.constructor,
+      handler: Reflect.get(homeObject, name) as unknown,
+      typeName: Reflect.getMetadata(GRAPHQL_NAME, homeObject.constructor) as unknown,
+      fieldName: metadataAt({ homeObject, name }, GRAPHQL_NAME) ?? name,
     }));
 }
 

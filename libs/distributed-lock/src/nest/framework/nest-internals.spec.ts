@@ -66,7 +66,7 @@ class Everything {
   often(): void {}
 }
 
-const at = (name: keyof Everything) => ({ owner: Everything.prototype, name });
+const at = (name: keyof Everything) => ({ homeObject: Everything.prototype, name });
 const which = (test: (place: ReturnType<typeof at>) => boolean): string[] =>
   Object.getOwnPropertyNames(Everything.prototype).filter(
     (name) => name !== 'constructor' && test(at(name as keyof Everything)),

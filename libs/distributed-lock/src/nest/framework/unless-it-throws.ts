@@ -26,6 +26,6 @@ export function hasMembers(prototype: object | undefined, ...names: readonly str
 }
 
 /** The value of an own property. It runs no getter. */
-export function ownValueOf(holder: unknown, name: string | symbol): unknown {
-  return unlessItThrows((): unknown => Object.getOwnPropertyDescriptor(Object(holder), name)?.value);
+export function ownValueOf(container: unknown, name: string | symbol): unknown {
+  return unlessItThrows((): unknown => Object.getOwnPropertyDescriptor(Object(container), name)?.value);
 }

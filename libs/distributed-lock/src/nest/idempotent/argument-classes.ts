@@ -56,8 +56,8 @@ export class ArgumentClasses implements ClassFinder {
 }
 
 /** Empty without `emitDecoratorMetadata`. */
-export function parameterTypesOf({ owner, name }: MethodPlace): readonly unknown[] {
-  return (Reflect.getMetadata('design:paramtypes', owner, name) as unknown[] | undefined) ?? [];
+export function parameterTypesOf({ homeObject, name }: MethodPlace): readonly unknown[] {
+  return (Reflect.getMetadata('design:paramtypes', homeObject, name) as unknown[] | undefined) ?? [];
 }
 
 function instancesOf(prototype: object, name: string): KnownClass {

@@ -32,8 +32,9 @@ export function decorateUnsafeMethods(
     );
   }
   for (const place of unsafe) {
-    const { owner, name } = place;
-    if (decoratedMethodsOf(owner, name).some(isIdempotent) || skipsClassDecorator(prototype, name)) continue;
+    const { homeObject, name } = place;
+    if (decoratedMethodsOf(homeObject, name).some(isIdempotent) || skipsClassDecorator(prototype, name))
+      continue;
     const streaming = streamingDecoratorOf(place);
     if (streaming) {
       throw new LockConfigInvalidError(
@@ -44,8 +45,8 @@ export function decorateUnsafeMethods(
       throw new LockConfigInvalidError(
         `@Idempotent on ${className}: ${ownResponseMistake(labelOf(prototype, name))}`,
       );
-    const descriptor = Object.getOwnPropertyDescriptor(owner, name) as PropertyDescriptor;
-    decorate([prototype, name, descriptor], owner);
+    const descriptor = Object.getOwnPropertyDescriptor(homeObject, name) as PropertyDescriptor;
+    decorate([prototype, name, descriptor], homeObject);
     Object.defineProperty(prototype, name, descriptor);
   }
 }
@@ -59,8 +60,8 @@ export function ownResponseMistake(label: string): string {
 }
 
 /** A decorator of ours under which the method returns a stream. It would start only after the record is complete. */
-export function streamingDecoratorOf({ owner, name }: MethodPlace): DecoratedMethod | undefined {
-  return decoratedMethodsOf(owner, name).find(
+export function streamingDecoratorOf({ homeObject, name }: MethodPlace): DecoratedMethod | undefined {
+  return decoratedMethodsOf(homeObject, name).find(
     (one) => resultKindOf(one, readMethodSource(one)) !== 'promise',
   );
 }

@@ -89,8 +89,8 @@ export class IdempotentRoutes {
   }
 }
 
-function hasIdempotent({ owner, name }: MethodPlace): boolean {
-  return decoratedMethodsOf(owner, name).some(isIdempotent);
+function hasIdempotent({ homeObject, name }: MethodPlace): boolean {
+  return decoratedMethodsOf(homeObject, name).some(isIdempotent);
 }
 
 /** It is a module of its own, so that Nest's preview mode can describe the routes without opening a store. */

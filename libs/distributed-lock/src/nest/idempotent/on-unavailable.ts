@@ -6,15 +6,15 @@ import { positionsOf } from '../methods/filled-parameters.js';
 import type { IdempotentMethod } from '../requests/idempotent-method.js';
 
 /** @throws {LockConfigInvalidError} the method cannot run without a record */
-export function checkOnUnavailable({ owner, name, options }: IdempotentMethod): void {
+export function checkOnUnavailable({ homeObject, name, options }: IdempotentMethod): void {
   if (options.onUnavailable !== 'run') return;
   const features = {
     recover: options.recover,
     transactional: options.transactional,
     perTick: options.perTick,
     onCrash: options.onCrash === 'reject' || typeof options.onCrash === 'function',
-    '@CurrentAttempt()': positionsOf(owner, name, '@CurrentAttempt').length > 0,
-    '@IdempotencyKey()': positionsOf(owner, name, '@IdempotencyKey').length > 0,
+    '@CurrentAttempt()': positionsOf(homeObject, name, '@CurrentAttempt').length > 0,
+    '@IdempotencyKey()': positionsOf(homeObject, name, '@IdempotencyKey').length > 0,
   };
   const [feature] = Object.entries(features).find(([, isUsed]) => isUsed) ?? [];
   if (feature)

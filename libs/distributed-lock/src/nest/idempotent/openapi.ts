@@ -62,9 +62,9 @@ const PROBLEM_SCHEMA = {
   },
 };
 
-export function describeRoutes(owner: object): void {
-  noteInheritance(owner);
-  const methods = decoratedMethodsOf(owner).filter(isHttpHandler);
+export function describeRoutes(homeObject: object): void {
+  noteInheritance(homeObject);
+  const methods = decoratedMethodsOf(homeObject).filter(isHttpHandler);
   for (const route of new Map(methods.map((method) => [method.name, method])).values()) {
     const contracts = methods.filter(({ name }) => name === route.name).map(contractOf);
     const headers = contracts.flatMap(({ header }) => header ?? []);
@@ -192,7 +192,7 @@ function withResponses(
 
 /** Swagger infers the success response only for a route that has no responses, so it must be added here. */
 function defaultResponses(route: DecoratedMethod): object {
-  const ofPlugin = Reflect.get(route.owner.constructor, PLUGIN_METADATA) as
+  const ofPlugin = Reflect.get(route.homeObject.constructor, PLUGIN_METADATA) as
     (() => Record<string | symbol, { type?: unknown; description?: string } | undefined>) | undefined;
   const { type, description = '' } = ofPlugin?.()[route.name] ?? {};
   return { [successStatusOf(route)]: { description, type: [type].flat()[0], isArray: Array.isArray(type) } };
@@ -208,6 +208,6 @@ function problemResponse(status: string, description: string): object {
 }
 
 /** The function that is on the prototype now. A later decorator may have replaced our wrapper. */
-function handlerOf({ owner, name }: DecoratedMethod): object {
-  return Reflect.get(owner, name) as object;
+function handlerOf({ homeObject, name }: DecoratedMethod): object {
+  return Reflect.get(homeObject, name) as object;
 }

@@ -30,11 +30,11 @@ export function headersToReplay(option: readonly string[] | undefined): readonly
   return [...DEFAULT_REPLAY_HEADERS, ...option.filter(isNew)];
 }
 
-/** @throws {LockConfigInvalidError} the option `header` of `owner` is no header name */
-export function checkKeyHeader(owner: string, header: unknown): void {
+/** @throws {LockConfigInvalidError} the option `header` of `subject` is no header name */
+export function checkKeyHeader(subject: string, header: unknown): void {
   if (header !== undefined && !isHeaderName(header))
     throw new LockConfigInvalidError(
-      `${owner}: header is ${JSON.stringify(header)}. Write a header name, such as 'X-Request-Key'.`,
+      `${subject}: header is ${JSON.stringify(header)}. Write a header name, such as 'X-Request-Key'.`,
     );
 }
 

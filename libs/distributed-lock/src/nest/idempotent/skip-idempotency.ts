@@ -55,26 +55,26 @@ export function skipsClassDecorator(prototype: object, name: string | symbol): b
 }
 
 /** Whether the class of `self` is exempt from a decorator on its base class, which an override reaches through `super`. */
-export function isExemptCall({ isFromClass, owner, name }: IdempotentMethod, self: unknown): boolean {
+export function isExemptCall({ isFromClass, homeObject, name }: IdempotentMethod, self: unknown): boolean {
   return (
     isFromClass &&
     chainOf(self).some(
-      (link) => Object.prototype.isPrototypeOf.call(owner, link) && skipsClassDecorator(link, name),
+      (link) => Object.prototype.isPrototypeOf.call(homeObject, link) && skipsClassDecorator(link, name),
     )
   );
 }
 
 /** An inherited method is overridden, so the base class and its other subclasses stay idempotent. */
-function undoClassDecorator(prototype: object, { owner, name, method }: MethodPlace): void {
-  const idempotent = decoratedMethodsOf(owner, name).find(isIdempotent);
+function undoClassDecorator(prototype: object, { homeObject, name, method }: MethodPlace): void {
+  const idempotent = decoratedMethodsOf(homeObject, name).find(isIdempotent);
   if (!idempotent?.isFromClass) return;
-  if (owner === prototype) return removeDecorator(idempotent);
+  if (homeObject === prototype) return removeDecorator(idempotent);
   const value = function (this: unknown, ...args: unknown[]): unknown {
     // A request runs as one without a key, so that its parameters are filled. A subclass that claims has removed the request.
     const [, exchange] = splitExchange(idempotent, args);
     return Reflect.apply(method, this, exchange ? args : withoutClaim(args));
   };
   copyProperties(method as Method, value);
-  inheritFilledParameters(prototype, name, owner);
+  inheritFilledParameters(prototype, name, homeObject);
   Object.defineProperty(prototype, name, { value, configurable: true, writable: true });
 }

@@ -22,9 +22,9 @@ interface SwaggerGlobals {
 const heirs = new WeakMap<object, Set<object>>();
 
 export function noteInheritance(prototype: object): void {
-  for (const owner of chainOf(prototype))
-    if (decoratedMethodsOf(owner).length > 0)
-      heirs.set(owner, (heirs.get(owner) ?? new Set()).add(prototype));
+  for (const homeObject of chainOf(prototype))
+    if (decoratedMethodsOf(homeObject).length > 0)
+      heirs.set(homeObject, (heirs.get(homeObject) ?? new Set()).add(prototype));
 }
 
 export interface DescribedRoute extends DecoratedMethod {
@@ -43,9 +43,9 @@ export function declaredStatuses(route: DescribedRoute): readonly string[] {
 }
 
 /** All classes that inherit a route share its handler, so a declaration on one of them counts for all. */
-function ofControllers<Value>(key: string, { owner, name, controller }: DescribedRoute): Value[] {
-  return (controller ? [controller] : [...(heirs.get(owner) ?? [])])
-    .filter((heir) => Reflect.get(heir, name) === Reflect.get(owner, name))
+function ofControllers<Value>(key: string, { homeObject, name, controller }: DescribedRoute): Value[] {
+  return (controller ? [controller] : [...(heirs.get(homeObject) ?? [])])
+    .filter((heir) => Reflect.get(heir, name) === Reflect.get(homeObject, name))
     .map((heir) => Reflect.getMetadata(key, heir.constructor) as Value | undefined)
     .filter((value) => value !== undefined);
 }

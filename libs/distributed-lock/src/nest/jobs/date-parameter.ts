@@ -33,8 +33,8 @@ export function warnIfDateIsNotPassed(method: LockedMethod): void {
   if (expectsDate) warn('JOB_DATE_NOT_PASSED', { method: method.label, parameter: name });
 }
 
-function firstParameterType({ owner, name }: LockedMethod): { readonly name?: string } | undefined {
+function firstParameterType({ homeObject, name }: LockedMethod): { readonly name?: string } | undefined {
   return (
-    Reflect.getMetadata('design:paramtypes', owner, name) as { readonly name?: string }[] | undefined
+    Reflect.getMetadata('design:paramtypes', homeObject, name) as { readonly name?: string }[] | undefined
   )?.[0];
 }

@@ -20,7 +20,7 @@ const labels = new WeakMap<object, string>();
 
 /** The scheduler passes no useful arguments, so the key can vary only if a function computes it. */
 export function checkFixedKey(place: Place, callback: object): void {
-  const method = decoratedMethodsOf(place.owner, place.name).find(isIdempotent);
+  const method = decoratedMethodsOf(place.homeObject, place.name).find(isIdempotent);
   if (!method || method.options.fingerprint || (method.keyOf && !method.keyOf.parsedTemplate)) return;
   if (method.options.retentionMs !== undefined) return;
   if (isCronJob(place)) labels.set(callback, method.label);

@@ -9,7 +9,7 @@ import { providersOf, type NestProvider } from '../framework/nest-core.js';
 import { enabledSchedules, scheduleKindOf, type ScheduleKind } from '../framework/nest-schedule.js';
 import { unlessItThrows } from '../framework/unless-it-throws.js';
 import { isLocked } from '../locked/locked-call.js';
-import { chainOf, isStaticOwner } from '../methods/method-source.js';
+import { chainOf, isStaticHomeObject } from '../methods/method-source.js';
 import { decoratedMethodsOf, labelOf } from '../methods/wrap-method.js';
 
 /**
@@ -56,22 +56,25 @@ function unarmedIn(provider: NestProvider, enabled: readonly ScheduleKind[]): st
   if (isAlias) return [];
   return [chainOf(object ? Object.getPrototypeOf(object) : type?.prototype), chainOf(type)].flatMap(
     (chain) => {
-      const locked = chain.flatMap((owner) => decoratedMethodsOf(owner)).filter(isLocked);
+      const locked = chain.flatMap((homeObject) => decoratedMethodsOf(homeObject)).filter(isLocked);
       return [...new Set(locked.map(({ name }) => name))].flatMap((name) => {
         // Only the most derived method counts: an override without a schedule turns the inherited job off.
-        const owner = chain.find((one) => Object.hasOwn(one, name));
-        if (!owner || (object && !isStaticOwner(owner) && Reflect.hasOwnMetadata(HAS_JOB, object, name)))
+        const homeObject = chain.find((one) => Object.hasOwn(one, name));
+        if (
+          !homeObject ||
+          (object && !isStaticHomeObject(homeObject) && Reflect.hasOwnMetadata(HAS_JOB, object, name))
+        )
           return [];
-        const own = decoratedMethodsOf(owner, name);
-        const visible = scheduleKindOf(Reflect.get(owner, name));
+        const own = decoratedMethodsOf(homeObject, name);
+        const visible = scheduleKindOf(Reflect.get(homeObject, name));
         const kind = visible ?? own.map(({ wrapper }) => scheduleKindOf(wrapper)).find(Boolean);
         if (!kind || !enabled.includes(kind)) return [];
         let cause: keyof typeof CAUSES = 'unknown';
-        if (isStaticOwner(owner) || !provider.isDependencyTreeStatic()) cause = 'scope';
+        if (isStaticHomeObject(homeObject) || !provider.isDependencyTreeStatic()) cause = 'scope';
         else if (!visible) cause = 'metadata';
         else if (!own.some(isLocked)) cause = 'override';
         const { reason, advice } = CAUSES[cause];
-        return `${labelOf(owner, name)} is scheduled, but will not run once per tick. ${reason} ${advice}`;
+        return `${labelOf(homeObject, name)} is scheduled, but will not run once per tick. ${reason} ${advice}`;
       });
     },
   );

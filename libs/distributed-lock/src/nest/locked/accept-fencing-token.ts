@@ -32,7 +32,7 @@ import { GETS_ARGUMENTS, keyOfMethod, type KeyOf, type KeySource } from '../meth
 import type { MethodCall } from '../methods/method-plan.js';
 import {
   chainOf,
-  isStaticOwner,
+  isStaticHomeObject,
   readMethodSource,
   resultKindOf,
   type DecoratedMethod,
@@ -118,8 +118,13 @@ export function AcceptFencingToken<K extends KeySource, From extends TokenSource
   return (...target) => {
     const describe = (decorated: DecoratedMethod): AcceptingMethod =>
       acceptingMethod(decorated, key, options);
-    const { owner, name, from, headerIndex } = wrapMethod('@AcceptFencingToken', target, describe, accept);
-    if (!from) addHiddenParameter({ owner, name }, headerIndex, TokenHeaderParameter());
+    const { homeObject, name, from, headerIndex } = wrapMethod(
+      '@AcceptFencingToken',
+      target,
+      describe,
+      accept,
+    );
+    if (!from) addHiddenParameter({ homeObject, name }, headerIndex, TokenHeaderParameter());
   };
 }
 
@@ -153,7 +158,7 @@ function acceptingMethod(
   const kind = resultKindOf(decorated, source);
   if (kind === 'async-iterable')
     throw configError(decorated, 'an async generator runs when it is read, not when it is called');
-  if (isStaticOwner(decorated.owner) && !from)
+  if (isStaticHomeObject(decorated.homeObject) && !from)
     throw configError(decorated, 'a static method is no handler. Write { from }');
   return {
     ...decorated,
@@ -299,10 +304,10 @@ const TokenHeaderParameter = createParamDecorator((_data: unknown, context: Exec
  */
 export function moveTokenHeaders(prototype: object): void {
   const names = new Set<string | symbol>();
-  for (const owner of chainOf(prototype).reverse()) {
-    for (const { name } of decoratedMethodsOf(owner).filter(isAccepting)) names.add(name);
+  for (const homeObject of chainOf(prototype).reverse()) {
+    for (const { name } of decoratedMethodsOf(homeObject).filter(isAccepting)) names.add(name);
     for (const name of names) {
-      const place = { owner, name };
+      const place = { homeObject, name };
       const count = argumentCountOf(place, 0);
       const positions = hiddenPositionsOf(place, 'token');
       if (positions.every((index) => index >= count)) continue;

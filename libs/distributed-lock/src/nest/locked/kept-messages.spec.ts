@@ -1,4 +1,4 @@
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 
@@ -86,7 +86,7 @@ describe('the messages that arrive before the lock', () => {
     expect(client.observed).toBe(true);
     if (end === 'is cancelled') call.unsubscribe();
 
-    while (client.observed) await nextTurn();
+    while (client.observed) await nextIteration();
     collectGarbage();
     expect(message.deref()).toBeUndefined();
     call.unsubscribe();

@@ -11,7 +11,7 @@ import {
   type Lease,
 } from '../../core/index.js';
 import { injectLocks } from '../methods/app-services.js';
-import { isStaticOwner } from '../methods/method-source.js';
+import { isStaticHomeObject } from '../methods/method-source.js';
 
 /** What `@Leading(…)` returns. The method gets the lease of its term, and returns a promise that lasts as long as the term should. */
 export type LeadingDecorator = <M extends (lease: Lease) => Promise<unknown>>(
@@ -43,15 +43,15 @@ export type LeadingDecorator = <M extends (lease: Lease) => Promise<unknown>>(
  */
 export function Leading(role: string, given: LeaderOptions = {}): LeadingDecorator {
   const options = readOptions(`@Leading('${role}')`, given, LEADER_RULES);
-  return (owner, name) => {
-    if (isStaticOwner(owner)) {
+  return (homeObject, name) => {
+    if (isStaticHomeObject(homeObject)) {
       throw new LockConfigInvalidError(
-        `@Leading on ${owner.name}.${String(name)}: it is static, so it would never be called. Make it a method of a provider.`,
+        `@Leading on ${homeObject.name}.${String(name)}: it is static, so it would never be called. Make it a method of a provider.`,
       );
     }
     const method: LeadingMethod = { name, role, options };
-    Reflect.defineMetadata(LEADING_METHODS, [...leadingMethodsOf(owner), method], owner);
-    injectLocks(owner); // so the boot fails if the application has no locks
+    Reflect.defineMetadata(LEADING_METHODS, [...leadingMethodsOf(homeObject), method], homeObject);
+    injectLocks(homeObject); // so the boot fails if the application has no locks
   };
 }
 
@@ -64,6 +64,6 @@ export interface LeadingMethod {
 const LEADING_METHODS = Symbol.for('nestjs-distributed-lock/leading-methods');
 
 /** The `@Leading` methods of this prototype, without inherited ones. */
-export function leadingMethodsOf(owner: object): readonly LeadingMethod[] {
-  return (Reflect.getOwnMetadata(LEADING_METHODS, owner) as readonly LeadingMethod[] | undefined) ?? [];
+export function leadingMethodsOf(homeObject: object): readonly LeadingMethod[] {
+  return (Reflect.getOwnMetadata(LEADING_METHODS, homeObject) as readonly LeadingMethod[] | undefined) ?? [];
 }

@@ -101,7 +101,7 @@ const RUN = {
  * @throws {LockConfigInvalidError} two locks can have the same key, so that calls could wait for each other
  */
 function reconcileWithInnerLocks(method: LockedMethod): LockedMethod {
-  const inner = decoratedMethodsOf(method.owner, method.name).filter(isLocked);
+  const inner = decoratedMethodsOf(method.homeObject, method.name).filter(isLocked);
   if (inner.length === 0) return method;
   const { templates, options } = method;
   const inSameStore = inner.filter(

@@ -127,16 +127,19 @@ function filledWith(filling: Filling): ParameterDecorator {
  * The filled parameters of each method. They are known when the method's decorators run, because parameter decorators
  * run first.
  */
-export function filledParametersOf(owner: object): ReadonlyMap<string | symbol, readonly FilledParameter[]> {
+export function filledParametersOf(
+  homeObject: object,
+): ReadonlyMap<string | symbol, readonly FilledParameter[]> {
   return (
-    (Reflect.getOwnMetadata(FILLED_PARAMETERS, owner) as
+    (Reflect.getOwnMetadata(FILLED_PARAMETERS, homeObject) as
       ReadonlyMap<string | symbol, readonly FilledParameter[]> | undefined) ?? new Map()
   );
 }
 
 /** The positions of one parameter decorator in one method. */
-export function positionsOf(owner: object, name: string | symbol, filling: Filling): readonly number[] {
-  const declaredIn = FILLED_BY[filling] === '@Idempotent' ? declaringOwnerOf(owner, name) : owner;
+export function positionsOf(homeObject: object, name: string | symbol, filling: Filling): readonly number[] {
+  const declaredIn =
+    FILLED_BY[filling] === '@Idempotent' ? declaringHomeObjectOf(homeObject, name) : homeObject;
   return (filledParametersOf(declaredIn).get(name) ?? [])
     .filter((parameter) => parameter.filling === filling)
     .map(({ index }) => index);
@@ -147,18 +150,18 @@ const DECLARED_IN = Symbol.for('nestjs-distributed-lock/parameters-declared-in')
 
 /** Lets the `@Idempotent` of a subclass of `exempt` fill the parameters of `base`, whose own decorator is turned off. */
 export function inheritFilledParameters(exempt: object, name: string | symbol, base: object): void {
-  Reflect.defineMetadata(DECLARED_IN, declaringOwnerOf(base, name), exempt, name);
+  Reflect.defineMetadata(DECLARED_IN, declaringHomeObjectOf(base, name), exempt, name);
 }
 
 /** The positions of a base class apply only if each override on the way declares nothing but `(...args)`. */
-function declaringOwnerOf(start: object, name: string | symbol): object {
+function declaringHomeObjectOf(start: object, name: string | symbol): object {
   if (!Reflect.hasMetadata(DECLARED_IN, start, name)) return start;
-  for (const owner of chainOf(start)) {
-    const base = Reflect.getOwnMetadata(DECLARED_IN, owner, name) as object | undefined;
+  for (const homeObject of chainOf(start)) {
+    const base = Reflect.getOwnMetadata(DECLARED_IN, homeObject, name) as object | undefined;
     if (base) return base;
-    if (filledParametersOf(owner).has(name)) break;
-    const method = Object.getOwnPropertyDescriptor(owner, name)?.value as Method | undefined;
-    if (method && !readMethodSource({ owner, name, method })?.parameters[0]?.rest) break;
+    if (filledParametersOf(homeObject).has(name)) break;
+    const method = Object.getOwnPropertyDescriptor(homeObject, name)?.value as Method | undefined;
+    if (method && !readMethodSource({ homeObject, name, method })?.parameters[0]?.rest) break;
   }
   return start;
 }

@@ -22,9 +22,9 @@ class Sample {
   }
 }
 
-function namesOf(owner: object, name: string | symbol, method?: () => unknown): unknown {
-  const found = (owner as Record<string | symbol, () => unknown>)[name];
-  return readMethodSource({ owner, name, method: method ?? (found as () => unknown) })?.parameters.map(
+function namesOf(homeObject: object, name: string | symbol, method?: () => unknown): unknown {
+  const found = (homeObject as Record<string | symbol, () => unknown>)[name];
+  return readMethodSource({ homeObject, name, method: method ?? (found as () => unknown) })?.parameters.map(
     ({ name: parameter, rest }) => (rest ? `...${parameter}` : parameter),
   );
 }
@@ -72,7 +72,7 @@ describe('the source of a method', () => {
   it('tells async functions and generators apart', () => {
     const kindOf = (name: keyof Sample): string => {
       const method = Sample.prototype[name] as () => unknown;
-      const source = readMethodSource({ owner: Sample.prototype, name, method });
+      const source = readMethodSource({ homeObject: Sample.prototype, name, method });
       return `${source?.async ? 'async' : 'sync'} ${source?.generator ? 'generator' : 'function'}`;
     };
     expect(kindOf('plain')).toBe('sync function');
@@ -84,6 +84,6 @@ describe('the source of a method', () => {
   it('says nothing about what cannot be read', () => {
     const native = Sample.prototype.plain.bind(new Sample());
     class Empty {}
-    expect(readMethodSource({ owner: Empty.prototype, name: 'plain', method: native })).toBeUndefined();
+    expect(readMethodSource({ homeObject: Empty.prototype, name: 'plain', method: native })).toBeUndefined();
   });
 });

@@ -17,7 +17,7 @@ import { prototypeOf } from '../framework/unless-it-throws.js';
 /** A method, and the prototype or class that declares it. */
 export interface MethodPlace {
   /** The prototype, or the class itself for a static method. */
-  readonly owner: object;
+  readonly homeObject: object;
   readonly name: string | symbol;
   readonly method: (...args: never[]) => unknown;
 }
@@ -98,7 +98,9 @@ export function declaredSourceOf(place: MethodPlace): string | undefined {
   const declared = methodInClass(place);
   if (!declared) return undefined;
   // The positions include the parenthesis that parseExpression() puts in front.
-  return Function.prototype.toString.call(classOf(place.owner)).slice(declared.start - 1, declared.end - 1);
+  return Function.prototype.toString
+    .call(classOf(place.homeObject))
+    .slice(declared.start - 1, declared.end - 1);
 }
 
 /**
@@ -111,7 +113,7 @@ export function declaredSourceOf(place: MethodPlace): string | undefined {
  * @throws {LockConfigInvalidError} it is a generator that is not async
  */
 export function resultKindOf(decorated: DecoratedMethod, source: MethodSource | undefined): ResultKind {
-  const { owner, name, decorator, label, method } = decorated;
+  const { homeObject, name, decorator, label, method } = decorated;
   const { async = false, generator = false } = source ?? tagOf(method);
   if (generator && !async) {
     throw new LockConfigInvalidError(
@@ -120,7 +122,7 @@ export function resultKindOf(decorated: DecoratedMethod, source: MethodSource | 
   }
   if (generator) return 'async-iterable';
   if (async) return 'promise';
-  const declared: unknown = Reflect.getMetadata('design:returntype', owner, name);
+  const declared: unknown = Reflect.getMetadata('design:returntype', homeObject, name);
   return isObservableClass(declared) ? 'observable' : 'promise';
 }
 
@@ -137,12 +139,12 @@ function isObservableClass(type: unknown): boolean {
   );
 }
 
-export function isStaticOwner(owner: object): owner is ClassConstructor {
-  return typeof owner === 'function';
+export function isStaticHomeObject(homeObject: object): homeObject is ClassConstructor {
+  return typeof homeObject === 'function';
 }
 
-export function classOf(owner: object): ClassConstructor {
-  return isStaticOwner(owner) ? owner : (owner.constructor as ClassConstructor);
+export function classOf(homeObject: object): ClassConstructor {
+  return isStaticHomeObject(homeObject) ? homeObject : (homeObject.constructor as ClassConstructor);
 }
 
 /** An object or class and its prototype chain, without `Object.prototype` and `Function.prototype`. */
@@ -155,9 +157,9 @@ export function chainOf(start: unknown): object[] {
 /** The own and inherited methods of a prototype, each with the prototype that declares it. */
 export function methodsOf(prototype: object): MethodPlace[] {
   const members = new Map<string, MethodPlace>();
-  for (const owner of chainOf(prototype).reverse())
-    for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(owner)))
-      members.set(name, { owner, name, method: value as Method });
+  for (const homeObject of chainOf(prototype).reverse())
+    for (const [name, { value }] of Object.entries(Object.getOwnPropertyDescriptors(homeObject)))
+      members.set(name, { homeObject, name, method: value as Method });
   return [...members.values()].filter(({ method }) => typeof method === 'function');
 }
 
@@ -170,9 +172,9 @@ export function isOwn(link: unknown): link is object {
   );
 }
 
-function methodInClass({ owner, name }: MethodPlace): MethodDefinition['value'] | undefined {
-  const isStatic = isStaticOwner(owner);
-  const members = parsedClass(classOf(owner))?.body.body ?? [];
+function methodInClass({ homeObject, name }: MethodPlace): MethodDefinition['value'] | undefined {
+  const isStatic = isStaticHomeObject(homeObject);
+  const members = parsedClass(classOf(homeObject))?.body.body ?? [];
   const methods = members.filter((member): member is MethodDefinition => member.type === 'MethodDefinition');
   // Of two methods with the same name, JavaScript takes the last one.
   return methods.findLast((method) => method.static === isStatic && isNamed(method, name))?.value;

@@ -84,7 +84,7 @@ export class ScheduledCall {
   }
 
   /**
-   * Continues the call if this replica holds the tick. A retry decorator above `@Locked` causes one call per attempt.
+   * Continues the call if this replica holds the tick. A retry decorator above `@Locked` causes one call per try.
    */
   run(...call: Parameters<RunTick>): Promise<unknown> {
     this.#hasArrived = true;

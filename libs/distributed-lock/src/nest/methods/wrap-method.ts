@@ -8,7 +8,7 @@ import { copyMetadata } from '../framework/copy-metadata.js';
 import { injectLocks } from './app-services.js';
 import { enter } from './invoke.js';
 import { planOf, planWithout, type MethodCall, type MethodPlan } from './method-plan.js';
-import { classOf, isStaticOwner, type DecoratedMethod, type Method } from './method-source.js';
+import { classOf, isStaticHomeObject, type DecoratedMethod, type Method } from './method-source.js';
 
 /**
  * Replaces the method in `descriptor` with a wrapper that runs the method's plan.
@@ -19,11 +19,11 @@ import { classOf, isStaticOwner, type DecoratedMethod, type Method } from './met
  */
 export function wrapMethod<M extends DecoratedMethod>(
   decorator: DecoratedMethod['decorator'],
-  [owner, name, descriptor]: readonly [object, string | symbol, PropertyDescriptor?],
+  [homeObject, name, descriptor]: readonly [object, string | symbol, PropertyDescriptor?],
   describe: (method: DecoratedMethod) => M,
   run: (call: MethodCall<M>) => unknown,
 ): M {
-  const method = requireMethod(decorator, owner, name, descriptor);
+  const method = requireMethod(decorator, homeObject, name, descriptor);
   let plan: MethodPlan | undefined;
   const wrapper = function (this: unknown, ...args: unknown[]): unknown {
     plan ??= currentPlanOf(decorated);
@@ -31,23 +31,23 @@ export function wrapMethod<M extends DecoratedMethod>(
   };
   copyProperties(method, wrapper);
   const decorated = {
-    ...describe({ decorator, owner, name, method, wrapper, label: labelOf(owner, name) }),
+    ...describe({ decorator, homeObject, name, method, wrapper, label: labelOf(homeObject, name) }),
     run,
   };
   (descriptor as PropertyDescriptor).value = wrapper;
-  Reflect.defineMetadata(DECORATED_METHODS, [...decoratedMethodsOf(owner), decorated], owner);
-  if (!isStaticOwner(owner)) injectLocks(owner);
+  Reflect.defineMetadata(DECORATED_METHODS, [...decoratedMethodsOf(homeObject), decorated], homeObject);
+  if (!isStaticHomeObject(homeObject)) injectLocks(homeObject);
   return decorated;
 }
 
 /** Turns a decorator off, before the method's first call. Its wrapper stays, because others may have wrapped it. */
 export function removeDecorator(method: DecoratedMethod): void {
-  const others = decoratedMethodsOf(method.owner).filter((one) => one !== method);
-  Reflect.defineMetadata(DECORATED_METHODS, others, method.owner);
+  const others = decoratedMethodsOf(method.homeObject).filter((one) => one !== method);
+  Reflect.defineMetadata(DECORATED_METHODS, others, method.homeObject);
 }
 
 function currentPlanOf(method: DecoratedMethod): MethodPlan {
-  const decorators = decoratedMethodsOf(method.owner, method.name);
+  const decorators = decoratedMethodsOf(method.homeObject, method.name);
   return decorators.includes(method) ? planOf(decorators) : planWithout(method);
 }
 
@@ -59,14 +59,14 @@ const DECORATED_METHODS = Symbol.for('nestjs-distributed-lock/sites');
  *
  * @param name only this method: once for each of our decorators, from the bottom up
  */
-export function decoratedMethodsOf(owner: object, name?: string | symbol): readonly DecoratedMethod[] {
-  const all = (Reflect.getOwnMetadata(DECORATED_METHODS, owner) as DecoratedMethod[] | undefined) ?? [];
+export function decoratedMethodsOf(homeObject: object, name?: string | symbol): readonly DecoratedMethod[] {
+  const all = (Reflect.getOwnMetadata(DECORATED_METHODS, homeObject) as DecoratedMethod[] | undefined) ?? [];
   return name === undefined ? all : all.filter((one) => one.name === name);
 }
 
 /** E.g. `BillingService.settle`. */
-export function labelOf(owner: object, name: string | symbol): string {
-  return `${classOf(owner).name}.${String(name)}`;
+export function labelOf(homeObject: object, name: string | symbol): string {
+  return `${classOf(homeObject).name}.${String(name)}`;
 }
 
 /** Copies the method's name and length, and the properties and metadata that other decorators have set on it. */
@@ -98,10 +98,11 @@ function requireMethod(
 }
 
 /** A mocked decorator below ours may return an empty descriptor, which leaves the method as it was. */
-function methodOf(owner: object, name: string | symbol, descriptor: PropertyDescriptor): unknown {
+function methodOf(homeObject: object, name: string | symbol, descriptor: PropertyDescriptor): unknown {
   if ('value' in descriptor || 'get' in descriptor || 'set' in descriptor) return descriptor.value;
   return (
-    decoratedMethodsOf(owner, name).at(-1)?.wrapper ?? Object.getOwnPropertyDescriptor(owner, name)?.value
+    decoratedMethodsOf(homeObject, name).at(-1)?.wrapper ??
+    Object.getOwnPropertyDescriptor(homeObject, name)?.value
   );
 }
 

@@ -14,7 +14,7 @@ export function expectApplication(): void {
 }
 
 /** It must run when the package is loaded. */
-export function holdEarlyWarnings(): void {
+export function deferWarningsUntilBoot(): void {
   deferEarlyWarnings((print) => {
     if (mayObserveProcessWarnings()) print();
     else if (waiting.push(print) === 1) queueMicrotask(afterLoading);

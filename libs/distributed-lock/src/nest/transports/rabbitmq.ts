@@ -1,7 +1,7 @@
 // Defines `RmqAckInterceptor`, which applications put on RabbitMQ handlers to acknowledge, requeue or dead-letter each
 // message by its outcome.
 
-import { setImmediate as nextTurn, setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate as nextIteration, setTimeout as sleep } from 'node:timers/promises';
 
 import { Injectable, type CallHandler, type ExecutionContext, type NestInterceptor } from '@nestjs/common';
 import { from, lastValueFrom, type Observable } from 'rxjs';
@@ -92,7 +92,7 @@ class Delivery {
       throw error;
     } finally {
       this.#running -= 1;
-      await nextTurn(); // Another handler may be about to begin.
+      await nextIteration(); // Another handler may be about to begin.
       if (this.#running === 0 && !this.#isSettled) await this.#settle();
     }
   }

@@ -12,7 +12,7 @@ interface KyselyConnection {
   streamQuery(query: { readonly sql: string }, ...rest: unknown[]): unknown;
 }
 
-export interface ConnectionOwner {
+export interface ConnectionSource {
   getExecutor(): { provideConnection<T>(use: (connection: KyselyConnection) => Promise<T>): Promise<T> };
 }
 
@@ -24,7 +24,7 @@ interface ConnectionHooks extends Pick<KyselyConnection, 'executeQuery'> {
 
 const byConnection = new WeakMap<KyselyConnection, ConnectionHooks>();
 
-export function connectionHooksOf(tx: ConnectionOwner): Promise<ConnectionHooks> {
+export function connectionHooksOf(tx: ConnectionSource): Promise<ConnectionHooks> {
   return tx.getExecutor().provideConnection((one) => Promise.resolve(byConnection.get(one) ?? addHooks(one)));
 }
 

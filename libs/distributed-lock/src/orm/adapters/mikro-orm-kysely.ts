@@ -2,11 +2,11 @@
 // which no plugin sees, and each savepoint is a new object. All of them share only the connection.
 
 import type { AdapterOptions, AdapterQuery } from '../adapter.js';
-import { connectionHooksOf, type ConnectionOwner } from './kysely-connection.js';
+import { connectionHooksOf, type ConnectionSource } from './kysely-connection.js';
 import { closeThrough, rawQuery } from './kysely.js';
 import { discardNextRelease } from './pool-hooks.js';
 
-export interface ControlledTransaction extends ConnectionOwner {
+export interface ControlledTransaction extends ConnectionSource {
   readonly isCommitted: boolean;
   readonly isRolledBack: boolean;
   rollback: () => { execute(): Promise<void> };

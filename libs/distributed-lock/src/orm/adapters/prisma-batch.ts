@@ -48,7 +48,7 @@ interface Operation {
 }
 
 /** The time in which the batch has the transaction to itself. */
-interface Hold {
+interface Reservation {
   readonly released: Signal;
   /** True if the batch has written before, which a rollback to this savepoint does not undo. */
   readonly followsWrites: boolean;
@@ -64,7 +64,7 @@ export class PrismaBatch {
   readonly #checks: Promise<unknown>[] = [];
   readonly #ended = newSignal();
   /** Undefined before its first statement, and after it has let other statements pass. */
-  #hold: Hold | undefined;
+  #reservation: Reservation | undefined;
   #failure: { readonly error: unknown } | undefined;
   /** How many of its statements have had their turn, and have not ended. */
   #running = 0;
@@ -110,7 +110,8 @@ export class PrismaBatch {
       for (const step of steps) await this.#runStep(step, results);
       await Promise.race([results, this.host.failed]);
       this.#isEnding = true;
-      if (this.#hold?.savepoint) await this.host.execute(`RELEASE SAVEPOINT ${this.#hold.savepoint}`);
+      if (this.#reservation?.savepoint)
+        await this.host.execute(`RELEASE SAVEPOINT ${this.#reservation.savepoint}`);
     } catch (error) {
       await this.#undo(error);
       throw error;
@@ -161,21 +162,22 @@ export class PrismaBatch {
     this.#failure = { error };
     this.#isEnding = true;
     for (const { turn } of this.#operations) turn.raise();
-    const hold = this.#hold;
-    await Promise.allSettled([hold?.begun, statementsOf(this.#operations)]);
-    // A rollback of the writes before its hold would also undo the statements that have passed since.
-    if (hold ? hold.followsWrites : this.#operations.some(hasWritten)) this.host.refuseCommit(error);
-    if (!hold?.savepoint) return;
+    const reservation = this.#reservation;
+    await Promise.allSettled([reservation?.begun, statementsOf(this.#operations)]);
+    // A rollback of the writes before its reservation would also undo the statements that have passed since.
+    if (reservation ? reservation.followsWrites : this.#operations.some(hasWritten))
+      this.host.refuseCommit(error);
+    if (!reservation?.savepoint) return;
     try {
-      await this.host.execute(`ROLLBACK TO SAVEPOINT ${hold.savepoint}`);
-      await this.host.execute(`RELEASE SAVEPOINT ${hold.savepoint}`); // or the server would keep a lock for it
+      await this.host.execute(`ROLLBACK TO SAVEPOINT ${reservation.savepoint}`);
+      await this.host.execute(`RELEASE SAVEPOINT ${reservation.savepoint}`); // or the server would keep a lock for it
     } catch {
       this.host.refuseCommit(error); // A half of the batch may remain.
     }
   }
 
   #end(): void {
-    this.#hold?.released.raise();
+    this.#reservation?.released.raise();
     this.#ended.raise();
   }
 
@@ -207,33 +209,35 @@ export class PrismaBatch {
 
   #inTurn(operation: Operation, send: Send): Promise<unknown> {
     // After its first statement, an extension may have a savepoint open, whose end would also end a new one of ours.
-    const mayHold = operation.statements.length === 0;
-    const sent = this.#untilTurn(operation, mayHold).then(() =>
-      this.#hold ? this.#counting(send()) : this.host.inTurn(send),
+    const mayReserve = operation.statements.length === 0;
+    const sent = this.#untilTurn(operation, mayReserve).then(() =>
+      this.#reservation ? this.#counting(send()) : this.host.inTurn(send),
     );
     operation.statements.push(sent);
     return sent;
   }
 
   /** @throws the error of the batch, if it has failed */
-  async #untilTurn({ turn, statements }: Operation, mayHold: boolean): Promise<void> {
+  async #untilTurn({ turn, statements }: Operation, mayReserve: boolean): Promise<void> {
     await turn.raised;
-    if (mayHold && !this.#hold && !this.#isEnding) {
+    if (mayReserve && !this.#reservation && !this.#isEnding) {
       const followsWrites = this.#operations.some((one) => one.isOver && hasWritten(one));
-      const hold: Hold = (this.#hold = { released: newSignal(), followsWrites });
-      hold.begun = this.#counting(this.#begin(hold, statements.length > 0 || this.isOfExtension));
+      const reservation: Reservation = (this.#reservation = { released: newSignal(), followsWrites });
+      reservation.begun = this.#counting(
+        this.#begin(reservation, statements.length > 0 || this.isOfExtension),
+      );
     }
-    await this.#hold?.begun;
+    await this.#reservation?.begun;
     if (this.#failure) throw this.#failure.error;
   }
 
-  async #begin(hold: Hold, hasStatement: boolean): Promise<void> {
-    await this.host.queue.reserve(hold.released.raised, () => this.#yieldIfIdle(), hasStatement);
+  async #begin(reservation: Reservation, hasStatement: boolean): Promise<void> {
+    await this.host.queue.reserve(reservation.released.raised, () => this.#yieldIfIdle(), hasStatement);
     // Our savepoint would end one that the batch sets, or end with an older one that it names.
     if (this.#operations.some(({ kind }) => kind === 'savepoint')) return;
     const name = this.host.newSavepointName();
     await this.host.execute(`SAVEPOINT ${name}`);
-    hold.savepoint = name;
+    reservation.savepoint = name;
   }
 
   #counting<T>(statement: Promise<T>): Promise<T> {
@@ -249,8 +253,8 @@ export class PrismaBatch {
     setImmediate(() => {
       if (this.#running > 0 || this.#isEnding || !this.host.queue.hasWaitingStatements) return;
       // Its savepoint is not released, because that would also end one that an extension has set since.
-      this.#hold?.released.raise();
-      this.#hold = undefined;
+      this.#reservation?.released.raise();
+      this.#reservation = undefined;
     });
   }
 }

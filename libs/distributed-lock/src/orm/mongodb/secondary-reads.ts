@@ -6,16 +6,16 @@ import { fieldsOf } from './collection-writes.js';
 const SECONDARY_MODES: readonly unknown[] = ['secondary', 'secondaryPreferred', 'nearest'];
 
 /** A connection of Mongoose. It has no client until it is opened. */
-export interface ClientOwner {
+export interface ClientSource {
   getClient(): object | null | undefined;
 }
 
 /** The mistakes of fenced schemas, by their client. A session can write each model of its client. */
 const ofClients = new WeakMap<object, Set<string>>();
-const withoutClient = new Set<{ readonly connection: ClientOwner; readonly mistake: string }>();
+const withoutClient = new Set<{ readonly connection: ClientSource; readonly mistake: string }>();
 
 /** Remembers if a fenced schema reads from secondaries. That is harmless in a program without fenced transactions. */
-export function noteSchemaReads(connection: ClientOwner, modelName: string, preference: unknown): void {
+export function noteSchemaReads(connection: ClientSource, modelName: string, preference: unknown): void {
   for (const mistake of mistakesOf(`The fenced schema of ${modelName}`, 'read', preference))
     withoutClient.add({ connection, mistake });
   assignToClients();

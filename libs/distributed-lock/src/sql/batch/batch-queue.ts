@@ -18,7 +18,7 @@ export interface QueuedCall {
 }
 
 /**
- * Group commit. The calls of one event-loop turn form a batch, and those that arrive while it is in flight form the next.
+ * Group commit. The calls of one event-loop iteration form a batch, and those that arrive while it is in flight form the next.
  * No call waits for a batch to fill.
  */
 export class BatchQueue<Call extends QueuedCall> {

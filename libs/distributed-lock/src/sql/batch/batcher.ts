@@ -108,7 +108,7 @@ export class Batcher {
       return;
     }
     let sent = batch;
-    const attempt = (session: OwnSession): Promise<readonly ChangeResults[]> => {
+    const tryOnce = (session: OwnSession): Promise<readonly ChangeResults[]> => {
       sent = rejectExpired(sent);
       for (const pending of sent) pending.wasSent = true;
       if (sent.length === 0) return Promise.resolve([]);
@@ -128,7 +128,7 @@ export class Batcher {
     try {
       const results = await this.pool.run(
         Math.max(...batch.map(({ remainingMs }) => remainingMs())),
-        attempt,
+        tryOnce,
         first.isRenewal ? 'renewal' : 'normal',
       );
       sent.forEach((pending, index) => void this.#settle(pending, results[index] ?? []));

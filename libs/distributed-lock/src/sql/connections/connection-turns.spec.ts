@@ -1,4 +1,4 @@
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import { ConnectionTurns, type Priority } from './connection-turns.js';
 import { NoTimeLeftError } from './transient.js';
@@ -20,7 +20,7 @@ async function play(poolSize: number, priorities: Priority[]) {
   const atOnce = [...started];
   for (const end of ends) {
     end();
-    await nextTurn();
+    await nextIteration();
   }
   return { atOnce, started };
 }

@@ -13,7 +13,7 @@ import { countdown, driverCode, isTransient, retryTransient } from './transient.
 export interface OwnConnectionOptions {
   /** The maximum number of connections to a server. SQLite always has one. */
   readonly poolSize: number;
-  /** The timeout for all connection attempts together. */
+  /** The timeout for all tries to connect together. */
   readonly timeoutMs?: number;
 }
 
@@ -63,7 +63,7 @@ export class OwnConnections {
 
   /**
    * Runs `work` on one connection, and retries after transient errors. The timeout includes the wait for a connection.
-   * No attempt starts after it, because the caller has stopped waiting.
+   * No try starts after it, because the caller has stopped waiting.
    */
   async run<T>(
     timeoutMs: number,
@@ -122,8 +122,8 @@ export async function openOwnConnection(
   }
 }
 
-function retryOn<T>({ dialect }: SqlDatabase, timeoutMs: number, attempt: () => Promise<T>): Promise<T> {
-  return retryTransient(timeoutMs, attempt, isTransient, dialect === 'sqlite' ? pauseSqliteRetry : undefined);
+function retryOn<T>({ dialect }: SqlDatabase, timeoutMs: number, tryOnce: () => Promise<T>): Promise<T> {
+  return retryTransient(timeoutMs, tryOnce, isTransient, dialect === 'sqlite' ? pauseSqliteRetry : undefined);
 }
 
 /** Runs each `CREATE … IF NOT EXISTS` on our own connection. It is safe if several processes start together. */

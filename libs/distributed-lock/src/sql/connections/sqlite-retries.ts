@@ -1,7 +1,7 @@
 // Lets our own statements write between two SQLite transactions of this process. Back-to-back transactions leave no gap
 // in which a timer could fire, so a fence or a renewal that only retried after a delay would starve.
 
-import { nextTurn } from '../../core/index.js';
+import { nextIteration } from '../../core/index.js';
 
 /** One set for all files, because different paths can name one file. A needless early retry is harmless. */
 const pausedRetries = new Set<() => void>();
@@ -26,5 +26,5 @@ export function pauseSqliteRetry(delayMs: number): Promise<void> {
 export function runSqliteRetries(): Promise<void> | undefined {
   if (pausedRetries.size === 0) return undefined;
   for (const resume of pausedRetries) resume();
-  return new Promise((resolve) => nextTurn(resolve));
+  return new Promise((resolve) => nextIteration(resolve));
 }

@@ -42,7 +42,7 @@ export function isTerminated(error: unknown): boolean {
 
 export { countdown, driverCode };
 
-/** An attempt sent nothing, because its time had run out. */
+/** A try sent nothing, because its time had run out. */
 export class NoTimeLeftError extends Error {}
 
 function pauseRetry(delayMs: number): Promise<void> {
@@ -52,14 +52,14 @@ function pauseRetry(delayMs: number): Promise<void> {
 /**
  * Retries after transient errors until `timeoutMs` has passed, and then throws the last error of the database.
  *
- * @param isRetryable true for an error that the next attempt may not get
+ * @param isRetryable true for an error that the next try may not get
  *
  * The pauses are asynchronous and jittered: a synchronous driver that waited by itself would block the event loop, and
  * with it the renewals of this process.
  */
 export async function retryTransient<T>(
   timeoutMs: number,
-  attempt: () => Promise<T>,
+  tryOnce: () => Promise<T>,
   isRetryable = isTransient,
   pause = pauseRetry,
 ): Promise<T> {
@@ -67,14 +67,14 @@ export async function retryTransient<T>(
   let lastError: unknown;
   for (let retries = 0; ; retries += 1) {
     try {
-      return await attempt();
+      return await tryOnce();
     } catch (error) {
       if (retries > 0 && error instanceof NoTimeLeftError) throw lastError;
       lastError = error;
       const pauseMs = backoffMs(RETRIES, retries);
       if (!isRetryable(error) || remainingMs() < pauseMs) throw error;
       await pause(jittered(pauseMs));
-      if (remainingMs() < 0) throw error; // the pause took longer than planned, and another attempt could only time out
+      if (remainingMs() < 0) throw error; // the pause took longer than planned, and another try could only time out
     }
   }
 }

@@ -6,13 +6,13 @@ import { driverCode } from '../connections/transient.js';
 const NOT_OFFERED = 'HANDSHAKE_NO_SSL_SUPPORT';
 const HANDSHAKE_FAILED = 'HANDSHAKE_SSL_ERROR';
 
-/** The running attempt for each server. It resolves with true if the server has said that it offers no TLS. */
+/** The running try for each server. It resolves with true if the server has said that it offers no TLS. */
 const probes = new Map<unknown, Promise<boolean>>();
 
 /**
  * Opens a pool with TLS. Undefined if the caller must connect without it.
  *
- * An attempt on a server without TLS breaks off the handshake, and the server blocks a host after `max_connect_errors`
+ * A try on a server without TLS breaks off the handshake, and the server blocks a host after `max_connect_errors`
  * of those in a row. So pools that open together share that answer. They share no other failure, which may be transient.
  */
 export async function tryOpenWithTls(

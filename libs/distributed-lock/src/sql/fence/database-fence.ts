@@ -22,7 +22,7 @@ import {
 import {
   type FenceRow,
   ownerRejection,
-  type PinOwner,
+  type PinnedToken,
   staleWriteEvent,
   TableClaims,
   type TenantKeys,
@@ -246,13 +246,13 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   }
 
   /** Counts `error` as a stale write, if it rejects a transaction because one of `owners` has lost its lock. */
-  countIfLost(error: unknown, owners: Iterable<PinOwner>, transaction?: object): void {
+  countIfLost(error: unknown, owners: Iterable<PinnedToken>, transaction?: object): void {
     const leases = [...owners].filter((owner) => owner instanceof Lease);
     this.#options.locks.fences.countIfLost(error, leases, transaction);
   }
 
   /** Reports that the fence has rejected a transaction of `owner`, once its successor has been read. */
-  protected async reportRejected(owner: PinOwner): Promise<void> {
+  protected async reportRejected(owner: PinnedToken): Promise<void> {
     const { key, token, ownerId = null, store = 'none' } = owner;
     const { template = this.#templateOf(key), heldMs = null } = owner as Partial<Lease>;
     const newest = await this.newestOwner(owner.qualifiedKey).catch(() => null);
@@ -285,7 +285,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
    * Checks the owner's token and locks its fence row in the transaction of `session`. Returns an error if there is a
    * newer owner; the transaction must then not commit.
    */
-  async tryPin(session: SqlSession, owner: PinOwner): Promise<FencedOutError | undefined> {
+  async tryPin(session: SqlSession, owner: PinnedToken): Promise<FencedOutError | undefined> {
     if (await this.rows.pin(session, owner)) return undefined;
     return voidTransaction(owner);
   }

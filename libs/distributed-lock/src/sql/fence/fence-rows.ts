@@ -1,7 +1,7 @@
 // Reads, raises and pins the rows of `lock_fence`. `DatabaseFence` is its main caller.
 
 import type { Lease } from '../../core/index.js';
-import type { FenceRow, PinOwner } from '../../transaction/index.js';
+import type { FenceRow, PinnedToken } from '../../transaction/index.js';
 import type { SqlDatabase, SqlSession } from '../connections/connection.js';
 import { type Dialect, storedKey } from '../text/dialect.js';
 import { FencePurge, type Floor } from './fence-purge.js';
@@ -92,7 +92,7 @@ export class FenceRows {
    *
    * @param bind adds a text parameter to that statement, and returns its placeholder
    */
-  pinExpression({ qualifiedKey, token, ownerId }: PinOwner, bind: (value: string) => string): string {
+  pinExpression({ qualifiedKey, token, ownerId }: PinnedToken, bind: (value: string) => string): string {
     let isOwner = `"token" = CAST(${bind(String(token))} AS bigint)`;
     if (ownerId !== undefined) isOwner += ` AND "owner_id" = ${bind(ownerId)}`;
     const row = `${this.table} WHERE "key" = ${bind(storedKey(qualifiedKey))}`;

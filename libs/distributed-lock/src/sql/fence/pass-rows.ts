@@ -1,17 +1,13 @@
 // Remembers in rows of `lock_fence` that a database has passed a check of the boot.
 
-import type { PassMarker } from '../../core/index.js';
+import type { PassFlag } from '../../core/index.js';
 import type { SqlDatabase, SqlSession } from '../connections/connection.js';
 import { quoteName, textLiteral } from '../text/dialect.js';
 import { NO_STORE, subjectKey } from './claim-rows.js';
 import { fenceTable } from './fence-table.js';
 
-/** One marker for all `subjects`, so that one statement writes them. */
-export function passRows(
-  database: SqlDatabase,
-  session: SqlSession,
-  subjects: readonly string[],
-): PassMarker {
+/** One pass flag for all `subjects`, so that one statement writes them. */
+export function passRows(database: SqlDatabase, session: SqlSession, subjects: readonly string[]): PassFlag {
   const { dialect } = database;
   const [table, key] = [fenceTable(database), quoteName(dialect, 'key')];
   // Sorted, so that replicas that boot together lock the rows in the same order.

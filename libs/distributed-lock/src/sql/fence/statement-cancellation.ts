@@ -45,7 +45,7 @@ export class StatementCancellation {
    */
   async watch<T>(response: Promise<T>, statement: RunningStatement): Promise<T> {
     let reason: Error | undefined;
-    let attempt: Promise<void> | undefined;
+    let cancelling: Promise<void> | undefined;
     let unconfirmed = 0;
     const cancel = async (session: SqlSession, isRunning: () => boolean): Promise<void> => {
       const connection = await statement.connection();
@@ -60,14 +60,16 @@ export class StatementCancellation {
       return await this.slow.watch(response, async (isRunning) => {
         reason ??= statement.reasonToCancel();
         if (!reason) return;
-        await runOutside(() => this.own.run(TIMEOUT_MS, (session) => (attempt = cancel(session, isRunning))));
+        await runOutside(() =>
+          this.own.run(TIMEOUT_MS, (session) => (cancelling = cancel(session, isRunning))),
+        );
       });
     } catch (error) {
       // The cancellation of an earlier statement under the same lock may have hit this one.
       throw (CANCELLED.test(driverCode(error)) && (reason ?? statement.reasonToCancel())) || error;
     } finally {
       // A cancellation that is still on its way would hit the next user of the connection.
-      if (attempt) await attempt.catch(() => undefined); // it stays unconfirmed
+      if (cancelling) await cancelling.catch(() => undefined); // it stays unconfirmed
       if (unconfirmed > 0) cut(await statement.connection());
     }
   }

@@ -42,7 +42,7 @@ import {
   type LockRejection,
   type TtlLimits,
 } from './consul-commands.js';
-import { Attempts, HoldSessions, MAX_LOCK_DELAY_MS } from './hold-sessions.js';
+import { TriesInFlight, HoldSessions, MAX_LOCK_DELAY_MS } from './hold-sessions.js';
 import { ReleaseWatch } from './release-watch.js';
 
 /** Options of {@link consulStore}. */
@@ -115,7 +115,7 @@ interface ConsulSettings {
 
 /**
  * How long to wait before retrying a key that Consul's lock-delay blocks (the period after its holder's session has
- * ended). Consul does not report the remaining delay, and each attempt costs three Raft log entries.
+ * ended). Consul does not report the remaining delay, and each try costs three Raft log entries.
  */
 const DELAYED_PAUSE_MS = 800;
 /**
@@ -157,10 +157,10 @@ class ConsulStore implements LockStore {
   readonly #client: ConsulClient;
   readonly #commands: ConsulCommands;
   readonly #sessions: HoldSessions;
-  readonly #attempts = new Attempts();
+  readonly #tries = new TriesInFlight();
   readonly #tokens: NativeTokens;
   readonly #watch: ReleaseWatch;
-  /** Keys that a lock-delay has just blocked, with the timer for the next attempt. */
+  /** Keys that a lock-delay has just blocked, with the timer for the next try. */
   readonly #delayed = new Map<string, NodeJS.Timeout>();
   #limits = UNKNOWN_LIMITS;
 
@@ -186,7 +186,7 @@ class ConsulStore implements LockStore {
   }
 
   tryAcquire(claim: LockClaim, timeoutMs: number): Promise<Grant | Busy> {
-    return this.#attempts.run(claim, timeoutMs, async (signal) => {
+    return this.#tries.run(claim, timeoutMs, async (signal) => {
       const record = await this.#commands.read(this.#nameOf(claim), signal);
       if (record && !record.leftover) return this.#onExisting(claim, record, signal);
       return this.#delayed.has(claim.key) ? BUSY : this.#create(claim, record, signal);
@@ -198,7 +198,7 @@ class ConsulStore implements LockStore {
   }
 
   release(request: ReleaseRequest, timeoutMs: number): Promise<ReleaseAnswer> {
-    this.#attempts.stop(request);
+    this.#tries.stop(request);
     return withDeadline(timeoutMs, async (signal) => {
       const key = await this.#keyOf(request, signal);
       const removed = key !== null && (await this.#remove(key, request, signal));
@@ -257,7 +257,7 @@ class ConsulStore implements LockStore {
     }
     const record = await this.#commands.read(this.#nameOf(claim), signal);
     if (record && !record.leftover) return this.#onExisting(claim, record, signal);
-    // The attempt failed because the key existed, but the key has no holder now. Its owner has released it in between,
+    // The try failed because the key existed, but the key has no holder now. Its owner has released it in between,
     // so retry at once.
     if (/exists|stale/.test(why)) return { kind: 'busy', retryAfterMs: 0 };
     throw new Error(`Consul did not make the lock: ${why}`);

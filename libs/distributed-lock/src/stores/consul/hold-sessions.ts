@@ -75,7 +75,7 @@ export class HoldSessions {
 }
 
 /** The acquisitions in flight. A release aborts the owner's acquisition before it takes the key. */
-export class Attempts {
+export class TriesInFlight {
   readonly #stops = new Map<string, Set<AbortController>>();
 
   async run<T>(

@@ -2,7 +2,7 @@
 // whether that connection is busy: two commands at once get each other's responses, and so do all later users of the
 // connection. So its commands take turns here, and it never returns to the pool while one runs. See ADR 46.
 
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import { wrapMethod } from '../../core/index.js';
 import type { DriverClient, DriverConnection, DriverSession } from './driver.js';
@@ -26,7 +26,7 @@ export function startSession(client: DriverClient): DriverSession {
 export async function untilIdle(session: DriverSession): Promise<void> {
   while (isBusy(session)) {
     await Promise.allSettled(commandsOf(session));
-    await nextTurn();
+    await nextIteration();
   }
 }
 
@@ -43,7 +43,7 @@ export function disconnect(session: DriverSession): void {
 export async function releaseConnection(session: DriverSession): Promise<void> {
   if (!session.pinnedConnection) return;
   // A rejected command must leave the driver first. It would give the connection back too, when another caller has it.
-  await nextTurn();
+  await nextIteration();
   if (isBusy(session)) disconnect(session);
   session.unpin({ force: true });
 }

@@ -10,8 +10,8 @@ const SESSIONS = 'lock_session';
 
 type Owner = Pick<Lease, 'qualifiedKey' | 'token'>;
 
-/** The marker of an `attempt.transaction()`, and the fence of the attempt's record. */
-export interface MarkerOwner {
+/** The commit marker of an `attempt.transaction()`, and the fence of the attempt's record. */
+export interface CommitMarkerRef {
   readonly id: string;
   readonly fence: number;
 }
@@ -31,7 +31,11 @@ export class SessionList {
   }
 
   /** The driver reuses sessions, so one that a successor may still kill is marked as dirty. */
-  entryFor(session: DriverSession, owners: readonly Owner[], marker: MarkerOwner | undefined): SessionEntry {
+  entryFor(
+    session: DriverSession,
+    owners: readonly Owner[],
+    marker: CommitMarkerRef | undefined,
+  ): SessionEntry {
     const _id = newOwnerId();
     const $setOnInsert = {
       isDoomed: false,
@@ -67,7 +71,7 @@ export class SessionList {
   }
 
   /** Kills the earlier transactions that may have written this marker, and never that of a newer attempt. */
-  killEarlier({ id, fence }: MarkerOwner, own: DriverSession, timeoutMs: number): Promise<boolean> {
+  killEarlier({ id, fence }: CommitMarkerRef, own: DriverSession, timeoutMs: number): Promise<boolean> {
     return this.#kill(
       { 'marker.id': id, 'marker.fence': { $lte: fence }, session: { $ne: own.id } },
       timeoutMs,

@@ -27,7 +27,7 @@ import {
 } from '../../core/index.js';
 import { pairableLockStores, serverOf } from './paired-scripts.js';
 import { permitHolders, RedisPermits } from './permits.js';
-import { RedisMarkers } from './markers.js';
+import { RedisTickMarkers } from './tick-markers.js';
 import { recordStoreOn } from './redis-idempotency-store.js';
 import {
   ALLOW_EVICTION_RULE,
@@ -274,7 +274,7 @@ class RedisStore implements LockStore {
   readonly #scripts: ScriptRunner;
   readonly #watch: ReleaseWatch;
   readonly #permits: RedisPermits;
-  readonly #markers: RedisMarkers;
+  readonly #markers: RedisTickMarkers;
   readonly #acquires: ScriptBatches;
   readonly #renewals: ScriptBatches;
   readonly #releases: ScriptBatches;
@@ -291,7 +291,7 @@ class RedisStore implements LockStore {
     this.#scripts = new ScriptRunner(link);
     this.#watch = new ReleaseWatch(link);
     this.#permits = new RedisPermits(this.#scripts, (...command) => this.#write(...command));
-    this.#markers = new RedisMarkers(this.#scripts, (...command) => this.#write(...command), isCluster);
+    this.#markers = new RedisTickMarkers(this.#scripts, (...command) => this.#write(...command), isCluster);
     this.#acquires = new ScriptBatches(
       (ownerKeys, args, timeoutMs, singleKey) =>
         this.#write(ACQUIRE, ...this.#acquireInput(ownerKeys, args, singleKey), timeoutMs),

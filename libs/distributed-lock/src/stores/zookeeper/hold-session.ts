@@ -112,12 +112,12 @@ export class HoldSession implements Slotted {
 }
 
 /**
- * The most attempts of one operation. Two clients of one session close each other's connection whenever they reconnect,
+ * The most tries of one operation. Two clients of one session close each other's connection whenever they reconnect,
  * so one retry may not be enough.
  */
 const TRIES = 6;
 const LONGEST_PAUSE_MS = 30;
-/** The timeout of the first attempt. It doubles with each retry, because the server may only be slow. */
+/** The timeout of the first try. It doubles with each retry, because the server may only be slow. */
 const FIRST_TIMEOUT_MS = 500;
 
 /**
@@ -132,11 +132,11 @@ export async function withReconnect<T>(
   step: (signal: AbortSignal) => Promise<T>,
 ): Promise<T> {
   for (let tries = 1; ; tries += 1) {
-    const attemptTimeout = AbortSignal.timeout(backoffMs({ firstMs: FIRST_TIMEOUT_MS }, tries - 1));
+    const tryTimeout = AbortSignal.timeout(backoffMs({ firstMs: FIRST_TIMEOUT_MS }, tries - 1));
     try {
-      return await step(AbortSignal.any([signal, attemptTimeout]));
+      return await step(AbortSignal.any([signal, tryTimeout]));
     } catch (error) {
-      const broken = error instanceof ConnectionLost || isMoved(error) || attemptTimeout.aborted;
+      const broken = error instanceof ConnectionLost || isMoved(error) || tryTimeout.aborted;
       if (!broken || signal.aborted || tries === TRIES) throw error;
       if (tries > 1) await new Promise((resolve) => setTimeout(resolve, Math.random() * LONGEST_PAUSE_MS));
     }

@@ -212,8 +212,8 @@ class ZooKeeperStore implements LockStore {
     if (!session) return 'not-owner';
     const owned = await this.#owns(session, request, undefined, signal);
     // If the session has already ended, either we closed it and the response was lost, or it has just expired.
-    await withReconnect(signal, (attemptSignal) =>
-      session.use(undefined, attemptSignal, (each) => endSession(each, attemptSignal)),
+    await withReconnect(signal, (trySignal) =>
+      session.use(undefined, trySignal, (each) => endSession(each, trySignal)),
     ).catch((error: unknown) => {
       if (!isSessionEnded(error)) throw error;
     });
@@ -327,8 +327,8 @@ class ZooKeeperStore implements LockStore {
   ): Promise<boolean> {
     const path = this.#pathOf(owner);
     try {
-      return await withReconnect(signal, (attemptSignal) =>
-        session.use(timeoutMs, attemptSignal, (connection) => readOwnNode(connection, path, attemptSignal)),
+      return await withReconnect(signal, (trySignal) =>
+        session.use(timeoutMs, trySignal, (connection) => readOwnNode(connection, path, trySignal)),
       );
     } catch (error) {
       if (!isSessionEnded(error)) throw error;

@@ -91,7 +91,7 @@ export const exclusionCases: readonly ConformanceCase[] = [
     run: (harness) =>
       withStores(harness, 2, async (holder, other) => {
         const key = newKey();
-        // A store that waited would get the key when it expires, within the timeout of the attempt.
+        // A store that waited would get the key when it expires, within the timeout of the try.
         await take(holder, claimOn(key, TIMEOUT_MS / 3));
         await findTaken(other, key);
       }),

@@ -3,7 +3,7 @@
 import type { ConformanceCase } from './conformance-case.js';
 import { exclusionCases } from './exclusion-cases.js';
 import { keyCases } from './key-cases.js';
-import { markerCases } from './marker-cases.js';
+import { tickMarkerCases } from './tick-marker-cases.js';
 import { permitCases } from './permit-cases.js';
 import { releaseCases } from './release-cases.js';
 import { renewalCases } from './renewal-cases.js';
@@ -24,7 +24,7 @@ export const lockStoreConformance: readonly ConformanceCase[] = [
   ...renewalCases,
   ...releaseCases,
   ...keyCases,
-  ...markerCases,
+  ...tickMarkerCases,
   ...permitCases,
   ...serviceCases,
 ];

@@ -1,5 +1,5 @@
 export { claimNotes } from './claim-notes.js';
-export type { FenceRow, PinOwner } from './owner.js';
+export type { FenceRow, PinnedToken } from './owner.js';
 export {
   isNewestToken,
   ownerRejection,

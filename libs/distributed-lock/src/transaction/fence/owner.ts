@@ -15,5 +15,5 @@ export interface FenceRow {
  * The key and fencing token that a transaction checks against the fence row. They come from a held lease, or from
  * another owner that has passed its token to this call. A passed token has no owner id.
  */
-export type PinOwner = Pick<Lease, 'key' | 'qualifiedKey' | 'token'> &
+export type PinnedToken = Pick<Lease, 'key' | 'qualifiedKey' | 'token'> &
   Partial<Pick<Lease, 'store' | 'ownerId'>>;

@@ -8,7 +8,7 @@ import {
   type TokenCheck,
   TokenInvalidError,
 } from '../../core/index.js';
-import type { FenceRow, PinOwner } from './owner.js';
+import type { FenceRow, PinnedToken } from './owner.js';
 
 /**
  * Clocks of servers may differ by a minute. A token from further ahead would lock out all owners until the clock
@@ -43,7 +43,7 @@ export function ownerRejection(
   );
 }
 
-export function voidTransaction(owner: Omit<PinOwner, 'qualifiedKey'>): FencedOutError {
+export function voidTransaction(owner: Omit<PinnedToken, 'qualifiedKey'>): FencedOutError {
   const hint = owner.ownerId === undefined ? PURGED_FENCE_HINT : '';
   return new FencedOutError(
     `A transaction under "${owner.key}" (token ${owner.token}) is void: a newer owner has the lock, or it was force-released. It will not commit. ` +

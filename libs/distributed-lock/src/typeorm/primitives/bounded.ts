@@ -148,7 +148,7 @@ export async function boundedWrite<E extends ObjectLiteral, T>(
   if (dialectOf(dataSourceOf(manager)) === 'sqlite') return write(repository);
   const leftMs = countdown(timeoutMs);
   const isPart = isInTransaction(manager);
-  const attempt = (): Promise<T> =>
+  const tryOnce = (): Promise<T> =>
     transactionWithin(manager, Math.max(0, leftMs()), (inner, remainingMs) => {
       // This transaction exists only for the timeout. If another one is open, the guard must see that the write
       // bypasses it.
@@ -157,7 +157,7 @@ export async function boundedWrite<E extends ObjectLiteral, T>(
       return withLockLimit(inner, remainingMs, () => write(inner.getRepository(target)));
     });
   try {
-    return await (isPart ? attempt() : retryTransient(timeoutMs, attempt));
+    return await (isPart ? tryOnce() : retryTransient(timeoutMs, tryOnce));
   } catch (error) {
     throw isBusy(error) ? busyError(caller, timeoutMs, error) : error;
   }

@@ -25,7 +25,10 @@ export interface InsertedOnce<E> {
   readonly row: E;
 }
 
-type Attempt<E extends ObjectLiteral> = { readonly timeoutMs: number; readonly where: FindOptionsWhere<E> };
+type InsertOptions<E extends ObjectLiteral> = {
+  readonly timeoutMs: number;
+  readonly where: FindOptionsWhere<E>;
+};
 
 /** PostgreSQL; MySQL and MariaDB; SQLite. */
 const DUPLICATE = /^(?:23505|ER_DUP_ENTRY|SQLITE_CONSTRAINT_(?:UNIQUE|PRIMARYKEY|ROWID))$/;
@@ -35,7 +38,7 @@ const OLD_SNAPSHOTS: ReadonlySet<string> = new Set(['mysql']);
  * The conflicting row may be deleted before it can be read, so the insert is retried once. If that fails too, the cause
  * is another one.
  */
-const ATTEMPTS = 2;
+const MAX_TRIES = 2;
 
 /**
  * Inserts a row, unless one with the same key exists. Of several concurrent callers, exactly one inserts, and
@@ -63,19 +66,19 @@ export async function insertOnce<E extends ObjectLiteral>(
   options: InsertOnceOptions<E> = {},
 ): Promise<InsertedOnce<E>> {
   const repository = repositoryOf(rows, options, 'insertOnce()');
-  const attempt = {
+  const insertOptions = {
     timeoutMs: timeoutOf('insertOnce()', options, { key: 'any' }),
     where: keyOf(repository, values, options.key),
   };
   let duplicate: unknown;
-  for (let tries = 0; tries < ATTEMPTS; tries += 1) {
+  for (let tries = 0; tries < MAX_TRIES; tries += 1) {
     try {
-      return { inserted: true, row: await insert(repository, values, attempt) };
+      return { inserted: true, row: await insert(repository, values, insertOptions) };
     } catch (error) {
       if (!DUPLICATE.test(driverCode(error))) throw error;
       duplicate = error;
     }
-    const row = await findExisting(repository, attempt);
+    const row = await findExisting(repository, insertOptions);
     if (row) {
       guardOf(dataSourceOf(repository.manager))?.emitInsertPrevented(repository.metadata);
       return { inserted: false, row };
@@ -88,7 +91,7 @@ export async function insertOnce<E extends ObjectLiteral>(
 function insert<E extends ObjectLiteral>(
   repository: Repository<E>,
   values: DeepPartial<E>,
-  { timeoutMs }: Attempt<E>,
+  { timeoutMs }: InsertOptions<E>,
 ): Promise<E> {
   return boundedWrite(repository, { timeoutMs, caller: 'insertOnce()' }, async (inner) => {
     const row = inner.create(values);
@@ -103,7 +106,7 @@ function insert<E extends ObjectLiteral>(
  */
 function findExisting<E extends ObjectLiteral>(
   repository: Repository<E>,
-  { timeoutMs, where }: Attempt<E>,
+  { timeoutMs, where }: InsertOptions<E>,
 ): Promise<E | null> {
   const { manager } = repository;
   const oldSnapshot = isInTransaction(manager) && OLD_SNAPSHOTS.has(dialectOf(dataSourceOf(manager)));

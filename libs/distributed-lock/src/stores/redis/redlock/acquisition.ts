@@ -1,4 +1,4 @@
-// One attempt to acquire a Redlock and to agree on its fencing token. The Redlock store creates one for each
+// One try to acquire a Redlock and to agree on its fencing token. The Redlock store creates one for each
 // `tryAcquire()`.
 
 import {

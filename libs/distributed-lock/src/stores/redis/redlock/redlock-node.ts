@@ -74,7 +74,7 @@ const REPEAT_RELEASE_MS = 15_000;
 
 /**
  * A release that this server did not confirm, and that is retried. `key` is always empty, so all missed releases share
- * one retry queue, and a server that is down gets one attempt at a time.
+ * one retry queue, and a server that is down gets one try at a time.
  */
 interface MissedRelease {
   readonly key: '';

@@ -58,8 +58,8 @@ export const OWN_CLIENT: RedisOptions = {
   reconnectOnError: (error) => error.message.startsWith('READONLY'),
 };
 
-export function reconnectDelayMs(attempt: number): number {
-  return jittered(backoffMs(RECONNECTS, attempt - 1));
+export function reconnectDelayMs(tries: number): number {
+  return jittered(backoffMs(RECONNECTS, tries - 1));
 }
 
 /**
@@ -202,7 +202,7 @@ export class ManagedClusterConnection implements RedisConnection {
         autoResendUnfulfilledCommands: false,
         maxRetriesPerRequest: 0,
         connectTimeout: CONNECT_TIMEOUT_MS,
-        socketTimeout: CONNECT_TIMEOUT_MS, // reconnect when a node does not reply within the longest attempt
+        socketTimeout: CONNECT_TIMEOUT_MS, // reconnect when a node does not reply within the longest try
         disconnectTimeout: DISCONNECT_TIMEOUT_MS,
         keepAlive: 10_000,
       },
@@ -269,7 +269,7 @@ export class Connecting {
     client.on('ready', () => (this.#lastError = undefined));
   }
 
-  /** Waits for a connection attempt in progress. After a failed attempt it throws at once. */
+  /** Waits for a connection that is being opened. After a failed try it throws at once. */
   async ready(timeoutMs: number): Promise<void> {
     // A failed connect is reported by the 'error' event.
     if (this.client.status === 'wait') this.client.connect().catch(() => undefined);

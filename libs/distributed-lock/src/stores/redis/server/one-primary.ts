@@ -5,7 +5,7 @@ import type { RedisClient, RedisConnection } from './connection.js';
 
 const AT_ONCE = 4;
 const CONNECTIONS = 12;
-/** The boot retries every second. With only twelve connections, one of those attempts could pass by chance. */
+/** The boot retries every second. With only twelve connections, one of those tries could pass by chance. */
 const CONNECTIONS_AFTER_FAILURE = 36;
 const TIMEOUT_MS = 2_000;
 

@@ -8,9 +8,9 @@ import type { RedisTarget } from './connect.js';
 import type { RedisConnection } from './connection.js';
 
 const TIMEOUT_MS = 5_000;
-const MARKER_TTL_MS = 365 * 86_400_000;
-const WRITE_MARKER = `redis.call('SET', KEYS[1], '', 'PX', '${MARKER_TTL_MS}')`;
-const READ_MARKER = "return redis.call('EXISTS', KEYS[1])";
+const PASS_FLAG_TTL_MS = 365 * 86_400_000;
+const WRITE_PASS_FLAG = `redis.call('SET', KEYS[1], '', 'PX', '${PASS_FLAG_TTL_MS}')`;
+const READ_PASS_FLAG = "return redis.call('EXISTS', KEYS[1])";
 const LOCAL_HOST = /^(?:localhost|127(?:\.\d+){3}|0\.0\.0\.0|\[?::1\]?|)$/i;
 
 /** Describes a server that reports no append-only file, and the fix. MemoryDB has a log of its own. */
@@ -60,8 +60,8 @@ export class PersistenceCheck {
     const [address, info] = servers.find(([name, each]) => missingPersistence(each, name)) ?? [];
     if (!info && !servers.some(([, each]) => each['aof_enabled'] === '1')) return undefined;
     const verdict = await verdictOf(!info, {
-      exists: async () => Number(await this.#onMarker(READ_MARKER)) === 1,
-      write: () => this.#onMarker(WRITE_MARKER),
+      exists: async () => Number(await this.#onPassFlag(READ_PASS_FLAG)) === 1,
+      write: () => this.#onPassFlag(WRITE_PASS_FLAG),
     });
     if (!info || !address) return undefined;
     if (verdict === 'reject') return `${missingPersistence(info, address)} ${WITHOUT_SETTING}`;
@@ -69,7 +69,7 @@ export class PersistenceCheck {
     return undefined;
   }
 
-  #onMarker(script: string): Promise<unknown> {
+  #onPassFlag(script: string): Promise<unknown> {
     return withinTime(systemClock, TIMEOUT_MS, () =>
       this.link.send(TIMEOUT_MS, (client) => client.eval(script, 1, `${this.keyPrefix}persistent`)),
     );

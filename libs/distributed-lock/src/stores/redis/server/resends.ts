@@ -38,7 +38,7 @@ export function countBrokenConnections(given: RedisClient): ResendCounter {
     let isReady = connection.status === 'ready';
     connection.on?.('ready', () => (isReady = true));
     connection.on?.('close', () => {
-      if (isReady) counter.count += 1; // A failed attempt to connect has carried no script.
+      if (isReady) counter.count += 1; // A failed connection has carried no script.
       isReady = false;
     });
   };

@@ -2,7 +2,7 @@
 
 import { createHash } from 'node:crypto';
 
-import { isError, markUnsent, nextTurn } from '../../../core/index.js';
+import { isError, markUnsent, nextIteration } from '../../../core/index.js';
 import { type ConfirmedReply, sendConfirmed } from './confirmed-scripts.js';
 import { messageOf, type RedisConnection } from './connection.js';
 
@@ -174,7 +174,7 @@ export class ScriptBatches {
       this.#requests.push({ key, args, timeoutMs, read, resolve: settle, reject });
       if (this.#requests.length > 1) return; // the first request has scheduled the flush
       if (this.isUrgent && this.#inFlight === 0 && this.#singles >= LOW_LOAD_STREAK) this.#flush();
-      else nextTurn(() => this.#flush()); // batch with the other requests of this event loop turn
+      else nextIteration(() => this.#flush()); // batch with the other requests of this event loop iteration
     });
   }
 

@@ -1,6 +1,6 @@
 // Moves a store's own connection to the new master as soon as a sentinel announces it. connect.ts creates it.
 
-import { setImmediate as nextTurn } from 'node:timers/promises';
+import { setImmediate as nextIteration } from 'node:timers/promises';
 
 import type { Redis } from 'ioredis';
 
@@ -46,9 +46,9 @@ export class ManagedSentinelConnection extends ManagedConnection implements Fail
   override async send<T>(timeoutMs: number, command: (client: RedisClient) => Promise<T>): Promise<T> {
     if (this.#failover) await this.#outlastFailover(timeoutMs);
     const reply = await super.send(timeoutMs, command);
-    // After a stall of this process, an announcement may still be unread. Between two turns, the event loop reads all sockets.
-    await nextTurn();
-    await nextTurn();
+    // After a stall of this process, an announcement may still be unread. Between two iterations, the event loop reads all sockets.
+    await nextIteration();
+    await nextIteration();
     if (this.#failover) await this.#requireReplicated(timeoutMs);
     return reply;
   }
@@ -66,7 +66,7 @@ export class ManagedSentinelConnection extends ManagedConnection implements Fail
   }
 
   onPromoting(): void {
-    this.#holdCommands();
+    this.#deferCommands();
   }
 
   onPromoted(oldAddress: string, master: RedisAddress): void {
@@ -77,7 +77,7 @@ export class ManagedSentinelConnection extends ManagedConnection implements Fail
     options.natMap = { [oldAddress]: master };
     clearTimeout(this.#redirectTimer);
     this.#redirectTimer = setTimeout(() => delete options.natMap, SENTINEL_LAG_MS).unref();
-    this.#holdCommands();
+    this.#deferCommands();
     // ioredis gives up for good if it is disconnected while it asks a sentinel.
     if (status === 'ready') this.#reconnect();
     else this.#whenReady = () => this.#reconnect();
@@ -106,7 +106,7 @@ export class ManagedSentinelConnection extends ManagedConnection implements Fail
     for (const subscriber of this.#subscribers) subscriber.disconnect();
   }
 
-  #holdCommands(): void {
+  #deferCommands(): void {
     this.#failover ??= new AbortController();
     clearTimeout(this.#failoverTimer);
     this.#failoverTimer = setTimeout(() => this.#releaseCommands(), MAX_PROMOTION_MS).unref();

@@ -8,4 +8,4 @@ export {
 } from './sql-idempotency-store.js';
 export type { RecordStatements } from './records.js';
 export { type Claim, type RecordTransaction, SqlRecordTransactions } from './record-transactions.js';
-export { SqlMarkers } from './markers.js';
+export { SqlCommitMarkers } from './commit-markers.js';

@@ -4,7 +4,7 @@
 import { type LockClaim, PartialRenewalError, type RenewalAnswer } from '../../../core/index.js';
 import { grantName, type LeaseStatements, type Session } from './lease-statements.js';
 
-/** The key of a lease that is lost stays behind. Forgetting a key only costs one more failed attempt. */
+/** The key of a lease that is lost stays behind. Forgetting a key only costs one more failed try. */
 const MOST_REMEMBERED = 10_000;
 
 /** One for each claim. Undefined if its row was left out. */
@@ -12,7 +12,7 @@ export type RenewalResponses = readonly (RenewalAnswer | undefined)[];
 
 /**
  * A renewal waits for a locked row, because contenders lock it briefly all the time. Only after that has failed does the
- * next attempt leave out the locked rows.
+ * next try leave out the locked rows.
  */
 export class LeaseRenewals {
   readonly #failedKeys = new Set<string>();

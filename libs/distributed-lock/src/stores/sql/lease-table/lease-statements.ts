@@ -134,5 +134,5 @@ export function busyFor(remainingMs: unknown): Busy {
   };
 }
 
-/** A claim without an owner writes a marker. Only the statements of PostgreSQL get one. */
+/** A claim without an owner writes a tick marker. Only the statements of PostgreSQL get one. */
 export type RowClaim = LockClaim | (Omit<LockClaim, 'ownerId'> & { readonly ownerId: null });

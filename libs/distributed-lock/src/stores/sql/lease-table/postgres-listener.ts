@@ -23,7 +23,7 @@ import {
 } from '../../../sql/index.js';
 
 const CHANNEL = 'nestjs_distributed_lock_lease';
-/** A server that has no free connection, or denies notifications, must not get several attempts a second. */
+/** A server that has no free connection, or denies notifications, must not get several tries a second. */
 const RECONNECTS: BackoffPolicy = { firstMs: 200, maxMs: 5_000 };
 /** Only a ping detects a frozen or unreachable server. */
 const PING_MS = 10_000;

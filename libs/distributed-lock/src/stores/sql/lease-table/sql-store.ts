@@ -74,7 +74,7 @@ export class LeaseTableStore implements LockStore {
   readonly triesAtOnce: number;
   /** Only PostgreSQL has release notifications. */
   readonly watch?: (key: string, wake: () => void) => KeyWatch;
-  /** Only PostgreSQL writes a marker in one statement. */
+  /** Only PostgreSQL writes a tick marker in one statement. */
   readonly mark?: NonNullable<LockStore['mark']>;
   readonly #statements: LeaseStatements;
   readonly #listener: PostgresListener | undefined;

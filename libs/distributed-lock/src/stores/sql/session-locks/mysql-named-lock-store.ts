@@ -118,7 +118,7 @@ class NamedLocks implements SessionLocks {
   }
 }
 
-/** Does not try the lock while another owner has the row, because a successful attempt would block that owner. */
+/** Does not try the lock while another owner has the row, because a successful try would block that owner. */
 function lookStatement(table: string): string {
   return `
     SELECT held.owner_id, held.remaining_us, @@global.read_only AS read_only,

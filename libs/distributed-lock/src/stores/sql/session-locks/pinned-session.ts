@@ -111,15 +111,15 @@ export class SessionPin {
     isRenewal = false,
   ): Promise<T> {
     const remainingMs = countdown(timeoutMs);
-    const attempt = async (): Promise<T> => {
+    const tryOnce = async (): Promise<T> => {
       const session = await this.#session(remainingMs);
       return session.inTurn(remainingMs, () => this.#withinLimit(session, work), isRenewal);
     };
     const isRetryable = (error: unknown): boolean => isTransient(error) || error instanceof SessionEndedError;
-    const attempts = (): Promise<T> => retryTransient(remainingMs(), attempt, isRetryable);
-    return attempts().catch((error: unknown) => {
+    const tryRepeatedly = (): Promise<T> => retryTransient(remainingMs(), tryOnce, isRetryable);
+    return tryRepeatedly().catch((error: unknown) => {
       // Retry once, on a new connection.
-      if (isTerminated(error) || isReadOnly(error)) return attempts();
+      if (isTerminated(error) || isReadOnly(error)) return tryRepeatedly();
       throw error;
     });
   }

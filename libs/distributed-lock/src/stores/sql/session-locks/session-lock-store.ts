@@ -68,7 +68,7 @@ export class SessionLockStore implements LockStore {
   readonly tokenOrder = 'time';
   readonly minTtlMs = MIN_TTL_MS;
   readonly keepsReleasedKeys = true;
-  /** All operations share one connection, so each attempt waits for the others within its timeout. */
+  /** All operations share one connection, so each try waits for the others within its timeout. */
   readonly triesAtOnce = 2;
   readonly renewsTogether = RENEWALS_PER_BATCH;
   readonly #pin: SessionPin;
@@ -116,7 +116,7 @@ export class SessionLockStore implements LockStore {
       if (readOnly) throw Object.assign(new Error('the server is read-only'), { code: '25006' });
       if (got === null) return busyFor(leftMs);
       if (got) return this.#leaseUnderLock(session, name, stored);
-      // This claim was sent twice, and the connection that handled the first attempt still holds the session lock.
+      // This claim was sent twice, and the connection that handled the first try still holds the session lock.
       if (ownerId === stored.ownerId && leftMs > 0) return this.#leases.tryAcquire(session, stored);
       const soon = leftMs >= -LATE_UNLOCK_MS || (await this.#locks.evictIdle(session, name));
       return { kind: 'busy', retryAfterMs: soon ? SOON_MS : LATER_MS };

@@ -1,10 +1,10 @@
-// Lets the guard's own statements around a record or a marker share their round trips, on PostgreSQL:
+// Lets the guard's own statements around a record or a commit marker share their round trips, on PostgreSQL:
 //
 //   1. BEGIN, the session mark, the idle limit, the pins, and the claim of the record
 //   2. whatever the work sends
 //   3. the completion of the record, and COMMIT
 //
-// BEGIN and the completion are held back at the client of the driver until the next statement comes, whoever sends it.
+// BEGIN and the completion are deferred at the client of the driver until the next statement comes, whoever sends it.
 // So the server gets all statements in their usual order. `pinnedTransaction()` uses this class as its session, and
 // `PostgresResponses` passes it everything that reaches the client.
 
@@ -28,19 +28,19 @@ interface Batch {
   readonly statements: readonly PipelinedStatement[];
   readonly text: string;
   /** True: it waits at the client for COMMIT. */
-  readonly isHeld: boolean;
+  readonly isDeferred: boolean;
 }
 
 export class PipelinedTransaction implements SqlSession {
-  /** True once the client has accepted to hold BEGIN. Until then, and on other clients, this session must not be used. */
+  /** True once the client has accepted to defer BEGIN. Until then, and on other clients, this session must not be used. */
   isUsable = false;
-  #holdsBegin = false;
+  #defersBegin = false;
   /** They are sent ahead of the next statement. */
-  #held: PipelinedStatement[] = [];
+  #deferred: PipelinedStatement[] = [];
   #collected: { readonly statements: PipelinedStatement[]; readonly sent: Promise<unknown> } | undefined;
   /** On its way through TypeORM. */
   #batch: Batch | undefined;
-  /** Set while held statements are sent ahead of another one. It stays if they fail, so that only ROLLBACK follows. */
+  /** Set while deferred statements are sent ahead of another one. It stays if they fail, so that only ROLLBACK follows. */
   #ahead: Promise<unknown> | undefined;
 
   constructor(
@@ -72,12 +72,12 @@ export class PipelinedTransaction implements SqlSession {
 
   /** True while the first batch is on its way to the client, where BEGIN waits for it. */
   get isBeginning(): boolean {
-    return this.#holdsBegin && this.#batch !== undefined;
+    return this.#defersBegin && this.#batch !== undefined;
   }
 
   /** Sends a statement between BEGIN and the first batch. Requires {@link isBeginning}. */
   addToBegin(statement: PipelinedStatement): void {
-    this.#held.push(statement);
+    this.#deferred.push(statement);
   }
 
   /** Takes the place of `client.query()` until the transaction ends. */
@@ -85,22 +85,22 @@ export class PipelinedTransaction implements SqlSession {
     const batch = this.#batch;
     if (batch && typeof sql === 'string' && sql.includes(batch.text)) {
       this.#batch = undefined;
-      return batch.isHeld
-        ? this.#hold(batch.statements)
-        : this.#sendWithHeld(client, query, batch.statements);
+      return batch.isDeferred
+        ? this.#defer(batch.statements)
+        : this.#sendWithDeferred(client, query, batch.statements);
     }
-    if (this.isUsable && this.#held.length === 0 && !this.#ahead) return query(sql, ...rest);
+    if (this.isUsable && this.#deferred.length === 0 && !this.#ahead) return query(sql, ...rest);
     // The caller of a stream or a callback does not wait for a promise. The client queues such a statement.
     const isPromised = typeof (sql as { submit?: unknown }).submit !== 'function' && !rest.some(isFunction);
     const classified = isPromised && typeof sql === 'string' ? classify('postgres', sql) : undefined;
     if (!this.isUsable)
       return classified?.control(false) === 'begin' && canPipeline(client)
-        ? this.#holdBegin(sql as string)
+        ? this.#deferBegin(sql as string)
         : query(sql, ...rest);
-    if (sql === 'COMMIT' && isPromised) return this.#sendWithHeld(client, query, [{ sql }]);
+    if (sql === 'COMMIT' && isPromised) return this.#sendWithDeferred(client, query, [{ sql }]);
     const isRollback = classified?.control(true) === 'rollback';
-    if (isRollback && !this.#holdsBegin) this.#held = [];
-    if (this.#held.length > 0) this.#sendAhead(client, query);
+    if (isRollback && !this.#defersBegin) this.#deferred = [];
+    if (this.#deferred.length > 0) this.#sendAhead(client, query);
     const send = (): unknown => query(sql, ...rest);
     return isPromised && this.#ahead ? this.#ahead.then(send, isRollback ? send : undefined) : send();
   }
@@ -114,42 +114,42 @@ export class PipelinedTransaction implements SqlSession {
     return { statements, sent };
   }
 
-  #pass(statements: readonly PipelinedStatement[], isHeld: boolean): Promise<unknown> {
+  #pass(statements: readonly PipelinedStatement[], isDeferred: boolean): Promise<unknown> {
     const text = joinedText(statements);
     const parameters: unknown[] = [];
     for (const statement of statements) parameters.push(...(statement.parameters ?? []));
-    this.#batch = { statements, text, isHeld };
+    this.#batch = { statements, text, isDeferred };
     return this.runner.query(text, parameters) as Promise<unknown>;
   }
 
   /** Behind a pooler, the text also has the statements that set the idle limit. */
-  #holdBegin(text: string): Promise<unknown> {
-    this.isUsable = this.#holdsBegin = true;
-    return this.#hold(text.split(';').map((sql) => ({ sql })));
+  #deferBegin(text: string): Promise<unknown> {
+    this.isUsable = this.#defersBegin = true;
+    return this.#defer(text.split(';').map((sql) => ({ sql })));
   }
 
-  #hold(statements: readonly PipelinedStatement[]): Promise<unknown> {
-    this.#held.push(...statements);
+  #defer(statements: readonly PipelinedStatement[]): Promise<unknown> {
+    this.#deferred.push(...statements);
     return Promise.resolve({ command: '', rows: [], rowCount: null });
   }
 
   /** Resolves with the result of the last statement. */
-  #sendWithHeld(
+  #sendWithDeferred(
     client: PipelineClient,
     query: ClientQuery,
     own: readonly PipelinedStatement[],
   ): Promise<unknown> {
-    const statements = [...this.#held.splice(0), ...own];
+    const statements = [...this.#deferred.splice(0), ...own];
     // A failed `begin()` may be repeated after a ROLLBACK, so no other statement may be queued behind it.
-    const isPrepared = this.#holdsBegin && own.length > 0;
-    this.#holdsBegin = false;
+    const isPrepared = this.#defersBegin && own.length > 0;
+    this.#defersBegin = false;
     const send = (): Promise<void> =>
       isPrepared ? this.pipelines.begin(client, query, statements) : this.pipelines.send(query, statements);
     return (this.#ahead ? this.#ahead.then(send) : send()).then(() => statements.at(-1)?.result);
   }
 
   #sendAhead(client: PipelineClient, query: ClientQuery): void {
-    const ahead = this.#sendWithHeld(client, query, []);
+    const ahead = this.#sendWithDeferred(client, query, []);
     this.#ahead = ahead;
     ahead.then(
       () => this.#ahead === ahead && (this.#ahead = undefined),

@@ -1,7 +1,7 @@
 // Lets the INSERT of a listener wait for the COMMIT of the transactional call that has started it. A moment later it would
 // pass, so a rejection would lose its row by chance. `RunnerGuard` calls it for each statement. See ADR 10.
 
-import { nextTurn } from '../../../core/index.js';
+import { nextIteration } from '../../../core/index.js';
 import type { SqlWrite } from '../../../sql/index.js';
 import type { Statement } from '../connection/statement.js';
 import { bypassedTransaction } from './idempotent-writes.js';
@@ -33,7 +33,7 @@ export function delayUnawaitedInsert(
 
 async function awaitCommit(origin: Transaction, statement: Statement, write: SqlWrite): Promise<void> {
   // The work may be about to return. If it does not, it may be awaiting this statement, so a wait could deadlock.
-  await new Promise<void>((resolve) => nextTurn(resolve));
+  await new Promise<void>((resolve) => nextIteration(resolve));
   if (origin.hasWorkReturned && !origin.over)
     await new Promise<void>((resolve) => origin.end.cleanups.push(resolve));
   if (origin.recordStage !== 'committed') throw bypassedTransaction(write.table.join('.'));

@@ -60,8 +60,9 @@ export class JunctionGuard implements EntitySubscriberInterface {
     const junction = this.#junctions.get(relation.junctionEntityMetadata);
     if (!junction || !of || [value].flat().length === 0 || isUnfenced()) return change(builder);
     const { metadata } = junction.entity;
-    const isOwnerFenced = junction.metadata.ownerColumns[0]?.referencedColumn?.entityMetadata === metadata;
-    const ids = [isOwnerFenced === relation.isManyToManyOwner ? of : value]
+    const isOwningSideFenced =
+      junction.metadata.ownerColumns[0]?.referencedColumn?.entityMetadata === metadata;
+    const ids = [isOwningSideFenced === relation.isManyToManyOwner ? of : value]
       .flat()
       .map((id) => idMapOf(junction, id));
     const persist = newPersistCall(`relation().${method}()`, []);

@@ -1,7 +1,7 @@
-// The databases in which `attempt.transaction()` can run, and the ids of its markers. The TypeORM guard,
+// The databases in which `attempt.transaction()` can run, and the ids of its commit markers. The TypeORM guard,
 // `FencedDatabase` and `FencedMongoDatabase` register themselves here.
 //
-// A marker is a done record in the application's database. It is committed with the transaction, so it proves the
+// A commit marker is a done record in the application's database. It is committed with the transaction, so it proves the
 // commit. It is kept for `retentionMs` after its call has ended. If the store loses its latest writes, the call appears
 // unfinished again, and the marker then keeps a rerun from repeating the transaction.
 
@@ -27,12 +27,12 @@ import type {
 } from '../store/idempotency-store.js';
 
 /** How long the marker of an unfinished call is kept: 100 years. */
-export const KEEP_MARKER_MS = 100 * 365 * 24 * 60 * 60 * 1_000;
+export const KEEP_COMMIT_MARKER_MS = 100 * 365 * 24 * 60 * 60 * 1_000;
 /** How long a call waits for an auxiliary database that it is not known to have used. */
 const OPTIONAL_LOOKUP_MS = 1_000;
 
 /** A database of the application, with its table of markers. */
-export interface MarkerDatabase {
+export interface CommitMarkerDatabase {
   /**
    * True for MongoDB. It is the default only in an application without another kind of database, and its outage stops
    * only the calls that have used it.
@@ -68,25 +68,25 @@ export interface MarkerDatabase {
   resetForTest?(): Promise<void>;
 }
 
-interface CallOfMarkers {
+interface CallOfCommitMarkers {
   readonly callId: string;
   readonly tenant: string | null | undefined;
   readonly retentionMs: number;
   readonly usesAuxiliary?: boolean | undefined;
 }
 
-export class MarkerDatabases {
-  /** The {@link MarkerDatabase.errors} of all databases that were ever added. */
+export class CommitMarkerDatabases {
+  /** The {@link CommitMarkerDatabase.errors} of all databases that were ever added. */
   readonly errors = new Set<ErrorClass>();
-  readonly #databases = new TenantSet<MarkerDatabase>();
-  readonly #auxiliary = new Set<MarkerDatabase>();
+  readonly #databases = new TenantSet<CommitMarkerDatabase>();
+  readonly #auxiliary = new Set<CommitMarkerDatabase>();
 
-  get all(): MarkerDatabase[] {
+  get all(): CommitMarkerDatabase[] {
     return this.#databases.all;
   }
 
   /** Registers a database for `attempt.transaction()`. Returns a function that unregisters it. */
-  add(database: MarkerDatabase): () => void {
+  add(database: CommitMarkerDatabase): () => void {
     this.#databases.add(database, database.tenant);
     if (database.isAuxiliary) this.#auxiliary.add(database);
     for (const type of database.errors ?? []) this.errors.add(type);
@@ -105,7 +105,7 @@ export class MarkerDatabases {
     given: object | undefined,
     tenant: string | null | undefined,
     leases: readonly Lease[],
-  ): MarkerDatabase {
+  ): CommitMarkerDatabase {
     const all = given ? this.#matching(given, tenant) : this.#defaultsOf(tenant);
     const locked = all.filter((one) => leases.some((lease) => one.isProtectedBy(lease)));
     const [only, another] = locked.length > 0 ? locked : all;
@@ -120,8 +120,12 @@ export class MarkerDatabases {
   }
 
   /** Whether a transaction that runs on `chosen` by default may be meant for MongoDB. Only its locks can rule that out. */
-  isAmbiguous(chosen: MarkerDatabase, tenant: string | null | undefined, leases: readonly Lease[]): boolean {
-    const isLocked = (one: MarkerDatabase): boolean => leases.some((lease) => one.isProtectedBy(lease));
+  isAmbiguous(
+    chosen: CommitMarkerDatabase,
+    tenant: string | null | undefined,
+    leases: readonly Lease[],
+  ): boolean {
+    const isLocked = (one: CommitMarkerDatabase): boolean => leases.some((lease) => one.isProtectedBy(lease));
     return (
       !chosen.isAuxiliary &&
       this.#of(tenant).some((one) => one.isAuxiliary && (isLocked(one) || !isLocked(chosen)))
@@ -136,10 +140,10 @@ export class MarkerDatabases {
     callId,
     tenant,
     usesAuxiliary,
-  }: CallOfMarkers): Promise<[MarkerDatabase, readonly string[]][]> {
+  }: CallOfCommitMarkers): Promise<[CommitMarkerDatabase, readonly string[]][]> {
     // The store may have lost the write of `usesAuxiliary`, so an auxiliary database is asked in any case. If that fails
     // too, a transaction still finds its own marker, and does not run twice.
-    const idsIn = (one: MarkerDatabase): Promise<readonly string[]> =>
+    const idsIn = (one: CommitMarkerDatabase): Promise<readonly string[]> =>
       one.isAuxiliary && !usesAuxiliary
         ? withinTime(systemClock, OPTIONAL_LOOKUP_MS, () => one.findAndKeep(callId)).catch(() => [])
         : one.findAndKeep(callId);
@@ -151,7 +155,7 @@ export class MarkerDatabases {
    * Schedules all markers of an ended call to expire after `retentionMs`. Never rejects: a leftover marker only takes
    * up space.
    */
-  async expireAll(call: CallOfMarkers): Promise<void> {
+  async expireAll(call: CallOfCommitMarkers): Promise<void> {
     const found = await this.findAndKeep(call).catch(() => []);
     await Promise.allSettled(found.map(([database, ids]) => database.expire(ids, call.retentionMs)));
   }
@@ -173,26 +177,27 @@ export class MarkerDatabases {
   }
 
   /** Only a call that names the database of another tenant needs a scan. */
-  #matching(given: object, tenant: string | null | undefined): MarkerDatabase[] {
+  #matching(given: object, tenant: string | null | undefined): CommitMarkerDatabase[] {
     const own = this.#of(tenant).filter((one) => one.is(given));
     return own.length > 0 ? own : this.all.filter((one) => one.is(given));
   }
 
-  #defaultsOf(tenant: string | null | undefined): MarkerDatabase[] {
+  #defaultsOf(tenant: string | null | undefined): CommitMarkerDatabase[] {
     const hasOnlyAuxiliary = this.#auxiliary.size === this.#databases.size;
     return this.#of(tenant).filter((one) => hasOnlyAuxiliary || !one.isAuxiliary);
   }
 
-  #of(tenant: string | null | undefined): MarkerDatabase[] {
+  #of(tenant: string | null | undefined): CommitMarkerDatabase[] {
     return [...this.#databases.of(tenant)];
   }
 }
 
-const byFences = (globalSlot<WeakMap<object, MarkerDatabases>>('markerDatabases').value ??= new WeakMap());
+const byFences = (globalSlot<WeakMap<object, CommitMarkerDatabases>>('markerDatabases').value ??=
+  new WeakMap());
 
 /** @param fences the fences of the application's `LockService` */
-export function markerDatabasesOf(fences: object | undefined): MarkerDatabases {
-  const databases = (fences && byFences.get(fences)) ?? new MarkerDatabases();
+export function commitMarkerDatabasesOf(fences: object | undefined): CommitMarkerDatabases {
+  const databases = (fences && byFences.get(fences)) ?? new CommitMarkerDatabases();
   if (fences) byFences.set(fences, databases);
   return databases;
 }

@@ -1,11 +1,11 @@
-// Stores the markers of `attempt.transaction()`. They are rows of the idempotency table in the application's database,
+// Stores the commit markers of `attempt.transaction()`. They are rows of the idempotency table in the application's database,
 // even if the idempotency records are in another store. The TypeORM guard and `FencedDatabase` each create one
-// `SqlMarkers`.
+// `SqlCommitMarkers`.
 
 import { type Lease, Opening, runOutside } from '../../../core/index.js';
 import {
   type IdempotencyStore,
-  type MarkerDatabase,
+  type CommitMarkerDatabase,
   type RecordTransactions,
 } from '../../../idempotency/index.js';
 import type { DatabaseFence } from '../../../sql/fence/index.js';
@@ -17,7 +17,7 @@ import {
   resetTable,
   tableIn,
 } from '../../../sql/index.js';
-import { MarkerExpiry } from './marker-expiry.js';
+import { CommitMarkerExpiry } from './commit-marker-expiry.js';
 import { provesRollback } from './record-transactions.js';
 import { type RecordStatements, rowsOf, type Session } from './records.js';
 import { sharesTable } from './same-table.js';
@@ -37,26 +37,26 @@ interface Batch {
   readonly done: Promise<void>;
 }
 
-interface SqlMarkersOptions {
+interface SqlCommitMarkersOptions {
   readonly fence: Pick<DatabaseFence, 'concerns' | 'database' | 'own'>;
   readonly tenant: string | undefined;
   readonly is: (given: object) => boolean;
-  readonly errors?: MarkerDatabase['errors'];
+  readonly errors?: CommitMarkerDatabase['errors'];
   readonly transactions: (statements: RecordStatements) => RecordTransactions;
   /** Runs `work` on a connection of the application's own pool. Without it, no transactions are lent. */
   readonly withSession?: <T>(work: (session: Session) => Promise<T>) => Promise<T>;
 }
 
-export class SqlMarkers implements MarkerDatabase {
+export class SqlCommitMarkers implements CommitMarkerDatabase {
   readonly tenant: string | undefined;
   readonly is: (given: object) => boolean;
-  readonly errors: MarkerDatabase['errors'];
+  readonly errors: CommitMarkerDatabase['errors'];
   readonly provesRollback = provesRollback;
   readonly #transactions = new Opening(() => runOutside(() => this.#open()));
   /** The pending batches of marker ids, by retention time. */
   readonly #batches = new Map<number, Batch>();
 
-  constructor(private readonly options: SqlMarkersOptions) {
+  constructor(private readonly options: SqlCommitMarkersOptions) {
     this.tenant = options.tenant;
     this.is = options.is;
     this.errors = options.errors;
@@ -158,8 +158,8 @@ export class SqlMarkers implements MarkerDatabase {
     return this.options.transactions(statements);
   }
 
-  get #expiry(): MarkerExpiry {
-    return new MarkerExpiry(this.#dialect, this.#table, this.options.fence.own);
+  get #expiry(): CommitMarkerExpiry {
+    return new CommitMarkerExpiry(this.#dialect, this.#table, this.options.fence.own);
   }
 
   get #dialect(): Dialect {

@@ -22,7 +22,7 @@ import type { Transaction } from './transactions.js';
  */
 const ENDS_WORK: readonly LossReason[] = ['max-hold', 'released-by-hand', 'taken-over'];
 
-export class TransactionOwners {
+export class TransactionLeases {
   #configuredName: string | undefined;
 
   constructor(
@@ -39,7 +39,7 @@ export class TransactionOwners {
   beginning(transaction: Transaction, sql: string, leases: readonly Lease[]): string {
     this.#track(transaction, leases);
     if (transaction.mark.isCurrent || !this.sessions.enabled || transaction.pipeline) return sql;
-    const owners = markedOwners(transaction);
+    const owners = markedLeases(transaction);
     transaction.mark.isCurrent = advisoryMarks(owners) === undefined;
     return `${sql}\n; ${nameMark(this.#assumeName(transaction), owners)}`;
   }
@@ -54,7 +54,7 @@ export class TransactionOwners {
     if (!mark.replaced || mark.replaced.name === mark.assumedName || over) return undefined;
     mark.assumedName = mark.replaced.name;
     mark.replaced = undefined;
-    const sql = nameMark(this.#assumeName(transaction), markedOwners(transaction));
+    const sql = nameMark(this.#assumeName(transaction), markedLeases(transaction));
     return driverQuery(runner, sql)
       .catch(() => undefined) // ignored: the application's next statement will fail with the same cause
       .finally(() => {
@@ -87,7 +87,7 @@ export class TransactionOwners {
   #mark(transaction: Transaction): Promise<unknown> | undefined {
     if (!this.sessions.enabled) return undefined;
     transaction.mark.isCurrent = true;
-    const owners = markedOwners(transaction);
+    const owners = markedLeases(transaction);
     const advisory = advisoryMarks(owners);
     if (transaction.pipeline?.isBeginning) {
       transaction.pipeline.addToBegin(markStatement(owners));
@@ -175,6 +175,6 @@ function configuredName({ runner }: Transaction): string {
   );
 }
 
-function markedOwners({ owners }: Transaction): readonly Lease[] {
+function markedLeases({ owners }: Transaction): readonly Lease[] {
   return [...owners].slice(0, MOST_MARKED_KEYS);
 }

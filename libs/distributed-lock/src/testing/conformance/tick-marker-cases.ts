@@ -18,7 +18,7 @@ import {
 } from './actions.js';
 import type { ConformanceCase } from './conformance-case.js';
 
-export const markerCases: readonly ConformanceCase[] = [
+export const tickMarkerCases: readonly ConformanceCase[] = [
   {
     name: 'marks only free keys, and leaves them taken without an owner',
     run: (harness) =>

@@ -1,4 +1,4 @@
-// Sends the attempts to acquire the locks of one store, and releases those that no call will use. `StoreLocks`
+// Sends the tries for the locks of one store, and releases those that no call will use. `StoreLocks`
 // (acquiring.ts) decides when to send one, and what to do with its response.
 
 import type { Releases } from '../renewal/releases.js';
@@ -11,16 +11,16 @@ import { hasSlots } from '../store/permit-slots.js';
 import type { Busy, Grant, LockClaim, LockStore } from '../store/store.js';
 import { requireAcquireResponse } from '../store/store-responses.js';
 import { wasUnsent } from '../store/unsent.js';
-import type { AcquirePolicy, FailedAttempt, LockRequest } from './acquire-policy.js';
+import type { AcquirePolicy, FailedTry, LockRequest } from './acquire-policy.js';
 import type { Fences } from './fence.js';
 import { LeftoverGrants } from './leftover-grants.js';
-import type { AcquireCommand, LocalKey, PendingAttempt } from './local-key.js';
+import type { AcquireCommand, LocalKey, PendingTry } from './local-key.js';
 import { SEARCH_COMMANDS, SlotSearches } from './slot-search.js';
 
 /** A placeholder for the response to a claim that has not been sent yet. */
 const NEVER = new Promise<never>(() => undefined);
 
-export class Attempts {
+export class AcquireTries {
   readonly leftovers: LeftoverGrants;
   readonly #searches: SlotSearches | undefined;
 
@@ -39,23 +39,23 @@ export class Attempts {
     if (hasSlots(store)) this.#searches = new SlotSearches(store);
   }
 
-  /** How many consecutive commands the timeout of an attempt has to allow for. */
+  /** How many consecutive commands the timeout of a try has to allow for. */
   commandsFor({ mode }: LockRequest): number {
     return this.#searches && !mode.isExclusive ? SEARCH_COMMANDS : 1;
   }
 
-  /** Sends an attempt with a new owner id, through the store or through another command. */
+  /** Sends a try with a new owner id, through the store or through another command. */
   start(
     request: LockRequest,
-    policy: Pick<AcquirePolicy, 'attemptTimeoutMs'>,
+    policy: Pick<AcquirePolicy, 'tryTimeoutMs'>,
     key: LocalKey,
     through?: AcquireCommand,
-  ): PendingAttempt {
+  ): PendingTry {
     const { qualifiedKey, mode, timing } = request;
     const ownerId = newOwnerId() + this.shared.ownerName;
     const claim: LockClaim = { key: qualifiedKey, ownerId, ttlMs: timing.ttlMs, permits: mode.permits };
     if (mode.isFenced) this.shared.fences.beforeClaim(request, claim);
-    const pending: PendingAttempt = {
+    const pending: PendingTry = {
       qualifiedKey,
       claim,
       sentAt: undefined,
@@ -67,24 +67,24 @@ export class Attempts {
     };
     pending.response = this.#send(
       pending,
-      this.store.answersAtOnce ? Infinity : policy.attemptTimeoutMs,
+      this.store.answersAtOnce ? Infinity : policy.tryTimeoutMs,
       through,
     );
     return (key.pending = pending);
   }
 
-  /** Waits for an attempt that an earlier call has left in flight, for no longer than the timeout of the present call. */
+  /** Waits for a try that an earlier call has left in flight, for no longer than the timeout of the present call. */
   responseTo(
-    pending: PendingAttempt,
+    pending: PendingTry,
     isInherited: boolean,
     policy: AcquirePolicy,
     key: LocalKey,
-  ): Promise<Grant | Busy | FailedAttempt> {
+  ): Promise<Grant | Busy | FailedTry> {
     const { request } = policy;
     const isReady = pending.hasResponse && !pending.isUnwanted;
     const needsNoLimit = !request.signal && (isReady || !isInherited);
     if (needsNoLimit) return pending.response;
-    return this.responseWithin(isInherited ? policy.attemptTimeoutMs : Infinity, pending, request, key);
+    return this.responseWithin(isInherited ? policy.tryTimeoutMs : Infinity, pending, request, key);
   }
 
   /**
@@ -93,10 +93,10 @@ export class Attempts {
    */
   responseWithin(
     timeoutMs: number,
-    pending: PendingAttempt,
+    pending: PendingTry,
     { signal }: LockRequest,
     key: LocalKey,
-  ): Promise<Grant | Busy | FailedAttempt> {
+  ): Promise<Grant | Busy | FailedTry> {
     pending.isUnwanted = false;
     const options = { signals: signal ? [signal] : [] };
     return withinTime(this.shared.clock, timeoutMs, () => pending.response, options).catch(
@@ -108,7 +108,7 @@ export class Attempts {
   }
 
   /** Lets the next caller inherit a claim in flight. If none has arrived when the store responds, a grant is released. */
-  leaveToNext(pending: PendingAttempt, key: LocalKey): void {
+  leaveToNext(pending: PendingTry, key: LocalKey): void {
     pending.isUnwanted = true;
     void pending.response.then(({ kind }) => {
       if (!pending.isUnwanted || key.pending !== pending) return;
@@ -119,7 +119,7 @@ export class Attempts {
   }
 
   /** @param underWay as for {@link LeftoverGrants.release} */
-  releaseUnused({ qualifiedKey, claim, hasResponse }: PendingAttempt, underWay?: Promise<unknown>): void {
+  releaseUnused({ qualifiedKey, claim, hasResponse }: PendingTry, underWay?: Promise<unknown>): void {
     this.leftovers.release(qualifiedKey, claim, !hasResponse, underWay);
   }
 
@@ -127,11 +127,7 @@ export class Attempts {
    * After an error, a timeout or an invalid response, the store may have granted the lock. So the claim is then
    * released.
    */
-  #send(
-    pending: PendingAttempt,
-    timeoutMs: number,
-    through?: AcquireCommand,
-  ): Promise<Grant | Busy | FailedAttempt> {
+  #send(pending: PendingTry, timeoutMs: number, through?: AcquireCommand): Promise<Grant | Busy | FailedTry> {
     const { claim } = pending;
     let command: Promise<Grant | Busy> | undefined;
     const send = (): Promise<Grant | Busy> => {
@@ -149,18 +145,18 @@ export class Attempts {
       if (slept && response.kind === 'granted') throw new Error('this process slept through its own lease');
       return response;
     };
-    const recover = (cause: unknown): FailedAttempt => {
+    const recover = (cause: unknown): FailedTry => {
       pending.hasFailed = true;
       if (pending.sentAt && !wasUnsent(cause))
         this.releaseUnused(pending, cause instanceof ResponseTimeoutError ? command : undefined);
       return { kind: 'failed', cause };
     };
     if (through)
-      return withinTime<Grant | Busy, Grant | Busy | FailedAttempt>(this.shared.clock, timeoutMs, send, {
+      return withinTime<Grant | Busy, Grant | Busy | FailedTry>(this.shared.clock, timeoutMs, send, {
         read,
         recover,
       });
-    return this.concurrency.run<Grant | Busy, Grant | Busy | FailedAttempt>(timeoutMs, send, {
+    return this.concurrency.run<Grant | Busy, Grant | Busy | FailedTry>(timeoutMs, send, {
       read,
       recover,
     });

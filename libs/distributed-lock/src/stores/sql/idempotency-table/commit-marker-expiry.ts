@@ -1,7 +1,7 @@
-// Finds the markers of a call in an idempotency table, and sets their expiry. `SqlMarkers` uses it in the application's
+// Finds the commit markers of a call in an idempotency table, and sets their expiry. `SqlCommitMarkers` uses it in the application's
 // database, and the record store in its own table.
 
-import { KEEP_MARKER_MS } from '../../../idempotency/index.js';
+import { KEEP_COMMIT_MARKER_MS } from '../../../idempotency/index.js';
 import {
   type Dialect,
   isMissingOrDenied,
@@ -30,9 +30,9 @@ const EXPIRY: Readonly<Record<Dialect, { readonly column: string; readonly after
  * The longest that a marker is kept after its call has ended. Markers of unfinished calls expire later than this, so a
  * marker's expiry shows whether its call has ended.
  */
-const LONGEST_RETENTION_MS = KEEP_MARKER_MS / 2;
+const LONGEST_RETENTION_MS = KEEP_COMMIT_MARKER_MS / 2;
 
-export class MarkerExpiry {
+export class CommitMarkerExpiry {
   constructor(
     private readonly dialect: Dialect,
     private readonly table: string,
@@ -48,7 +48,7 @@ export class MarkerExpiry {
       [prefix, prefix + AFTER_ALL_IDS],
     ).catch((error: Error) => (isMissingOrDenied(error) ? [] : Promise.reject(error)));
     const expiring = rows.filter((row) => Number(row.expires) === 1).map(({ id }) => String(id));
-    await this.#setExpiry(expiring, KEEP_MARKER_MS);
+    await this.#setExpiry(expiring, KEEP_COMMIT_MARKER_MS);
     return rows.map(({ id }) => String(id));
   }
 

@@ -1,16 +1,16 @@
-// Runs `attempt.transaction()` on a `FencedMongoDatabase`: a fenced transaction that also writes its marker.
+// Runs `attempt.transaction()` on a `FencedMongoDatabase`: a fenced transaction that also writes its commit marker.
 
 import { type Lease, LockConfigInvalidError, Opening, runOutside } from '../../core/index.js';
-import type { Claimed, MarkerDatabase, StoredResult } from '../../idempotency/index.js';
-import { type DriverSession, MarkerDocuments } from '../../stores/mongodb/index.js';
+import type { Claimed, CommitMarkerDatabase, StoredResult } from '../../idempotency/index.js';
+import { type DriverSession, CommitMarkerDocuments } from '../../stores/mongodb/index.js';
 import type { MongoFence } from './mongo-fence.js';
-import type { MarkerClaim, MongoTransaction } from './mongo-transaction.js';
+import type { CommitMarkerClaim, MongoTransaction } from './mongo-transaction.js';
 
 const CLAIMED: Claimed = { kind: 'claimed', fence: 1, attempt: 1, takenOver: false };
 
-export class MongoMarkers implements MarkerDatabase {
+export class MongoCommitMarkers implements CommitMarkerDatabase {
   readonly isAuxiliary = true;
-  readonly #documents: MarkerDocuments;
+  readonly #documents: CommitMarkerDocuments;
   readonly #opening = new Opening(() => runOutside(() => this.#documents.open()));
   readonly #rolledBack = new WeakSet<object>();
 
@@ -18,16 +18,16 @@ export class MongoMarkers implements MarkerDatabase {
     private readonly fence: MongoFence,
     readonly tenant: string | undefined,
     readonly is: (given: object) => boolean,
-    private readonly newTransaction: (marker: MarkerClaim) => Promise<MongoTransaction>,
+    private readonly newTransaction: (marker: CommitMarkerClaim) => Promise<MongoTransaction>,
   ) {
-    this.#documents = new MarkerDocuments(fence.server);
+    this.#documents = new CommitMarkerDocuments(fence.server);
   }
 
   isProtectedBy(lease: Lease): boolean {
     return this.fence.concerns(lease);
   }
 
-  readonly claimWithin: MarkerDatabase['claimWithin'] = async ({ id, fence }, isolation, work) => {
+  readonly claimWithin: CommitMarkerDatabase['claimWithin'] = async ({ id, fence }, isolation, work) => {
     if (isolation)
       throw new LockConfigInvalidError(
         'attempt.transaction() did not run, because MongoDB has no isolation levels. Omit isolation.',

@@ -1,6 +1,6 @@
 // `idempotency_marker` has one document for each committed `attempt.transaction()`. It has no expiry until its call has ended.
 
-import { KEEP_MARKER_MS, type StoredResult } from '../../idempotency/index.js';
+import { KEEP_COMMIT_MARKER_MS, type StoredResult } from '../../idempotency/index.js';
 import type { DriverSession, Fields } from './driver.js';
 import { inMs } from './expressions.js';
 import type { MongoServer } from './server.js';
@@ -10,13 +10,13 @@ const TIMEOUT_MS = 5_000;
 /** `~` sorts after every character of base64url. */
 const AFTER_ALL_IDS = '~';
 
-interface Marker {
+interface CommitMarker {
   readonly _id: string;
   readonly result: StoredResult;
   readonly expiresAt: Date | null;
 }
 
-export class MarkerDocuments {
+export class CommitMarkerDocuments {
   constructor(private readonly server: MongoServer) {}
 
   open(): Promise<void> {
@@ -24,13 +24,14 @@ export class MarkerDocuments {
   }
 
   /**
-   * Inserts the marker, or resolves with the result of the committed one. A read would not conflict with an earlier
+   * Inserts the commit marker, or resolves with the result of the committed one. A read would not conflict with an earlier
    * attempt whose commit is still on its way.
    */
   async claim(session: DriverSession, _id: string): Promise<StoredResult | undefined> {
     const update = { $setOnInsert: { expiresAt: null } };
     const command = { findAndModify: MARKERS, query: { _id }, update, upsert: true };
-    return (await this.server.send<{ value: Marker | null }>(command, TIMEOUT_MS, { session })).value?.result;
+    return (await this.server.send<{ value: CommitMarker | null }>(command, TIMEOUT_MS, { session })).value
+      ?.result;
   }
 
   async complete(session: DriverSession, _id: string, result: StoredResult): Promise<void> {
@@ -44,14 +45,14 @@ export class MarkerDocuments {
       projection: { expiresAt: 1 },
       readConcern: { level: 'linearizable' }, // a deposed primary would miss the latest markers
     };
-    const markers = await this.server.find<Omit<Marker, 'result'>>(MARKERS, query, TIMEOUT_MS);
+    const markers = await this.server.find<Omit<CommitMarker, 'result'>>(MARKERS, query, TIMEOUT_MS);
     const ids = markers.map(({ _id }) => _id);
     if (markers.some(({ expiresAt }) => expiresAt)) await this.#setExpiry(ids, null);
     return ids;
   }
 
   expire(ids: readonly string[], retentionMs: number): Promise<void> {
-    return this.#setExpiry(ids, inMs(Math.min(retentionMs, KEEP_MARKER_MS)));
+    return this.#setExpiry(ids, inMs(Math.min(retentionMs, KEEP_COMMIT_MARKER_MS)));
   }
 
   clear(): Promise<void> {

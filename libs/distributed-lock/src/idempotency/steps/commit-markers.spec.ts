@@ -7,7 +7,7 @@ import { memoryIdempotencyStore, memoryStore } from '../../stores/memory/index.j
 import { IdempotencyService, type IdempotencyServiceOptions } from '../idempotency-service.js';
 import type { Attempt } from '../options/idempotency-options.js';
 import { fingerprintOf } from '../records/record-identity.js';
-import { markerDatabasesOf, type MarkerDatabase } from './markers.js';
+import { commitMarkerDatabasesOf, type CommitMarkerDatabase } from './commit-markers.js';
 
 const timeOut = (): Promise<never> => Promise.reject(new Error('timeout'));
 /** Resolves with the name of the database that runs the transaction. */
@@ -19,12 +19,12 @@ function setUp(options: Partial<IdempotencyServiceOptions> = {}) {
   const clock = new ManualClock();
   const store = memoryIdempotencyStore({ clock });
   const locks = new LockService({ stores: { default: memoryStore({ clock }) }, namespace: 'shop', clock });
-  const databases = markerDatabasesOf(locks.fences);
+  const databases = commitMarkerDatabasesOf(locks.fences);
   const replica = (changes: Partial<IdempotencyServiceOptions> = {}) =>
     new IdempotencyService({ store, namespace: 'shop', clock, locks, ...options, ...changes });
   /** Its transactions get `name` as their manager, and it is protected by the lock of that name. */
-  function add(name: string, changes: Partial<MarkerDatabase> = {}): MarkerDatabase {
-    const database: MarkerDatabase = {
+  function add(name: string, changes: Partial<CommitMarkerDatabase> = {}): CommitMarkerDatabase {
+    const database: CommitMarkerDatabase = {
       ...mockDatabase(name),
       is: (given) => given === database,
       isProtectedBy: ({ key }) => key === name,

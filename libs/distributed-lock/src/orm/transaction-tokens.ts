@@ -10,20 +10,20 @@ import {
   parseKeyTemplate,
   requireToken,
 } from '../core/index.js';
-import type { PinOwner } from '../transaction/index.js';
+import type { PinnedToken } from '../transaction/index.js';
 
-interface OwnersFence {
+interface TokensFence {
   concerns(lease: Lease): boolean;
-  receivedTokens(): readonly PinOwner[];
+  receivedTokens(): readonly PinnedToken[];
 }
 
 export interface Owners {
-  readonly owners: readonly PinOwner[];
+  readonly owners: readonly PinnedToken[];
   /**
    * The locks of enclosing calls, which might not await this call. The transaction fails if one of them is lost, but
    * not if it is released normally.
    */
-  readonly outer?: readonly PinOwner[];
+  readonly outer?: readonly PinnedToken[];
   /**
    * The locks in the async context. Set only for a transaction that needs no lock. The transaction does not begin if
    * any of these locks was lost. A lock that is also in `owners` stays held until the transaction ends.
@@ -42,7 +42,7 @@ function lockedWith(lease: Lease | undefined): readonly Lease['hold'][] {
  * The locks of the current call, and the fencing tokens that it has received from its caller. The innermost lock is
  * included even if it was released, so that work that outlives its lock fails.
  */
-export function ownersInContext(fence: OwnersFence): Owners {
+export function tokensInContext(fence: TokensFence): Owners {
   const all = contextLeases();
   const innermost = lockedWith(all[0]);
   const leases = all.filter(
@@ -56,13 +56,13 @@ export function ownersInContext(fence: OwnersFence): Owners {
 }
 
 /** The given leases that protect the database, or else the owners in the async context. */
-export function ownersOf(
-  fence: OwnersFence,
+export function transactionTokensOf(
+  fence: TokensFence,
   { leases, requireLock }: { readonly leases: readonly Lease[] | undefined; readonly requireLock: boolean },
   invalid: (problem: string) => Error,
 ): Owners {
   const given = leases?.flatMap(({ each }) => each).map(({ hold }) => hold.lease);
-  const held = given ? { owners: given.filter((lease) => fence.concerns(lease)) } : ownersInContext(fence);
+  const held = given ? { owners: given.filter((lease) => fence.concerns(lease)) } : tokensInContext(fence);
   if (held.owners.length > 0 || !requireLock) return held;
   const keys = (given ?? [requireToken()]).map(({ key }) => `"${key}"`).join(', ');
   throw invalid(
@@ -70,7 +70,7 @@ export function ownersOf(
   );
 }
 
-export function isNeeded(owner: PinOwner, { outer }: Owners): boolean {
+export function isNeeded(owner: PinnedToken, { outer }: Owners): boolean {
   return !(owner instanceof Lease && outer?.includes(owner) && owner.state.kind === 'released');
 }
 

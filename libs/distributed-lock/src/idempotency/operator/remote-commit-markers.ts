@@ -1,4 +1,4 @@
-// Lets the markers of a call expire after the command `resolve`, for `CallInspector`. The command line does not know the
+// Lets the commit markers of a call expire after the command `resolve`, for `CallInspector`. The command line does not know the
 // application's databases, so it reaches only the markers that share the table of the records.
 
 import { describeDuration } from '../../core/index.js';
@@ -12,7 +12,7 @@ import type { UnfinishedCalls } from './unfinished-calls.js';
  *
  * @param before the journal of the call before it was resolved
  */
-export async function expireRemoteMarkers(
+export async function expireRemoteCommitMarkers(
   { calls, store }: { readonly calls: UnfinishedCalls; readonly store: IdempotencyStore },
   id: string,
   before: SavedJournal,

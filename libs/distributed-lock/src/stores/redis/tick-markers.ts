@@ -22,7 +22,7 @@ const ARE_TAKEN = script(`
 
 type Write = (script: RedisScript, keys: string[], args: string[], timeoutMs: number) => Promise<unknown>;
 
-export class RedisMarkers {
+export class RedisTickMarkers {
   readonly #writes: ScriptBatches;
   readonly #reads: ScriptBatches;
 

@@ -17,7 +17,7 @@ interface Failure {
 }
 
 /** One call of the method by the decorators above `@Locked`, waiting for its turn. */
-interface Attempt {
+interface TickTry {
   readonly args: readonly unknown[];
   start: Start;
   readonly result: Promise<unknown>;
@@ -33,12 +33,12 @@ const MIN_IDLE_LIMIT_MS = 3_600_000;
 
 /**
  * One firing of a decorated method's timer. It covers the call of the outermost decorator (the outer call), and each
- * call that the decorators pass on to `@Locked` (an attempt).
+ * call that the decorators pass on to `@Locked` (a try).
  *
  * It usually has one tick. It has several if a decorator calls the method for several tenants or keys.
  */
 export class WrappedRun {
-  readonly #ticks = new Map<string, TickAttempts>();
+  readonly #ticks = new Map<string, TickTries>();
   #hasSettled = false;
 
   /** @param maxHoldMs the job's option of that name */
@@ -70,19 +70,19 @@ export class WrappedRun {
   }
 
   /**
-   * Runs one attempt if this replica holds the tick, and returns its result. Resolves with undefined if another replica
+   * Runs one try if this replica holds the tick, and returns its result. Resolves with undefined if another replica
    * has run the tick.
    *
-   * @param tickId equal for the attempts of one tick
+   * @param tickId equal for the tries of one tick
    */
-  attempt(tickId: string, runTick: RunTick, args: readonly unknown[], proceed: Proceed): Promise<unknown> {
+  runTry(tickId: string, runTick: RunTick, args: readonly unknown[], proceed: Proceed): Promise<unknown> {
     let tick = this.#ticks.get(tickId);
     if (!tick) {
       // The decorators have moved on to another tick, such as that of another tenant. Release the earlier ticks that
-      // have no attempt running or waiting: holding one tick while waiting for the next could deadlock two replicas.
+      // have no try running or waiting: holding one tick while waiting for the next could deadlock two replicas.
       for (const earlier of this.#ticks.values()) if (earlier.isIdle) earlier.close();
       const maxIdleMs = Math.max(this.maxHoldMs, MIN_IDLE_LIMIT_MS);
-      tick = new TickAttempts(this.clock, runTick, maxIdleMs, () => this.#hasSeveralOpenTicks());
+      tick = new TickTries(this.clock, runTick, maxIdleMs, () => this.#hasSeveralOpenTicks());
       this.#ticks.set(tickId, tick);
     }
     const result = tick.add(args, proceed);
@@ -103,24 +103,24 @@ export class WrappedRun {
   }
 }
 
-/** The attempts of one tick on this replica. They run one after another, and only while it holds the tick. */
-class TickAttempts {
+/** The tries of one tick on this replica. They run one after another, and only while it holds the tick. */
+class TickTries {
   /**
    * Resolves when the tick has ended. The value is the tick's failure if it still has to be reported. It is undefined
-   * if the tick succeeded, or if an attempt has already thrown the error.
+   * if the tick succeeded, or if a try has already thrown the error.
    */
   readonly ended: Promise<Failure | undefined>;
-  readonly #waiting: Attempt[] = [];
+  readonly #waiting: TickTry[] = [];
   readonly #interruptions = new Set<unknown>();
-  /** `standby`: no attempt has started. `idle`: the tick is held between two attempts. */
+  /** `standby`: no try has started. `idle`: the tick is held between two tries. */
   #state: 'standby' | 'running' | 'idle' | 'ended' = 'standby';
-  /** The result of the tick: the failure of the last attempt that started, or undefined if it succeeded. */
+  /** The result of the tick: the failure of the last try that started, or undefined if it succeeded. */
   #failure: Failure | undefined;
   #isClosed = false;
   #wake: AbortController | undefined;
 
   /**
-   * @param maxIdleMs how long the tick waits for another attempt, in case a decorator hangs
+   * @param maxIdleMs how long the tick waits for another try, in case a decorator hangs
    * @param hasSiblings whether the outer call also waits for other ticks
    */
   constructor(
@@ -154,9 +154,9 @@ class TickAttempts {
       if (this.#failure) throw this.#failure.error;
       return undefined;
     }
-    // The attempt keeps the async context that its decorators have set, such as a transaction.
+    // The try keeps the async context that its decorators have set, such as a transaction.
     const start = AsyncResource.bind<Start, undefined>((held, check) => held.enter(() => proceed(check)));
-    // A timeout decorator may retry several times while this replica waits for the tick. Replace a waiting attempt that
+    // A timeout decorator may retry several times while this replica waits for the tick. Replace a waiting try that
     // has the same arguments, so that only the newest runs if the replica gets the tick.
     const earlier = this.#state === 'standby' && this.#waiting.find((one) => areSame(one.args, args));
     if (earlier) {
@@ -170,10 +170,10 @@ class TickAttempts {
   }
 
   /**
-   * Ends the tick as soon as no attempt is running or waiting.
+   * Ends the tick as soon as no try is running or waiting.
    *
-   * @param outer the error of the outermost decorator, if it threw. It makes the tick fail, unless an attempt is still
-   * running or waiting, as after a timeout. That attempt then decides the result
+   * @param outer the error of the outermost decorator, if it threw. It makes the tick fail, unless a try is still
+   * running or waiting, as after a timeout. That try then decides the result
    */
   close(outer?: Failure): void {
     if (this.isIdle && !this.#isClosed) this.#failure ??= outer;
@@ -181,16 +181,16 @@ class TickAttempts {
     this.#wake?.abort();
   }
 
-  /** Runs the attempts one after another while the tick is held. Rejects if the tick has failed. */
+  /** Runs the tries one after another while the tick is held. Rejects if the tick has failed. */
   async #runAll(held: HeldTick): Promise<void> {
-    for (let attempt = this.#waiting.shift(); attempt; attempt = await this.#next(held))
-      await this.#run(attempt, held);
-    // An attempt has begun, so the thrown error must not have the outcome `not-started`. With that outcome, the tick
+    for (let tickTry = this.#waiting.shift(); tickTry; tickTry = await this.#next(held))
+      await this.#run(tickTry, held);
+    // A try has begun, so the thrown error must not have the outcome `not-started`. With that outcome, the tick
     // would be released and another replica would run it.
     if (this.#failure) throw errorOfStartedWork(this.#failure.error);
   }
 
-  async #run(attempt: Attempt, held: HeldTick): Promise<void> {
+  async #run(tickTry: TickTry, held: HeldTick): Promise<void> {
     const isRetry = this.#state === 'idle';
     // This replica may lose the tick while a retry waits for the job's lock. So a retry checks that the tick is still
     // held, both before and after that wait.
@@ -198,32 +198,32 @@ class TickAttempts {
     this.#state = 'running';
     try {
       check?.();
-      attempt.resolve(await attempt.start(held, check));
-      // A retry that `onBusy` has dropped resolves too, but the work of the failed attempt is still half done.
+      tickTry.resolve(await tickTry.start(held, check));
+      // A retry that `onBusy` has dropped resolves too, but the work of the failed try is still half done.
       if (!held.isSkipped()) this.#failure = undefined;
     } catch (error) {
       if (!isRetry && didNotRun(error)) {
-        // The first attempt did not start. Rethrowing releases the tick, and the attempt is queued to run if this
+        // The first try did not start. Rethrowing releases the tick, and the try is queued to run if this
         // replica acquires the tick again.
         this.#state = 'standby';
-        this.#waiting.unshift(attempt);
+        this.#waiting.unshift(tickTry);
         throw error;
       }
       const isInterrupted = held.isInterruptedBy(error);
       if (isInterrupted) this.#interruptions.add(error);
       // Record this error as the tick's failure, with two exceptions: a retry that was interrupted after an earlier
-      // attempt had succeeded, and a retry that did not start.
+      // try had succeeded, and a retry that did not start.
       if (isInterrupted ? !isRetry || this.#failure : !didNotRun(error)) this.#failure = { error };
-      attempt.reject(error);
+      tickTry.reject(error);
     }
     if (this.#state === 'running') this.#state = 'idle';
   }
 
   /**
-   * Waits until a decorator, such as a retry, calls the method again, and returns that attempt. Returns undefined if
+   * Waits until a decorator, such as a retry, calls the method again, and returns that try. Returns undefined if
    * none comes, which ends the tick.
    */
-  async #next(held: HeldTick): Promise<Attempt | undefined> {
+  async #next(held: HeldTick): Promise<TickTry | undefined> {
     if (this.#waiting.length === 0 && !this.#isClosed) {
       // If the same timer call also has other ticks in progress, wait only briefly for a retry. Otherwise two replicas
       // could deadlock, each holding one tick while it waits for the other's.
@@ -232,9 +232,9 @@ class TickAttempts {
       if (timeoutMs > 0)
         await pause(this.clock, { timeoutMs, signals: [this.#wake.signal, ...held.signals] });
     }
-    const attempt = this.#waiting.shift();
-    if (!attempt) this.#state = 'ended';
-    return attempt;
+    const tickTry = this.#waiting.shift();
+    if (!tickTry) this.#state = 'ended';
+    return tickTry;
   }
 
   #end(failure: Failure | undefined): Failure | undefined {
