@@ -5,11 +5,15 @@
  *
  * @type {import('dependency-cruiser').IConfiguration}
  */
-const FOLDER_ORDER = require('./libs/distributed-lock/folder-order.cjs');
+const { products, inner: FOLDER_ORDER } = require('./libs/distributed-lock/folder-order.cjs');
 
 const SRC = '^libs/distributed-lock/src';
-const ADAPTER = `${SRC}/(stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
-const FOLDER = `${SRC}/(core|idempotency|http-client|transaction|addresses|store-loader|cli|sql|stores/[^/]+|nest|orm|typeorm|metrics|health|dashboard|testing)/`;
+const ADAPTER = `${SRC}/(stores/[^/]+|orm|typeorm|operations/(?:metrics|health|dashboard)|testing)/`;
+/** The folders that the main entry point loads with Nest. */
+const NEST = `${SRC}/(?:nest|jobs/nest|checks|module)/`;
+/** The folders that know neither Nest nor a driver. */
+const PLAIN = `${SRC}/(core|transaction|locks|fences|idempotency|jobs/scheduling)/`;
+const FOLDER = `${SRC}/((?:stores|jobs|operations)/[^/]+|(?!stores/|jobs/|operations/)[^/]+)/`;
 const CORE = `${SRC}/core/`;
 const SQL = `${SRC}/(sql|stores/sql|orm)/`;
 /** Layers whose inner folders have an order instead of an index. */
@@ -34,8 +38,20 @@ function orderOf([layer, folders]) {
   ];
 }
 
+/** Forbids a product to import those after it. */
+function productOrder(product, index) {
+  return {
+    name: 'products-keep-their-order',
+    comment: 'See libs/distributed-lock/folder-order.cjs.',
+    severity: 'error',
+    from: { path: `${SRC}/${product}/`, pathNot: SPEC },
+    to: { path: `${SRC}/[^/]+/`, pathNot: `${SRC}/(${products.slice(0, index + 1).join('|')})/` },
+  };
+}
+
 module.exports = {
   forbidden: [
+    ...products.map(productOrder),
     {
       name: 'no-cycles',
       comment: 'Type-only cycles count as well: two files that need each other to be read are one file.',
@@ -57,18 +73,18 @@ module.exports = {
       to: { pathNot: CORE, dependencyTypesNot: ['core'] },
     },
     {
-      name: 'idempotency-stands-on-the-core',
-      comment: 'What adapters share. It knows the core.',
+      name: 'plain-products-know-no-package',
+      comment: 'They work without Nest, SQL and any ORM.',
       severity: 'error',
-      from: { path: `${SRC}/idempotency/`, pathNot: SPEC },
-      to: { pathNot: `${SRC}/(core|idempotency)/`, dependencyTypesNot: ['core'] },
+      from: { path: PLAIN, pathNot: SPEC },
+      to: { pathNot: PLAIN, dependencyTypesNot: ['core'] },
     },
     {
       name: 'the-core-meets-node-in-one-place',
       comment: 'So it also runs in the simulated world, which has a platform of its own.',
       severity: 'error',
       from: {
-        path: `${SRC}/(core|idempotency|stores/memory)/`,
+        path: `${SRC}/(core|locks|idempotency|jobs/scheduling|stores/memory)/`,
         pathNot: [SPEC, `${SRC}/core/runtime/platform\\.ts$`],
       },
       to: { dependencyTypes: ['core'] },
@@ -81,36 +97,35 @@ module.exports = {
       to: { path: `${SRC}/`, pathNot: `${SRC}/(core|http-client)/` },
     },
     {
-      name: 'the-transaction-model-stands-on-the-core',
-      comment: 'The main entry point loads it, so it imports no SQL, no ORM and no adapter.',
-      severity: 'error',
-      from: { path: `${SRC}/transaction/`, pathNot: SPEC },
-      to: { pathNot: `${SRC}/(core|transaction)/`, dependencyTypesNot: ['core'] },
-    },
-    {
       name: 'core-specs-use-the-memory-store-only',
       severity: 'error',
-      from: { path: `${SRC}/(core|idempotency)/.*${SPEC}` },
-      to: { path: `${SRC}/`, pathNot: [`${SRC}/$1/`, `${SRC}/(core|stores/memory)/index\\.ts$`] },
+      from: { path: `${PLAIN}.*${SPEC}` },
+      to: { path: `${SRC}/`, pathNot: [PLAIN, `${SRC}/stores/memory/index\\.ts$`] },
     },
     {
       name: 'adapters-do-not-meet',
       comment: 'An application that uses one adapter must not load another.',
       severity: 'error',
-      from: { path: ADAPTER, pathNot: [SPEC, `${SRC}/(orm|testing|metrics|dashboard|typeorm)/`] },
+      from: { path: ADAPTER, pathNot: [SPEC, `${SRC}/(orm|testing|typeorm)/`] },
       to: { path: ADAPTER, pathNot: [`${SRC}/$1/`] },
     },
     {
-      name: 'metrics-and-page-stand-on-nest',
+      name: 'nest-loads-no-adapter',
       severity: 'error',
-      from: { path: `${SRC}/(metrics|dashboard)/`, pathNot: SPEC },
-      to: { path: ADAPTER, pathNot: [`${SRC}/$1/`, `${SRC}/nest/index\\.ts$`] },
+      from: { path: NEST, pathNot: SPEC },
+      to: { path: ADAPTER },
+    },
+    {
+      name: 'nest-specs-use-the-memory-store-only',
+      severity: 'error',
+      from: { path: `${NEST}.*${SPEC}` },
+      to: { path: ADAPTER, pathNot: `${SRC}/stores/memory/index\\.ts$` },
     },
     {
       name: 'testing-holds-a-nest-module-on-memory',
       severity: 'error',
       from: { path: `${SRC}/testing/`, pathNot: SPEC },
-      to: { path: ADAPTER, pathNot: `${SRC}/(testing/|(nest|orm|stores/memory)/index\\.ts$)` },
+      to: { path: ADAPTER, pathNot: `${SRC}/(testing/|(orm|stores/memory)/index\\.ts$)` },
     },
     {
       name: 'adapter-specs-use-the-memory-store-only',
@@ -156,7 +171,7 @@ module.exports = {
       comment:
         'Not even through import(), which bundlers follow. The drivers are loaded on demand: see the next two rules.',
       severity: 'error',
-      from: { path: `${SRC}/(index|cli/main|stores/sql/index)\\.ts$` },
+      from: { path: `${SRC}/(index|operations/cli/main|stores/sql/index)\\.ts$` },
       to: {
         path: '(^|/)node_modules/(typeorm|@nestjs/typeorm|@nestjs/terminus|prom-client|@opentelemetry/[^/]+)/',
         reachable: true,
@@ -188,7 +203,7 @@ module.exports = {
       name: 'sql-and-addresses-know-no-adapter',
       severity: 'error',
       from: { path: `${SRC}/(sql|addresses)/`, pathNot: SPEC },
-      to: { path: `${SRC}/`, pathNot: `${SRC}/($1|core|idempotency|transaction|addresses)/` },
+      to: { path: `${SRC}/`, pathNot: `${SRC}/($1|core|transaction|locks|fences|idempotency|addresses)/` },
     },
     {
       name: 'typeorm-wraps-the-sql-stores',
@@ -199,7 +214,7 @@ module.exports = {
     {
       name: 'nest-stays-in-its-folder',
       severity: 'error',
-      from: { path: `${SRC}/(core|idempotency|stores)/`, pathNot: SPEC },
+      from: { path: `${SRC}/stores/`, pathNot: SPEC },
       to: { path: '(^|/)node_modules/@nestjs/' },
     },
     {
@@ -244,7 +259,7 @@ module.exports = {
       from: { path: '^(apps|test|bench)/' },
       to: {
         path: '^libs/',
-        pathNot: [`${SRC}/cli/(run|audit)\\.ts$`, '^libs/[^/]+/test/'],
+        pathNot: [`${SRC}/operations/cli/(run|audit)\\.ts$`, '^libs/[^/]+/test/'],
         dependencyTypesNot: ['aliased', 'aliased-tsconfig', 'aliased-tsconfig-paths'],
       },
     },

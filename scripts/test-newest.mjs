@@ -26,7 +26,9 @@ import {
 
 /** Jest's patterns for each npm script. CONTRIBUTING.md describes this selection. */
 const SPECS = {
-  test: ['^(?!(?:.*/)?(?:src/core|simulation|test/(?:architecture|benchmark|mistakes))/)'],
+  test: [
+    '^(?!(?:.*/)?(?:src/(?:core|locks|jobs/scheduling)|simulation|test/(?:architecture|benchmark|mistakes))/)',
+  ],
   'test:matrix': [
     'test/(?:nest|hooks)/',
     'test/guarantees/(?:deploys|messages)/',

@@ -19,7 +19,7 @@ const LESS_GARBAGE = ['--max-semi-space-size=64', '--single-threaded-gc'];
  * flags, the heap's growth causes none before Jest replaces the worker at its `workerIdleMemoryLimit`.
  */
 const NO_LONG_PAUSES = ['--initial-old-space-size=2048', '--no-memory-reducer'];
-const LOAD_SPECS = 'guarantees/load/';
+const LOAD_SPECS = 'guarantees/locks/load/';
 
 const suite = ['matrix', 'full'].find((name) => process.argv.includes(`--${name}`)) ?? 'short';
 let options = process.argv.slice(2).filter((option) => option !== `--${suite}`);

@@ -1,6 +1,6 @@
 // Makes docs/reference/metrics.md and the Grafana dashboard from the signals in the code.
-import type { Signal, StateSignal } from '../../libs/distributed-lock/src/metrics/signal-shape.js';
-import { prometheusName, SIGNALS } from '../../libs/distributed-lock/src/metrics/signals.js';
+import type { Signal, StateSignal } from '../../libs/distributed-lock/src/operations/metrics/signal-shape.js';
+import { prometheusName, SIGNALS } from '../../libs/distributed-lock/src/operations/metrics/signals.js';
 
 export const METRIC_NAMES = SIGNALS.map(prometheusName);
 

@@ -1,4 +1,5 @@
-import { LockService, newOwnerId, type Lease } from '../../libs/distributed-lock/src/core/index.js';
+import { LockService } from '../../libs/distributed-lock/src/locks/index.js';
+import { newOwnerId, type Lease } from '../../libs/distributed-lock/src/core/index.js';
 import { Dice, seedOf } from './dice.js';
 import type { Machine } from './machine.js';
 import type { AccountStory } from './story.js';

@@ -3,8 +3,8 @@ import {
   lockKey,
   type Lease,
   type LockOptions,
-  type LockService,
 } from '../../libs/distributed-lock/src/core/index.js';
+import type { LockService } from '../../libs/distributed-lock/src/locks/index.js';
 import { BankTimeout } from './bank.js';
 import type { Machine } from './machine.js';
 import { ConnectionLost } from './network.js';

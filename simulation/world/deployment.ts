@@ -1,12 +1,7 @@
 import { IdempotencyService } from '../../libs/distributed-lock/src/idempotency/index.js';
-import {
-  hasCode,
-  LockService,
-  runJobBody,
-  throwIfJobDidNotStart,
-  TickQueue,
-  type Tick,
-} from '../../libs/distributed-lock/src/core/index.js';
+import { hasCode, currentExecution } from '../../libs/distributed-lock/src/core/index.js';
+import { LockService } from '../../libs/distributed-lock/src/locks/index.js';
+import { TickQueue, type Tick, JobBody } from '../../libs/distributed-lock/src/jobs/scheduling/index.js';
 import type { Machine } from './machine.js';
 import { watch } from './process.js';
 import type { Surroundings } from './surroundings.js';
@@ -124,22 +119,23 @@ class Replica {
   #run(tick: Tick): void {
     const locks = this.#locks;
     const history = this.historyOf(tick.plannedAt);
-    const options = { waitMs: Infinity, signal: locks.lifecycle.closing };
+    const options = { waitMs: Infinity, signal: locks.runtime.lifecycle.closing };
     void this.#call(`the tick of ${tick.plannedAt.toISOString()}`, () =>
-      this.#queue.run(locks, tick, () =>
-        locks
+      this.#queue.run(locks, tick, () => {
+        const body = currentExecution()?.scheduledRun?.body as JobBody;
+        return locks
           .withLock('payouts', options, (lease) =>
-            runJobBody(
+            body.run(
               lease,
               () => this.#payAll(tick, history),
               () => undefined,
             ),
           )
           .catch((error: unknown) => {
-            throwIfJobDidNotStart();
+            body.throwIfNotStarted();
             throw error;
-          }),
-      ),
+          });
+      }),
     );
   }
 

@@ -1,4 +1,5 @@
-import { hasCode, type LockService } from '../../libs/distributed-lock/src/core/index.js';
+import { hasCode } from '../../libs/distributed-lock/src/core/index.js';
+import type { LockService } from '../../libs/distributed-lock/src/locks/index.js';
 import type {
   Attempt,
   IdempotencyService,

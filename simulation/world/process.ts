@@ -1,5 +1,5 @@
 import { IdempotencyService } from '../../libs/distributed-lock/src/idempotency/index.js';
-import { LockService } from '../../libs/distributed-lock/src/core/index.js';
+import { LockService } from '../../libs/distributed-lock/src/locks/index.js';
 import { Customers } from './customers.js';
 import type { Machine } from './machine.js';
 import { Payments } from './payments.js';

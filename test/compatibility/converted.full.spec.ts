@@ -1,6 +1,6 @@
 import { createLockTablesSql } from 'nestjs-distributed-lock/typeorm';
 
-import { type Fault, ProviderServer } from '../guarantees/steps/replicas/provider-server.js';
+import { type Fault, ProviderServer } from '../guarantees/idempotency/steps/replicas/provider-server.js';
 import { eventually, until } from '../support/eventually.js';
 import type { Commands } from './converted-process.js';
 import { deploy, describeOnEachStore, type Deployment } from './deployment.js';

@@ -1,8 +1,8 @@
 /* The pending-payments module reads the rows of 0.6, and shares rows with the last release's copy during a deploy. */
 import { execFileSync } from 'node:child_process';
 
-import { exportsOf, poll } from '../guarantees/payments/recipe-files.js';
-import { DAY, MINUTE, page, start } from '../guarantees/payments/withdrawals.js';
+import { exportsOf, poll } from '../guarantees/idempotency/payments/recipe-files.js';
+import { DAY, MINUTE, page, start } from '../guarantees/idempotency/payments/withdrawals.js';
 import { type DatabaseKind, describeOnEachDialect } from '../support/databases.js';
 import { seededRandom } from '../support/seed.js';
 import { COMMITS, LAST_RELEASE, type Release, REPOSITORY } from './releases.js';

@@ -1,6 +1,6 @@
 import { createLockTablesSql } from 'nestjs-distributed-lock/typeorm';
 
-import { ProviderServer } from '../guarantees/steps/replicas/provider-server.js';
+import { ProviderServer } from '../guarantees/idempotency/steps/replicas/provider-server.js';
 import { eventually } from '../support/eventually.js';
 import { deploy, type Deployment, describeOnEachStore } from './deployment.js';
 import { DIRECTIONS, LAST_RELEASE, recordedSince, Replica } from './releases.js';

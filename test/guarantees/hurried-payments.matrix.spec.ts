@@ -17,7 +17,13 @@ import { typeormIdempotencyStore } from 'nestjs-distributed-lock/typeorm';
 import type { EntityManager } from 'typeorm';
 
 import { databases } from '../support/databases.js';
-import { CARD, Declined, KeyedProvider, type ProviderError, RERUN } from './payments/keyed-provider.js';
+import {
+  CARD,
+  Declined,
+  KeyedProvider,
+  type ProviderError,
+  RERUN,
+} from './idempotency/payments/keyed-provider.js';
 import {
   addRefund,
   afterTest,
@@ -29,7 +35,7 @@ import {
   recover,
   shop,
   UNFINISHED,
-} from './payments/shop.js';
+} from './idempotency/payments/shop.js';
 
 const STUCK = { listed: ['recovering'], logged: ['RECOVERY_FAILED'] };
 const isClientError = (error: unknown) => (error as ProviderError).status < 500;

@@ -1,5 +1,5 @@
 const JOBS = { spec: 'test/nest/job-history.spec.ts', on: 'sqlite' };
-const HISTORY = { ...JOBS, file: 'core/scheduling/tick-history.ts' };
+const HISTORY = { ...JOBS, file: 'jobs/scheduling/tick-history.ts' };
 const UNFINISHED = { ...JOBS, spec: 'test/nest/jobs/unfinished-ticks.matrix.spec.ts' };
 
 /** Each lets a tick get lost, or removes one part of the proof that it was missed, or may be repeated. */
@@ -7,7 +7,7 @@ export const JOB_MISTAKES = [
   {
     name: 'a tick that nobody expected counts as missed',
     ...JOBS,
-    file: 'core/scheduling/tick-markers.ts',
+    file: 'jobs/scheduling/tick-markers.ts',
     instead: 'return this.#has(`expected ${this.tick.scheduleId}`);',
     write: 'return Promise.resolve(true);',
     test: 'after an emptied store',
@@ -15,7 +15,7 @@ export const JOB_MISTAKES = [
   {
     name: 'a catch-up is not checked under the lock of its job',
     ...JOBS,
-    file: 'core/scheduling/tick-run.ts',
+    file: 'jobs/scheduling/tick-run.ts',
     instead: 'this.#isCatchUp = true;',
     write: '',
     test: 'while it waits for the lock',
@@ -30,7 +30,7 @@ export const JOB_MISTAKES = [
   {
     name: 'the repeated hour gives a daily job a second tick',
     ...JOBS,
-    file: 'nest/jobs/planned-runs.ts',
+    file: 'jobs/nest/planned-runs.ts',
     instead: 'isSkipped ? firstMs : dateMs',
     write: 'dateMs',
     test: 'goes back, after the run',
@@ -38,7 +38,7 @@ export const JOB_MISTAKES = [
   {
     name: 'a repeat is not checked under the lock of its tick',
     ...JOBS,
-    file: 'core/scheduling/tick-run.ts',
+    file: 'jobs/scheduling/tick-run.ts',
     instead: 'requireRepeatable(tick, state);',
     write: '',
     test: 'until the tick succeeds',
@@ -47,7 +47,7 @@ export const JOB_MISTAKES = [
     name: 'a run that was not the first vouches for the records of its tick',
     ...JOBS,
     spec: 'test/nest/jobs/late-repeats.spec.ts',
-    file: 'core/scheduling/tick-run.ts',
+    file: 'jobs/scheduling/tick-run.ts',
     instead: 'wasAlone && this.#isFirstRun &&',
     write: 'wasAlone &&',
     test: 'if another release may have run it',
@@ -65,7 +65,7 @@ export const JOB_MISTAKES = [
     name: 'a job that has noticed its lost lock counts as finished',
     ...JOBS,
     spec: 'test/nest/jobs/finished-runs.spec.ts',
-    file: 'core/scheduling/job-body.ts',
+    file: 'jobs/scheduling/job-body.ts',
     instead: 'hold.isObserved ||',
     write: '',
     test: 'the rejection of a guarded write',
@@ -73,7 +73,7 @@ export const JOB_MISTAKES = [
   {
     name: 'the only replica leaves its interrupted tick',
     ...UNFINISHED,
-    file: 'core/scheduling/tick-run.ts',
+    file: 'jobs/scheduling/tick-run.ts',
     instead: 'else if (hasThrown) tick.recoverHere?.();',
     write: '',
     test: 'is recovered by the only replica',
@@ -81,7 +81,7 @@ export const JOB_MISTAKES = [
   {
     name: 'a tick that has begun is running without a holder',
     ...UNFINISHED,
-    file: 'core/scheduling/tick-state.ts',
+    file: 'jobs/scheduling/tick-state.ts',
     instead: "[{ retained: true, begun: true }, 'missed'],",
     write: '',
     test: 'is listed if its job has returned',
@@ -89,7 +89,7 @@ export const JOB_MISTAKES = [
   {
     name: 'a fault after done hides a failure',
     ...UNFINISHED,
-    file: 'core/scheduling/tick-run.ts',
+    file: 'jobs/scheduling/tick-run.ts',
     instead: 'await markers.markFailing();',
     write: '',
     test: 'between done and the result',
@@ -97,7 +97,7 @@ export const JOB_MISTAKES = [
   {
     name: 'a repeat that a deploy drops leaves no trace',
     ...UNFINISHED,
-    file: 'nest/jobs/run-log.ts',
+    file: 'jobs/nest/run-log.ts',
     instead: 'if (this.#isStartStored) return;',
     write: 'return;',
     test: 'outlasts the grace period',
@@ -121,7 +121,7 @@ export const JOB_MISTAKES = [
   {
     name: 'a repeat without records asks only after its start',
     ...UNFINISHED,
-    file: 'nest/jobs/job.ts',
+    file: 'jobs/nest/job.ts',
     instead: 'if (!confirmed) await this.#requireRecords(tick);',
     write: '',
     test: 'asks before the job starts',
@@ -129,7 +129,7 @@ export const JOB_MISTAKES = [
   {
     name: 'onBusy ends a tick that is half done',
     ...UNFINISHED,
-    file: 'core/scheduling/tick-run.ts',
+    file: 'jobs/scheduling/tick-run.ts',
     instead: 'this.#isResumed ??= !isFirst;',
     write: '',
     test: 'drops its takeover',
@@ -138,7 +138,7 @@ export const JOB_MISTAKES = [
     name: 'a retry that onBusy drops hides the failure before it',
     ...JOBS,
     spec: 'test/nest/jobs/skipped-retries.spec.ts',
-    file: 'nest/jobs/tick-tries.ts',
+    file: 'jobs/nest/tick-tries.ts',
     instead: 'if (!held.isSkipped()) ',
     write: '',
     test: 'drops a retry',
@@ -146,7 +146,7 @@ export const JOB_MISTAKES = [
   {
     name: 'a boot does not stand by for a slower replica',
     ...UNFINISHED,
-    file: 'nest/jobs/job.ts',
+    file: 'jobs/nest/job.ts',
     instead: ', standBy()]',
     write: ']',
     test: 'slower replica',
@@ -154,7 +154,7 @@ export const JOB_MISTAKES = [
   {
     name: 'the skip of a stale holder hides an interrupted takeover',
     ...UNFINISHED,
-    file: 'core/scheduling/tick-run.ts',
+    file: 'jobs/scheduling/tick-run.ts',
     instead: 'if (this.#isResumed) await',
     write: 'if (false) await',
     test: 'a stale holder marks it',
@@ -162,7 +162,7 @@ export const JOB_MISTAKES = [
   {
     name: 'a crash lists a successful takeover as failed',
     ...UNFINISHED,
-    file: 'core/scheduling/tick-run.ts',
+    file: 'jobs/scheduling/tick-run.ts',
     instead: 'const isOnlyRun = this.#isFirstRun &&',
     write: 'const isOnlyRun =',
     test: 'a takeover that exits',

@@ -12,7 +12,7 @@ export const OUTCOME_MISTAKES = [
   },
   {
     name: 'false outcome: a transaction goes on after its savepoint command has timed out',
-    file: 'transaction/transaction.ts',
+    file: 'transaction/model/transaction.ts',
     instead: 'statement.savepoints.length > 0',
     write: 'false',
     ...QUERY_TIMEOUTS,

@@ -1,4 +1,4 @@
-const ON_POSTGRES = { spec: 'test/guarantees/races/permits.matrix.spec.ts', on: 'postgres' };
+const ON_POSTGRES = { spec: 'test/guarantees/locks/races/permits.matrix.spec.ts', on: 'postgres' };
 
 /** Mistakes in the permits of SQL stores. */
 export const PERMIT_MISTAKES = [

@@ -1,9 +1,9 @@
 const GENERATED = {
-  spec: 'test/guarantees/stale-commits/generated.both.spec.ts',
+  spec: 'test/guarantees/transactions/stale-commits/generated.both.spec.ts',
   test: 'commit nothing for a stale owner',
   on: 'postgres',
 };
-const RULE = { spec: 'test/guarantees/stale-commits/rule.both.spec.ts', on: 'postgres' };
+const RULE = { spec: 'test/guarantees/transactions/stale-commits/rule.both.spec.ts', on: 'postgres' };
 const COMMIT_FENCES = 'typeorm/guard/fence/commit-fences.ts';
 
 export const STALE_COMMIT_MISTAKES = [

@@ -1,5 +1,5 @@
 const on = (spec: string, stores = 'sqlite') => ({
-  spec: `test/guarantees/steps/${spec}.spec.ts`,
+  spec: `test/guarantees/idempotency/steps/${spec}.spec.ts`,
   on: stores,
 });
 

@@ -1,4 +1,4 @@
-// A rejected job goes back only if its processor's logger is known. src/nest/rejected-jobs.spec.ts has the other cases.
+// A rejected job goes back only if its processor's logger is known. src/module/shutdown/rejected-jobs.spec.ts has the other cases.
 import { Logger, PinoLogger } from 'nestjs-pino';
 import { pinoHttp } from 'pino-http';
 

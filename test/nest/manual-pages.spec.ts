@@ -1,4 +1,4 @@
-import { exportsOf } from '../guarantees/payments/recipe-files.js';
+import { exportsOf } from '../guarantees/idempotency/payments/recipe-files.js';
 import { HttpApp } from './idempotent/http-adapters.js';
 
 let app: HttpApp;

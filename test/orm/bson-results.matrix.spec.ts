@@ -2,7 +2,7 @@ import { createRequire } from 'node:module';
 
 import { IdempotencyService, memoryIdempotencyStore } from 'nestjs-distributed-lock';
 
-import { oneCall, RULES, UNFINISHED } from '../guarantees/steps/one-call.js';
+import { oneCall, RULES, UNFINISHED } from '../guarantees/idempotency/steps/one-call.js';
 
 const load = createRequire(import.meta.filename);
 const mongoose = load('mongoose');

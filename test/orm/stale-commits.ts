@@ -1,4 +1,4 @@
-// The programs of test/guarantees/stale-commits, as far as they apply to the fenced transactions of other libraries.
+// The programs of test/guarantees/transactions/stale-commits, as far as they apply to the fenced transactions of other libraries.
 import type { Bank, Replica } from './bank.js';
 
 const WRITES = {

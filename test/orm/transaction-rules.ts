@@ -17,7 +17,7 @@ async function setUp(bank: Bank, options?: Parameters<Bank['replica']>[0]) {
   const { locks, client } = replica;
   const pay = (tx: unknown) =>
     locks.withLock(account.key, { transaction: tx as object }, () => deposit(client, tx, account.id, 1));
-  const held = () => locks.leases.map(({ key }) => key);
+  const held = () => locks.runtime.leases.map(({ key }) => key);
   return { ...replica, ...account, pay, held };
 }
 

@@ -113,7 +113,7 @@ describeOnDatabases(
           const rows = await takeRows();
           const { trace } = await new Run(theirs, fenced.rejected).run(program);
           const expected = { trace, rows: await takeRows(), unsafe: [], held: [] };
-          const held = ours.locks.leases.map(({ key }) => key);
+          const held = ours.locks.runtime.leases.map(({ key }) => key);
           expect({ trace: fenced.trace, rows, unsafe: fenced.unsafe, held }).toEqual(expected);
           seen.rows += rows.length;
           seen.rejections += fenced.rejected.size;

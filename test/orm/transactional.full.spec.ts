@@ -178,7 +178,7 @@ for (const [name, library] of Object.entries({
       const { id, key, balance } = await bank.account();
       await Promise.all(Array.from({ length: 5 }, () => app.accounts[order](id)));
       expect(await balance()).toBe(5);
-      expect(app.locks.leases.filter((lease) => lease.key === key)).toEqual([]);
+      expect(app.locks.runtime.leases.filter((lease) => lease.key === key)).toEqual([]);
       expect(app.warnings.filter((text) => text.includes('[TRANSACTION_UNPROTECTED]'))).toEqual([]);
     });
 
@@ -186,7 +186,7 @@ for (const [name, library] of Object.entries({
       'does not commit after the lock is lost: %s',
       async (order) => {
         const { id, balance } = await bank.account();
-        const lose = async () => app.locks.leases.forEach((lease) => lease.lose('expired'));
+        const lose = async () => app.locks.runtime.leases.forEach((lease) => lease.lose('expired'));
         await expect(app.accounts[order](id, lose)).rejects.toMatchObject({ code: 'LEASE_LOST' });
         expect(await balance()).toBe(0);
       },
@@ -232,7 +232,7 @@ for (const [name, library] of Object.entries({
 
     it('retains an inner lock until COMMIT, and resumes it for a second call', async () => {
       const { id, key, balance } = await bank.account();
-      const heldKeys = () => app.locks.leases.map((lease) => lease.key);
+      const heldKeys = () => app.locks.runtime.leases.map((lease) => lease.key);
       await app.host.withTransaction(READ_COMMITTED, async () => {
         await app.accounts.locked(id);
         expect(heldKeys()).toEqual([key]);
@@ -313,7 +313,7 @@ for (const [name, library] of Object.entries({
     });
 
     describe('a listener of a locked method', () => {
-      const heldKeys = () => app.locks.leases.map((lease) => lease.key);
+      const heldKeys = () => app.locks.runtime.leases.map((lease) => lease.key);
       const receipt = (id: number, before?: Work) =>
         app.host.withTransaction(READ_COMMITTED, async () => {
           await before?.();
@@ -347,7 +347,7 @@ for (const [name, library] of Object.entries({
         const { id, key, balance } = await bank.account();
         const lost = gate();
         const [listener] = await app.locks.withLock(key, () => [receipt(id, () => lost.opened)]);
-        for (const lease of app.locks.leases) lease.lose('expired');
+        for (const lease of app.locks.runtime.leases) lease.lose('expired');
         lost.open();
         await expect(listener).rejects.toMatchObject({ code: 'LEASE_LOST' });
         expect(await balance()).toBe(0);

@@ -1,4 +1,4 @@
-// Runs the API of test/nest/routes, gRPC client streams, and a deploy of test/guarantees/deploys, on the older
+// Runs the API of test/nest/routes, gRPC client streams, and a deploy of test/guarantees/operations/deploys, on the older
 // versions of Nest. Their own specs run them on the newest.
 
 import { mkdtempSync, writeFileSync } from 'node:fs';
@@ -7,15 +7,20 @@ import { join } from 'node:path';
 import { transformFileSync } from '@swc/core';
 
 import { Replica, REPOSITORY } from '../compatibility/releases.js';
-import { ALL_FINISHED, BANK, deployUnderEvents } from '../guarantees/deploys/bank-deploy.js';
+import { ALL_FINISHED, BANK, deployUnderEvents } from '../guarantees/operations/deploys/bank-deploy.js';
 import {
   CLEAN_ENDING,
   deployEditor,
   EDITOR,
   IN_FLIGHT,
   TRANSPORTS,
-} from '../guarantees/deploys/editor-deploy.js';
-import { deployRentals, NOTHING_LOST, PLATFORMS, RENTALS } from '../guarantees/deploys/rentals-deploy.js';
+} from '../guarantees/operations/deploys/editor-deploy.js';
+import {
+  deployRentals,
+  NOTHING_LOST,
+  PLATFORMS,
+  RENTALS,
+} from '../guarantees/operations/deploys/rentals-deploy.js';
 import { API, describeApi } from '../nest/routes/api-behaviour.js';
 import type { Commands } from '../nest/routes/api-process.js';
 import { CLIENT_STREAMS, describeClientStreams } from '../nest/transports/client-streams.js';

@@ -2,7 +2,7 @@ import { createLockTables } from 'nestjs-distributed-lock/typeorm';
 import { DataSource } from 'typeorm';
 
 import type { StorageSettings } from '../../apps/demo-harness/src/storage/storage-settings.js';
-import { acceptedSince, recordHistory } from '../guarantees/races/random-owners-history.js';
+import { acceptedSince, recordHistory } from '../guarantees/locks/races/random-owners-history.js';
 import { Account } from './account.entity.js';
 import { accountDatabase } from './worker.module.js';
 

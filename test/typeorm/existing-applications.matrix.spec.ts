@@ -11,7 +11,7 @@ import {
 import pg from 'pg';
 import { DataSource, type QueryRunner } from 'typeorm';
 
-import { addBill, bill } from '../guarantees/guard-advice/boot-programs.js';
+import { addBill, bill } from '../guarantees/fences/guard-advice/boot-programs.js';
 import { describeOnDatabases, type TestDatabase } from '../support/databases.js';
 
 const Bill = bill({ key: 'bill:<id>' });

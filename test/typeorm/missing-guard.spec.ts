@@ -18,7 +18,7 @@ import {
   unfenced,
 } from 'nestjs-distributed-lock/typeorm';
 
-import { reportOn } from '../../libs/distributed-lock/src/cli/audit.js';
+import { reportOn } from '../../libs/distributed-lock/src/operations/cli/audit.js';
 import { databases, type TestDatabase } from '../support/databases.js';
 import { Invoice, InvoiceLine, Label } from '../support/invoices.js';
 import { elsewhere, Owners } from '../support/owners.js';

@@ -3,6 +3,6 @@ import { describeWithTypeOrm03 } from './typeorm-0.3.js';
 jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 
 describeWithTypeOrm03(
-  '../guarantees/differential/extensions/extension-points',
-  '../guarantees/differential/extensions/extensions.both',
+  '../guarantees/fences/differential/extensions/extension-points',
+  '../guarantees/fences/differential/extensions/extensions.both',
 );

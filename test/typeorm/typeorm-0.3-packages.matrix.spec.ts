@@ -10,6 +10,6 @@ jest.mock('typeorm/driver/postgres/PostgresQueryRunner', () =>
 );
 
 describeWithTypeOrm03(
-  '../guarantees/readme/row-level-security.matrix',
-  '../guarantees/readme/encrypted-columns.matrix',
+  '../guarantees/manual/readme/row-level-security.matrix',
+  '../guarantees/manual/readme/encrypted-columns.matrix',
 );

@@ -3,8 +3,8 @@ import { describeWithTypeOrm03 } from './typeorm-0.3.js';
 jest.mock('typeorm', () => jest.requireActual<object>('typeorm-0.3'));
 
 describeWithTypeOrm03(
-  '../guarantees/write-paths/write-paths.both',
-  '../guarantees/spellings/one-key.both',
-  '../guarantees/spellings/programs.both',
-  '../guarantees/read-only/replica-reads.both',
+  '../guarantees/fences/write-paths/write-paths.both',
+  '../guarantees/fences/spellings/one-key.both',
+  '../guarantees/fences/spellings/programs.both',
+  '../guarantees/fences/read-only/replica-reads.both',
 );

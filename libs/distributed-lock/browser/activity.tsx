@@ -1,7 +1,7 @@
 import type { JSX, RenderableProps } from 'preact';
 import { useState } from 'preact/hooks';
 
-import type { DashboardView } from '../src/dashboard/view.js';
+import type { DashboardView } from '../src/operations/dashboard/view.js';
 import { printable } from '../src/core/errors/printable.js';
 import {
   callHash,

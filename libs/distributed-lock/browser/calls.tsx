@@ -2,7 +2,7 @@ import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
 
 import type { CallView } from '../src/idempotency/index.js';
-import type { DashboardView } from '../src/dashboard/view.js';
+import type { DashboardView } from '../src/operations/dashboard/view.js';
 import { shellCommand } from '../src/core/activity/format.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { printable } from '../src/core/errors/printable.js';

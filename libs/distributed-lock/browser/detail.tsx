@@ -1,7 +1,7 @@
 import type { ComponentChildren, JSX } from 'preact';
 import { useLayoutEffect, useRef } from 'preact/hooks';
 
-import type { DashboardView } from '../src/dashboard/view.js';
+import type { DashboardView } from '../src/operations/dashboard/view.js';
 import type { LockStatus } from '../src/core/activity/lock-views.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { printable } from '../src/core/errors/printable.js';

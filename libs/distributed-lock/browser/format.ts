@@ -1,6 +1,6 @@
 import { keyInLogLine, readableKey } from '../src/core/activity/readable-keys.js';
 import { fromPrintable, printable } from '../src/core/errors/printable.js';
-import type { LockRow, DashboardView } from '../src/dashboard/view.js';
+import type { LockRow, DashboardView } from '../src/operations/dashboard/view.js';
 import type { CallView } from '../src/idempotency/index.js';
 
 export const count = (value: number): string => value.toLocaleString('en');

@@ -1,10 +1,10 @@
 import type { ComponentChildren, JSX } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
-import type { LockDetails, DashboardView } from '../src/dashboard/view.js';
+import type { LockDetails, DashboardView } from '../src/operations/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { printable } from '../src/core/errors/printable.js';
-import { shownState } from '../src/nest/jobs/shown-state.js';
+import { shownState } from '../src/jobs/nest/shown-state.js';
 import { changeQuery } from './api.js';
 import { callCount } from './calls.js';
 import {

@@ -1,6 +1,6 @@
 import type { JSX } from 'preact';
 
-import type { LockDetails, DashboardView } from '../src/dashboard/view.js';
+import type { LockDetails, DashboardView } from '../src/operations/dashboard/view.js';
 import { shellCommand } from '../src/core/activity/format.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import {

@@ -1,7 +1,7 @@
 import type { JSX } from 'preact';
 import { useRef } from 'preact/hooks';
 
-import type { LockRow, DashboardQuery, DashboardView } from '../src/dashboard/view.js';
+import type { LockRow, DashboardQuery, DashboardView } from '../src/operations/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { changeQuery } from './api.js';
 import { classes, heldFor, keyIn, lockHash, plural, processName } from './format.js';

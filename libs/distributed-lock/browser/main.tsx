@@ -1,5 +1,5 @@
 /*
- * Renders the view that the server sends once a second. src/dashboard/view.ts filters, sorts and judges.
+ * Renders the view that the server sends once a second. src/operations/dashboard/view.ts filters, sorts and judges.
  * Keys contain user input: render them only as text, never as HTML.
  */
 import { render, type JSX } from 'preact';

@@ -1,7 +1,7 @@
 import type { JSX } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 
-import type { LockDetails } from '../src/dashboard/view.js';
+import type { LockDetails } from '../src/operations/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { forceRelease, showChange } from './api.js';
 import { plural, processName } from './format.js';

@@ -1,4 +1,9 @@
-import type { LockDetails, LockRow, DashboardQuery, DashboardView } from '../src/dashboard/view.js';
+import type {
+  LockDetails,
+  LockRow,
+  DashboardQuery,
+  DashboardView,
+} from '../src/operations/dashboard/view.js';
 import type { CallAction, CallView } from '../src/idempotency/index.js';
 
 /** A key or an id, and optionally `operation`, `caller` and `tenant`. */

@@ -1,6 +1,6 @@
 import type { JSX } from 'preact';
 
-import type { DashboardQuery } from '../src/dashboard/view.js';
+import type { DashboardQuery } from '../src/operations/dashboard/view.js';
 import { changeQuery } from './api.js';
 import { count, keyIn } from './format.js';
 import { COLUMNS, sortBy } from './lock-table.js';

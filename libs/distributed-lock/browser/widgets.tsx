@@ -1,7 +1,7 @@
 import type { JSX } from 'preact';
 import { useRef } from 'preact/hooks';
 
-import type { LockRow, ShownStaleWrite } from '../src/dashboard/view.js';
+import type { LockRow, ShownStaleWrite } from '../src/operations/dashboard/view.js';
 import { readableKey } from '../src/core/activity/readable-keys.js';
 import { classes, clockTime, lockHash, processName } from './format.js';
 import { remainingMs, state } from './state.js';

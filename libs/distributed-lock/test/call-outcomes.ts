@@ -1,7 +1,8 @@
 // Test helpers that give an idempotent call the outcome `unknown`, and read which calls the dashboard then lists.
 
-import { markOutcomeUnknown, type LockService } from '../src/core/index.js';
-import { CallWatch } from '../src/dashboard/call-watch.js';
+import { markOutcomeUnknown } from '../src/core/index.js';
+import type { LockService } from '../src/locks/index.js';
+import { CallWatch } from '../src/operations/dashboard/call-watch.js';
 import type { CallView, IdempotencyService } from '../src/idempotency/index.js';
 
 /**
@@ -14,7 +15,7 @@ export function reportUnknownCommit(): void {
 
 /** The records that the dashboard of this process lists as needing attention. */
 export async function recordsOnDashboard(
-  { inspector, clock }: LockService,
+  { runtime: { inspector, clock } }: LockService,
   idempotency: IdempotencyService,
 ): Promise<readonly CallView[]> {
   const activity = inspector.localActivity(inspector.mainStore);

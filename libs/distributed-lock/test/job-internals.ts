@@ -1,4 +1,4 @@
 // What the tests of scheduled jobs need of the library's internals.
 
-export { Job } from '../src/nest/jobs/job.js';
-export { onlyLogs } from '../src/nest/diagnostics/known-loggers.js';
+export { Job } from '../src/jobs/nest/job.js';
+export { onlyLogs } from '../src/module/shutdown/known-loggers.js';

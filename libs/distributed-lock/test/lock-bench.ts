@@ -1,7 +1,8 @@
 // Fixtures for the unit tests of the core: a `LockService` on a scripted store and a manual clock, and helpers for
 // promises.
 
-import { LockService, type LockEvent, type LockServiceOptions } from '../src/core/index.js';
+import { LockService, type LockServiceOptions } from '../src/locks/index.js';
+import type { LockEvent } from '../src/core/index.js';
 import { ManualClock } from '../src/testing/manual-clock.js';
 import { ScriptedStore } from './scripted-store.js';
 

@@ -1,10 +1,11 @@
-// A replica of test/guarantees/races/permits-under-faults.full.spec.ts. It loads no framework, so that it starts fast.
+// A replica of test/guarantees/locks/races/permits-under-faults.full.spec.ts. It loads no framework, so that it starts fast.
 
 import { randomUUID } from 'node:crypto';
 import { appendFileSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 
-import { isLockError, LockService, type Lease } from '../src/core/index.js';
+import { isLockError, type Lease } from '../src/core/index.js';
+import { LockService } from '../src/locks/index.js';
 import { storesAt } from '../src/store-loader/stores-at.js';
 
 const [url = '', history = '', key = '', permits] = process.argv.slice(2);

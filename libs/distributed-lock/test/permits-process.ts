@@ -1,11 +1,12 @@
-// One of the twenty processes that test/guarantees/races/permits.full.spec.ts starts. It loads only the core, because
+// One of the twenty processes that test/guarantees/locks/races/permits.full.spec.ts starts. It loads only the core, because
 // loading Nest would take most of that test's time.
 
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { Redis } from 'ioredis';
 
-import { hasCode, LockService } from '../src/core/index.js';
+import { hasCode } from '../src/core/index.js';
+import { LockService } from '../src/locks/index.js';
 import { redisStore } from '../src/stores/redis/index.js';
 
 /** The configuration, passed as JSON in the first argument. */

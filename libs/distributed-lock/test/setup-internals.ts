@@ -5,4 +5,4 @@ export { logWarningsWith, TESTED_VERSIONS } from '../src/core/index.js';
 export { isServerAway } from '../src/core/store/connection-errors.js';
 export { WARNINGS } from '../src/core/warnings/catalogue.js';
 export { bindLocks } from '../src/nest/methods/app-services.js';
-export { LockLifecycle } from '../src/nest/lifecycle.js';
+export { LockLifecycle } from '../src/module/lifecycle.js';

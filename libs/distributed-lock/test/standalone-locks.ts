@@ -1,6 +1,7 @@
 // The fixture for unit tests of `@Locked`: a `LockService` on memory stores, which serves objects made with `new`.
 
-import { LockService, type LockEvent, type LockStore } from '../src/core/index.js';
+import { LockService } from '../src/locks/index.js';
+import type { LockEvent, LockStore } from '../src/core/index.js';
 import { serveStandalone } from '../src/nest/methods/app-services.js';
 import { memoryStore } from '../src/stores/memory/index.js';
 

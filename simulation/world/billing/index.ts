@@ -1,4 +1,5 @@
-import { didNotRun, LockService } from '../../../libs/distributed-lock/src/core/index.js';
+import { didNotRun } from '../../../libs/distributed-lock/src/core/index.js';
+import { LockService } from '../../../libs/distributed-lock/src/locks/index.js';
 import {
   IdempotencyService,
   commitMarkerDatabasesOf,
@@ -163,7 +164,7 @@ class Replica {
       defaults: { ttlMs, waitMs: ttlMs, outageWaitMs: story.outageWaitMs },
     }));
     locks.fences.add(bank.fenceFor(machine));
-    commitMarkerDatabasesOf(locks.fences).add(billing.books.for(machine));
+    commitMarkerDatabasesOf(locks.runtime).add(billing.books.for(machine));
     const defaults = { leaseMs: ttlMs, waitMs: ttlMs };
     this.#records = new IdempotencyService({
       store: recordServer.for(machine),

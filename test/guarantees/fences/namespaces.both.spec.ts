@@ -5,7 +5,7 @@ import { unfenced } from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
 import { DataSource } from 'typeorm';
 
-import { reportOn } from '../../../libs/distributed-lock/src/cli/audit.js';
+import { reportOn } from '../../../libs/distributed-lock/src/operations/cli/audit.js';
 import { describeOnDatabases, describeOnEachDatabase, type TestDatabase } from '../../support/databases.js';
 import { leaveToMatrix } from '../../support/suites.js';
 import { API, REJECTED, testClaims, WORKER } from './claims/contract.js';

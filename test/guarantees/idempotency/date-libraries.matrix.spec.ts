@@ -4,7 +4,7 @@ import { compileFunction } from 'node:vm';
 import { transformSync } from 'esbuild';
 import { LockEvents, type ResultClasses } from 'nestjs-distributed-lock';
 
-import { boot } from '../payments/shop.js';
+import { boot } from './payments/shop.js';
 
 const resolve = createRequire(import.meta.url).resolve;
 const dependencyOf = (owner: string, name: string) => createRequire(resolve(owner))(name);

@@ -124,7 +124,7 @@ describeWithServers(['redis', 'postgres'], 'a call with @Idempotent and @Locked'
 
   async function expireLock(): Promise<void> {
     const { qualifiedKey: key, ownerId } = currentLease()!;
-    await locks.storeNamed().release({ key, ownerId, keepForMs: 0 }, 30_000);
+    await locks.runtime.storeNamed().release({ key, ownerId, keepForMs: 0 }, 30_000);
   }
 
   describe.each([
@@ -200,7 +200,7 @@ describeWithServers(['redis', 'postgres'], 'a call with @Idempotent and @Locked'
 
     it('does not lock for a duplicate of a running or completed call', async () => {
       // On the prototype, because a wrapped store is not paired.
-      const release = jest.spyOn(Object.getPrototypeOf(locks.storeNamed()) as LockStore, 'release');
+      const release = jest.spyOn(Object.getPrototypeOf(locks.runtime.storeNamed()) as LockStore, 'release');
       opened.atEnd(() => Promise.resolve(release.mockRestore()));
       const duplicate = async (): Promise<void> => {
         expect(

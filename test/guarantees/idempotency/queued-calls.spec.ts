@@ -10,7 +10,7 @@ import {
 import PQueue from 'p-queue-9';
 import type { EntityManager } from 'typeorm';
 
-import { gate, openCrossing, type Starter } from '../requests/starters.js';
+import { gate, openCrossing, type Starter } from './requests/starters.js';
 import { describeOnEachDialect } from '../../support/databases.js';
 import { Invoice, Label } from '../../support/invoices.js';
 import { elsewhere, Owners, type Owner } from '../../support/owners.js';

@@ -172,7 +172,7 @@ describe('a purge under way when the application closes', () => {
     const purging = service.purge(locks, { batchSize: 10, pauseMs: 60_000 });
     while (purge.mock.calls.length === 0) await sleep(1);
     const closing = app.close();
-    while (!locks.lifecycle.closing.aborted) await sleep(1);
+    while (!locks.runtime.lifecycle.closing.aborted) await sleep(1);
     expect(store.close).not.toHaveBeenCalled();
     endBatch(10);
     await expect(purging).resolves.toBe(10);

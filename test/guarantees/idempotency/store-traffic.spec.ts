@@ -4,8 +4,8 @@ import { ManualClock } from 'nestjs-distributed-lock/testing';
 
 import { mockRecordTransactions } from '../../../libs/distributed-lock/test/step-internals.js';
 import { deferred } from '../../support/deferred.js';
-import { told } from '../steps/provider.js';
-import { collectWarnings } from '../steps/warnings.js';
+import { told } from './steps/provider.js';
+import { collectWarnings } from './steps/warnings.js';
 
 collectWarnings();
 

@@ -15,7 +15,7 @@ import { Column, DataSource, Entity, PrimaryColumn, PrimaryGeneratedColumn } fro
 
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { Opened } from '../../support/opened.js';
-import { exportsOf } from '../payments/recipe-files.js';
+import { exportsOf } from './payments/recipe-files.js';
 
 @Entity()
 @FencedBy('account:<id>')

@@ -2,10 +2,10 @@
 import { type Attempt, LockService, memoryStore, type RunOnceOptions } from 'nestjs-distributed-lock';
 
 import { deferred } from '../../support/deferred.js';
-import { UNFINISHED } from '../steps/one-call.js';
-import { told } from '../steps/provider.js';
-import { timedCall } from '../steps/timed-call.js';
-import { collectWarnings } from '../steps/warnings.js';
+import { UNFINISHED } from './steps/one-call.js';
+import { told } from './steps/provider.js';
+import { timedCall } from './steps/timed-call.js';
+import { collectWarnings } from './steps/warnings.js';
 
 collectWarnings();
 

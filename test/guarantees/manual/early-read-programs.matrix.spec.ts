@@ -9,7 +9,7 @@ import { DataSource, EntityManager, MoreThan, Not, type ObjectLiteral, type Repo
 
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
 import { until } from '../../support/eventually.js';
-import { exportsOf } from '../payments/recipe-files.js';
+import { exportsOf } from '../idempotency/payments/recipe-files.js';
 import * as rejected from './rejected-programs.js';
 
 let page: Awaited<ReturnType<typeof exportsOf>>;

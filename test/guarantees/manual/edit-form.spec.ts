@@ -2,8 +2,8 @@
 import { DataSource, EntityManager } from 'typeorm';
 
 import { describeOnDatabases } from '../../support/databases.js';
-import { exportsOf } from '../payments/recipe-files.js';
-import { boot } from '../payments/shop.js';
+import { exportsOf } from '../idempotency/payments/recipe-files.js';
+import { boot } from '../idempotency/payments/shop.js';
 
 const MANAGER = {
   provide: EntityManager,

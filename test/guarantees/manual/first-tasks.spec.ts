@@ -8,8 +8,8 @@ import { Idempotent, LockContext } from 'nestjs-distributed-lock';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 import request from 'supertest';
 
-import { exportsOf } from '../payments/recipe-files.js';
-import { afterTest, boot, told } from '../payments/shop.js';
+import { exportsOf } from '../idempotency/payments/recipe-files.js';
+import { afterTest, boot, told } from '../idempotency/payments/shop.js';
 
 it('takes a lock by hand, and releases it at the end of the block', async () => {
   const { reindex } = await exportsOf('docs/locks/locking.md');

@@ -8,7 +8,7 @@ import { FastifyAdapter } from '@nestjs/platform-fastify';
 import { DistributedLockModule, Idempotent, Locked } from 'nestjs-distributed-lock';
 
 import { Opened } from '../../support/opened.js';
-import { exportsOf } from '../payments/recipe-files.js';
+import { exportsOf } from '../idempotency/payments/recipe-files.js';
 
 const onlyRecipe = (code: string) =>
   /^\/\/ src\/(?:tenancy|tenant\.interceptor)\.ts/.test(code) ? code : '';

@@ -24,7 +24,7 @@ import {
   type RedisServer,
   type TcpProxy,
 } from '../../support/servers/index.js';
-import { exportsOf } from '../payments/recipe-files.js';
+import { exportsOf } from '../idempotency/payments/recipe-files.js';
 import * as handMade from './hand-made-locks.js';
 
 const programs = async () => ({

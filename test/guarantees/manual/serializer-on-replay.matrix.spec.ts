@@ -9,7 +9,7 @@ import {
 } from '@nestjs/common';
 
 import { Applications, OF_ANN } from '../../nest/routes/applications.js';
-import { exportsOf } from '../payments/recipe-files.js';
+import { exportsOf } from '../idempotency/payments/recipe-files.js';
 
 function validate(order: unknown) {
   const { createdAt } = order as { createdAt: unknown };

@@ -3,7 +3,7 @@ import { toHttpException } from 'nestjs-distributed-lock';
 
 import { describeOnDatabases } from '../../support/databases.js';
 import { elsewhere, type Owner, Owners } from '../../support/owners.js';
-import { exportsOf } from '../payments/recipe-files.js';
+import { exportsOf } from '../idempotency/payments/recipe-files.js';
 
 describeOnDatabases(['postgres'], 'the account of the manual', (start) => {
   let Account: new () => { id: number; balance: number; label: string };

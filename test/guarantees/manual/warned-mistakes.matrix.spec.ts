@@ -5,7 +5,7 @@ import { DistributedLockTypeOrmModule } from 'nestjs-distributed-lock/typeorm';
 import { Pool } from 'pg';
 
 import { describeOnDatabases, type TestDatabase } from '../../support/databases.js';
-import { Applications } from '../setup/application.js';
+import { Applications } from '../checks/application.js';
 
 describeOnDatabases(['postgres'], 'a mistake that only warns', (start) => {
   let database: TestDatabase;

@@ -1,4 +1,4 @@
-import { timedCall } from '../steps/timed-call.js';
+import { timedCall } from '../idempotency/steps/timed-call.js';
 
 it('offers only what helps for a call that 0.6 has stopped as code-changed, also for a method without recover', async () => {
   const { run, charge, service, key, provider, reasons } = timedCall();

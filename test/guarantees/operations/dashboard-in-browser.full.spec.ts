@@ -203,7 +203,7 @@ describeWithServers(['chromium'], 'The page, with locks in a SQLite file', () =>
       office.shows('.violations', /^Invoice: update\(\)\s+2\n[^]*writeUnlocked[^]*Fix: Put @Locked/),
     ));
   it('shows that the idempotency records were lost', async () => {
-    office.locks.inspector.noteRecordLoss();
+    office.locks.runtime.inspector.noteRecordLoss();
     await office.shows('#side', /Idempotency records lost\s+Detected .* ago/i);
   });
   hasNoErrors(office);

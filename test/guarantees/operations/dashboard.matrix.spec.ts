@@ -354,7 +354,7 @@ describe('the calls of the dashboard', () => {
   it('are listed while only the lock store is unavailable', async () => {
     const { app, url, locks } = await serve({}, { records: memoryIdempotencyStore() });
     await pay(app.get(IdempotencyService));
-    jest.spyOn(locks.inspector, 'snapshot').mockRejectedValue(new Error('unavailable'));
+    jest.spyOn(locks.runtime.inspector, 'snapshot').mockRejectedValue(new Error('unavailable'));
     const page = watch(`${url}/locks/live`);
     await eventually(() => expect(page.views[0]).toMatchObject({ awayMs: expect.any(Number) }));
     expect(lastCalls(page)).toMatchObject({ isUnavailable: false, unfinished: [{ key: 'payment:42' }] });

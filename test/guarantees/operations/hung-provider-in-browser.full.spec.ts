@@ -172,7 +172,7 @@ describeWithServers(['chromium'], 'An incident', () => {
           '#side',
           /<img src=x.*\d[^]*POST \/invoices\/:id\/pay · caller user-7\s+and 199 other calls/,
         );
-        const { inspector } = app.get(LockService);
+        const { inspector } = app.get(LockService).runtime;
         const reported = (await inspector.snapshot(inspector.mainStore))!.past.settled;
         expect(reported).toMatchObject([{ key: '' }]);
         expect(JSON.stringify(reported)).not.toMatch(/<img|user-7/);

@@ -93,7 +93,7 @@ describeWithServers(['redis'], 'a Redis that has lost its records', () => {
     expect(besidesOutage).toEqual([expect.stringMatching(/^\[RECORDS_LOST\].*appendonly yes/)]);
     expect(await registry.metrics()).toContain('idempotency_record_losses_total{store="redis"} 1');
     await eventually(async () =>
-      expect((await locks.inspector.snapshot())?.past.recordsLostAgoMs).toBeGreaterThanOrEqual(0),
+      expect((await locks.runtime.inspector.snapshot())?.past.recordsLostAgoMs).toBeGreaterThanOrEqual(0),
     );
   });
 

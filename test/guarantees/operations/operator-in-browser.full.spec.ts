@@ -291,7 +291,7 @@ describeWithServers(['redis', 'postgres', 'chromium'], 'An operator', () => {
 
         await stale(async () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1_100), 1_000);
         await stale(async () => {
-          const store = b().locks.storeNamed();
+          const store = b().locks.runtime.storeNamed();
           const key = b().locks.qualify(lockKey());
           const { ownerId } = (await store.look!(key, SLOW_MS))!;
           await store.release({ key, ownerId, keepForMs: 0 }, SLOW_MS);

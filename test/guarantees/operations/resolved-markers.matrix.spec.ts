@@ -14,8 +14,8 @@ import {
   describeOnEachDialect,
 } from '../../support/databases.js';
 import { runCommand } from '../../support/processes/command-line.js';
-import { exportsOf } from '../payments/recipe-files.js';
-import { afterTest, boot, told, UNFINISHED } from '../payments/shop.js';
+import { exportsOf } from '../idempotency/payments/recipe-files.js';
+import { afterTest, boot, told, UNFINISHED } from '../idempotency/payments/shop.js';
 
 const DAY_MS = 86_400_000;
 const CENTURY = 36_500;

@@ -16,8 +16,8 @@ import { runClient } from '../../support/servers/postgres-clients.js';
 import { describeOnMySqlKin, describeWithServers, startRedis } from '../../support/servers/index.js';
 import { startPostgresPair } from '../../support/servers/postgres-standby.js';
 import { databaseAt } from '../../support/store-places.js';
-import { KeyedProvider } from '../payments/keyed-provider.js';
-import { exportsOf } from '../payments/recipe-files.js';
+import { KeyedProvider } from '../idempotency/payments/keyed-provider.js';
+import { exportsOf } from '../idempotency/payments/recipe-files.js';
 
 const STEPS = readFileSync(join(REPOSITORY, 'docs/production/runbook.md'), 'utf8').split(
   '## After a restore\n',

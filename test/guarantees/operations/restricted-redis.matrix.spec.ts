@@ -2,7 +2,7 @@ import { Redis } from 'ioredis';
 import { storesAt } from 'nestjs-distributed-lock';
 import { inspectRedis, redisStore } from 'nestjs-distributed-lock/redis';
 
-import { run } from '../../../libs/distributed-lock/src/cli/run.js';
+import { run } from '../../../libs/distributed-lock/src/operations/cli/run.js';
 import { isServerAway, logWarningsWith } from '../../../libs/distributed-lock/test/setup-internals.js';
 import { eventually } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';

@@ -132,7 +132,7 @@ describeOn(
       expect(charge.mock.calls[0]?.[1]).toBe(`${namespace}:payment:42:charge#2`);
 
       const locks = new LockService({ namespace, stores: { default: lockStoreAt({ place }) } });
-      const snapshot = await locks.inspector.snapshot().finally(() => locks.close(0));
+      const snapshot = await locks.runtime.inspector.snapshot().finally(() => locks.close(0));
       expect(snapshot?.past.settled).toMatchObject([{ key: 'payment:42', reason: 'asked the bank' }]);
     });
 
@@ -429,7 +429,7 @@ describeOn(
       await follow(said, 'If the step has happened', '"ch_1"');
       expect(await pay('payment:42', timeout(), encrypted)).toEqual({ booked: 'ch_1' });
       const locks = new LockService({ namespace, stores: { default: lockStoreAt({ place }) } });
-      const snapshot = await locks.inspector.snapshot().finally(() => locks.close(0));
+      const snapshot = await locks.runtime.inspector.snapshot().finally(() => locks.close(0));
       expect(snapshot?.past.settled).toMatchObject([{ key: '' }]);
     });
 

@@ -165,7 +165,7 @@ describeOn(['memory', ...SHARED], 'A stopped call', (start) => {
       await owner.die();
       await expect(next.calls.runOnce('refund:1', {}, () => 'ran')).rejects.toMatchObject({ code: STOPPED });
       expect(warningsIn(jest.spyOn(Logger.prototype, 'warn'), 'CALL_TAKEN_OVER')).toEqual([]);
-      expect(next.locks.inspector.localActivity().takeovers).toBeUndefined();
+      expect(next.locks.runtime.inspector.localActivity().takeovers).toBeUndefined();
     });
   });
 });

@@ -3,10 +3,10 @@ import { isDeepStrictEqual } from 'node:util';
 
 import { describeOnDatabases } from '../../support/databases.js';
 import { Owners, type Owner } from '../../support/owners.js';
-import { ENTITIES } from '../differential/calls.js';
-import { describeProgram, generateProgram, type Program } from '../differential/programs.js';
-import { type Outcome, runProgram } from '../differential/run-program.js';
-import { Tables } from '../differential/tables.js';
+import { ENTITIES } from '../fences/differential/calls.js';
+import { describeProgram, generateProgram, type Program } from '../fences/differential/programs.js';
+import { type Outcome, runProgram } from '../fences/differential/run-program.js';
+import { Tables } from '../fences/differential/tables.js';
 import { ambientManager, generateLedgerPrograms, Ledger, read } from './ledger-programs.js';
 
 const GROUPS = Number(process.env['CONCURRENT_PROGRAMS'] ?? 25);

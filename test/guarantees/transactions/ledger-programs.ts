@@ -8,7 +8,7 @@ import type { EntityManager } from 'typeorm';
 import { Invoice } from '../../support/invoices.js';
 import type { Owner } from '../../support/owners.js';
 import { seededRandom } from '../../support/seed.js';
-import { Note } from '../differential/calls.js';
+import { Note } from '../fences/differential/calls.js';
 
 /** Stands for nestjs-cls. Pass its store as `currentManager`. */
 export const ambientManager = new AsyncLocalStorage<EntityManager>();

@@ -106,7 +106,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'A TypeORM call whose connection fa
       name: 'SessionEndedError',
       outcome: 'unknown',
     });
-    await until('the lock is free', () => owner.locks.leases.length === 0);
+    await until('the lock is free', () => owner.locks.runtime.leases.length === 0);
     await expect(once(() => run(hang))).rejects.toMatchObject(UNKNOWN);
     resume();
     await expect(late).rejects.toMatchObject({

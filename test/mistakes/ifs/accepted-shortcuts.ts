@@ -7,7 +7,7 @@
 export type AcceptedShortcuts = Readonly<Record<string, Readonly<Record<string, string>>>>;
 
 export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
-  'core/locks/second-keys.ts': {
+  'locks/second-keys.ts': {
     'if (stored.length === 0 && !rendered)': 'It saves a set and some arrays. The list would be empty too.',
     'if (requests.every(':
       'It saves two maps. The requests have distinct keys, so they would come back in the same order.',
@@ -56,7 +56,7 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     "if (typeof type !== 'function')":
       'It narrows a type. A call without its object was rejected before, and an instance has a constructor.',
   },
-  'nest/queue-workers.ts': {
+  'module/shutdown/queue-workers.ts': {
     'if (this.#stops.has(connection))':
       'It saves a second wrapper for a connection that two providers list. Each message would be tracked twice, for the same time.',
   },
@@ -108,10 +108,6 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
   },
   'typeorm/guard/transactions/rollback-hooks.ts': {
     'if (!transaction?.rejection)': 'It saves an async context, which is read only after a rejection.',
-  },
-  'typeorm/guard/transactions/transaction-context.ts': {
-    'if (tenant === undefined)':
-      "It spares a DataSource the checks inside another one's transaction. A shared context gives the same results, as it does for tenants.",
   },
   'typeorm/guard/transactions/transaction-leases.ts': {
     'if (tracked === leases || transaction.leases.size':

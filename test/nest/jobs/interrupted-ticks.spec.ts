@@ -1,4 +1,4 @@
-// An interrupted tick has failed, unless its job has `onCrash: 'rerun'`. test/guarantees/schedules/ticks.full.spec.ts kills
+// An interrupted tick has failed, unless its job has `onCrash: 'rerun'`. test/guarantees/jobs/schedules/ticks.full.spec.ts kills
 // real processes.
 import { Inject } from '@nestjs/common';
 import { Cron, SchedulerRegistry } from '@nestjs/schedule';

@@ -1,4 +1,4 @@
-// What ticks, `pause()`, `resume()` and `runNow()` report when the store fails. test/guarantees/schedules has the sweep
+// What ticks, `pause()`, `resume()` and `runNow()` report when the store fails. test/guarantees/jobs/schedules has the sweep
 // of such faults on Redis.
 import { Cron, Interval } from '@nestjs/schedule';
 import { CronJob } from 'cron';

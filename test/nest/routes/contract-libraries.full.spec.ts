@@ -5,7 +5,7 @@ import { ConsoleLogger, Controller, Headers, Inject, type ModuleMetadata, Req } 
 import { NestFactory } from '@nestjs/core';
 import { DistributedLockModule, Idempotent, Locked, SkipIdempotency } from 'nestjs-distributed-lock';
 
-import { exportsOf } from '../../guarantees/payments/recipe-files.js';
+import { exportsOf } from '../../guarantees/idempotency/payments/recipe-files.js';
 import { Opened } from '../../support/opened.js';
 import { loadContractLibraries } from './contract-libraries.js';
 

@@ -8,7 +8,7 @@ import {
 } from 'nestjs-distributed-lock/typeorm';
 import { Column, DataSource, Entity, PrimaryColumn } from 'typeorm';
 
-import { exportsOf } from '../../guarantees/payments/recipe-files.js';
+import { exportsOf } from '../../guarantees/idempotency/payments/recipe-files.js';
 import { describeWithServers, startPostgres, startRedis } from '../../support/servers/index.js';
 import { Calls, type HttpApp } from '../idempotent/http-adapters.js';
 import { Applications } from './applications.js';

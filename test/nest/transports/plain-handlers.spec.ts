@@ -131,7 +131,7 @@ class Handlers {
   @intercept((next) => next.handle().pipe(timeout(1)))
   async slow() {
     await this.book('debit');
-    await once(this.locks.lifecycle.closing, 'abort');
+    await once(this.locks.runtime.lifecycle.closing, 'abort');
     await this.book('credit');
   }
 

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 
 import { createConnection } from 'mysql2/promise';
 
-import { run } from '../../../libs/distributed-lock/src/cli/run.js';
+import { run } from '../../../libs/distributed-lock/src/operations/cli/run.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { locate } from '../../support/servers/binaries.mjs';
 import { describeWithServers } from '../../support/servers/index.js';

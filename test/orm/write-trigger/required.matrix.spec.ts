@@ -4,7 +4,7 @@ import { DistributedLockModule, lockKey, LockService } from 'nestjs-distributed-
 import { FencedDatabase, removeWriteTriggerSql } from 'nestjs-distributed-lock/orm';
 import { installWriteTriggerSql as guardTriggerSql } from 'nestjs-distributed-lock/typeorm';
 
-import { reportOn } from '../../../libs/distributed-lock/src/cli/audit.js';
+import { reportOn } from '../../../libs/distributed-lock/src/operations/cli/audit.js';
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { describeOnDatabases } from '../../support/databases.js';
 import { runCommand } from '../../support/processes/command-line.js';

@@ -5,7 +5,7 @@ import { DistributedLockModule, Idempotent, LockService } from 'nestjs-distribut
 import type { FencedMongoDatabase } from 'nestjs-distributed-lock/mongodb';
 import { LockTesting } from 'nestjs-distributed-lock/testing';
 
-import { exportsOf } from '../../guarantees/payments/recipe-files.js';
+import { exportsOf } from '../../guarantees/idempotency/payments/recipe-files.js';
 import { Opened } from '../../support/opened.js';
 import { describeWithServers, startMongoReplicaSet } from '../../support/servers/index.js';
 

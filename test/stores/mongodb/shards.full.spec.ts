@@ -7,7 +7,7 @@ import type { ClientSession, MongoError } from 'mongodb';
 import type { Model } from 'mongoose';
 import { mongodbIdempotencyStore, mongodbStore } from 'nestjs-distributed-lock/mongodb';
 
-import { exportsOf } from '../../guarantees/payments/recipe-files.js';
+import { exportsOf } from '../../guarantees/idempotency/payments/recipe-files.js';
 import { Opened } from '../../support/opened.js';
 import {
   describeWithServers,

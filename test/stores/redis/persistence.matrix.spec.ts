@@ -19,7 +19,7 @@ import {
 } from 'nestjs-distributed-lock';
 import { redisStore } from 'nestjs-distributed-lock/redis';
 
-import { reportOn } from '../../../libs/distributed-lock/src/cli/audit.js';
+import { reportOn } from '../../../libs/distributed-lock/src/operations/cli/audit.js';
 import { loggedApp, setNodeEnv } from '../../nest/setups/logged-app.js';
 import { until } from '../../support/eventually.js';
 import { Opened } from '../../support/opened.js';

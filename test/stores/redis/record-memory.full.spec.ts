@@ -5,7 +5,7 @@ import { Injectable } from '@nestjs/common';
 import { Redis } from 'ioredis';
 import { Idempotent } from 'nestjs-distributed-lock';
 
-import { boot } from '../../guarantees/load/application.js';
+import { boot } from '../../guarantees/locks/load/application.js';
 import { Opened } from '../../support/opened.js';
 import { describeWithServers, startRedis } from '../../support/servers/index.js';
 

@@ -2,12 +2,12 @@ import { execFileSync, spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { join } from 'node:path';
 
-import { run } from '../../../libs/distributed-lock/src/cli/run.js';
+import { run } from '../../../libs/distributed-lock/src/operations/cli/run.js';
 import { REPOSITORY } from '../../architecture/repository-files.js';
 
 /** Runs TypeScript in a child process. */
 export const RUNNER = join(REPOSITORY, 'test/support/processes/run-typescript.mjs');
-const PROGRAM = join(REPOSITORY, 'libs/distributed-lock/src/cli/main.ts');
+const PROGRAM = join(REPOSITORY, 'libs/distributed-lock/src/operations/cli/main.ts');
 
 /** What the command has printed, and how it has ended. */
 interface Ending {

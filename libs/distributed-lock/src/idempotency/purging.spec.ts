@@ -1,7 +1,7 @@
 import { ManualClock } from '../../test/lock-bench.js';
-import { LockService } from '../core/index.js';
+import { LockService } from '../locks/index.js';
 import { memoryIdempotencyStore, memoryStore } from '../stores/memory/index.js';
-import { IdempotencyService } from './index.js';
+import { IdempotencyService } from './idempotency-service.js';
 
 it('keeps a period that is set while a purge runs', async () => {
   const clock = new ManualClock();

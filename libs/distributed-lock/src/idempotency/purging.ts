@@ -13,9 +13,9 @@ import {
   withinTime,
   type Clock,
   type Lease,
-  type LockService,
   type Timer,
 } from '../core/index.js';
+import type { LockService } from '../locks/index.js';
 import type { IdempotencyListeners } from './outcomes/idempotency-events.js';
 import type { IdempotencyStore } from './store/idempotency-store.js';
 

@@ -7,7 +7,6 @@ import {
   receivedTokens,
   type KeyTemplate,
   type Lease,
-  type LockService,
   matchKey,
   mistakesOf,
   mistakeText,
@@ -15,8 +14,9 @@ import {
   raiseOnce,
   rejectMistakes,
   unavailableDatabase,
-  type TransactionTracker,
 } from '../core/index.js';
+import type { LockService } from '../locks/index.js';
+import { type TransactionTracker, type PinnedToken, SessionWatch } from '../transaction/index.js';
 import {
   DatabaseFence,
   FENCE_TABLE,
@@ -35,7 +35,7 @@ import {
   type SqlSession,
 } from '../sql/index.js';
 import { keyDigests } from '../sql/write-trigger/index.js';
-import { type PinnedToken, SessionWatch, TenantKeys } from '../transaction/index.js';
+import { TenantKeys } from '../fences/index.js';
 import type { Nesting } from './nesting.js';
 import type { Owners } from './transaction-tokens.js';
 import { PoolMeter } from './pool-meter.js';

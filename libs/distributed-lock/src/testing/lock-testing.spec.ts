@@ -1,7 +1,8 @@
 import { Injectable } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 
-import { currentLease, lockKey, LockService } from '../core/index.js';
+import { currentLease, lockKey } from '../core/index.js';
+import { LockService } from '../locks/index.js';
 import { Locked } from '../nest/index.js';
 import { LockTesting } from './lock-testing.js';
 import { ManualClock } from './manual-clock.js';

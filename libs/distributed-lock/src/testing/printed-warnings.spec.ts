@@ -3,7 +3,8 @@ import { Test, type TestingModule } from '@nestjs/testing';
 
 import { memoryIdempotencyStore } from '../stores/memory/index.js';
 import { LockTesting } from './index.js';
-import { DistributedLockModule, Idempotent, Locked, type IdempotencyModuleOptions } from '../nest/index.js';
+import { DistributedLockModule } from '../module/index.js';
+import { Idempotent, Locked, type IdempotencyModuleOptions } from '../nest/index.js';
 
 class Receipt {
   id = '1';

@@ -1,6 +1,7 @@
 // Brings the library's state in line with a database that a test has emptied. `LockTesting.resetDatabase()` calls it.
 
-import { LockConfigInvalidError, LockService, warnOnce } from '../core/index.js';
+import { LockConfigInvalidError, warnOnce } from '../core/index.js';
+import { LockService } from '../locks/index.js';
 import { commitMarkerDatabasesOf } from '../idempotency/index.js';
 import { idempotencyOf } from '../nest/index.js';
 
@@ -16,8 +17,8 @@ export async function resetDatabase(target: ResetTarget, empty: (() => unknown) 
   if (empty !== undefined && typeof empty !== 'function')
     throw invalid('needs a function as its second argument: () => dataSource.synchronize(true)');
   await locks.fences.resetForTest(empty);
-  await commitMarkerDatabasesOf(locks.fences).resetForTest();
-  for (const store of locks.allStores) await store.resetForTest?.();
+  await commitMarkerDatabasesOf(locks.runtime).resetForTest();
+  for (const store of locks.runtime.stores) await store.resetForTest?.();
   const idempotency = idempotencyOf(locks)?.service;
   if (idempotency && !(await idempotency.resetForTest()))
     warnOnce('RECORDS_NOT_RESET', { store: idempotency.storeKind });

@@ -1,4 +1,4 @@
-export { CallSite, CAPTURES_PER_PLACE } from './call-site.js';
+export { driverCode } from './model/driver-code.js';
 export {
   type Hazard,
   isQueryTimeout,
@@ -11,29 +11,25 @@ export {
   RolledBackAtCommitError,
   SessionEndedError,
   unsafeWrite,
-} from './errors.js';
-export { driverCode } from './driver-code.js';
+} from './model/errors.js';
+export { OpenCall, tieRecords } from './model/open-call.js';
+export type { FenceRow, PinnedToken } from './model/pinned-token.js';
 export {
-  claimNotes,
-  type ClaimStore,
-  type ClaimWrite,
-  type FenceRow,
-  isNewestToken,
-  ownerRejection,
-  type PinnedToken,
-  PURGED_FENCE_HINT,
-  requireFromThePast,
-  staleTokenError,
-  staleWriteEvent,
-  type StoredClaim,
-  TableClaims,
-  TenantKeys,
-  voidTransaction,
-} from './fence/index.js';
-export { collectUntracked, markTracked } from './handles/index.js';
-export type { Effect, SavepointCommand } from './statement.js';
-export { IdempotentCall, tieRecords } from './idempotent-call.js';
-export { SessionWatch, type WatchedConnection } from './session-watch.js';
-export { type SnapshotProbe, Transaction } from './transaction.js';
-export { heldHere, isUnfenced, requireReason, unfenced } from './unfenced.js';
-export { isPgPool, tolerateEndedSessions } from './pg-pools.js';
+  acquireOrResume,
+  type Candidate,
+  isProvisional,
+  type PendingCall,
+  type ResumeRules,
+  RetainedLocks,
+  type RunInContext,
+} from './model/retained-locks.js';
+export type { Effect, SavepointCommand } from './model/statement.js';
+export type { OuterTransaction, TransactionOutcome } from './model/transaction-end.js';
+export { type SnapshotProbe, Transaction } from './model/transaction.js';
+export { OpenTransactions, type TransactionTracker } from './open-transactions.js';
+export { isPgPool, tolerateEndedSessions } from './sessions/pg-pools.js';
+export { SessionWatch, type WatchedConnection } from './sessions/session-watch.js';
+export { type AmbientSource, AmbientTransactions } from './untracked/ambient-transactions.js';
+export { collectUntracked, markTracked } from './untracked/handles.js';
+export { useTransactionFinder } from './untracked/transaction-finder.js';
+export type { UntrackedCall } from './untracked/untracked-transactions.js';

@@ -1,5 +1,5 @@
 // What the claim of a table does with each data layer.
-import { reportOn } from '../../../../libs/distributed-lock/src/cli/audit.js';
+import { reportOn } from '../../../../libs/distributed-lock/src/operations/cli/audit.js';
 import { deferred } from '../../../support/deferred.js';
 import { runCommand } from '../../../support/processes/command-line.js';
 import type { Bank, Programs } from './programs.js';

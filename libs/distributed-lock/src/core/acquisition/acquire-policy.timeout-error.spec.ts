@@ -1,5 +1,5 @@
 import { lockBench, outcomeOf } from '../../../test/lock-bench.js';
-import type { LockServiceOptions } from '../locks/service-options.js';
+import type { LockServiceOptions } from '../../locks/index.js';
 import type { Holder } from '../store/store.js';
 
 const HOLDER: Holder = { ownerId: 'another', token: 7, heldMs: 60_000, remainingMs: null };

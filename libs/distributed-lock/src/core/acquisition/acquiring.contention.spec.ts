@@ -3,7 +3,7 @@ import { setImmediate as turn } from 'node:timers/promises';
 import { lockBench, ManualClock, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { after, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { LockService } from '../locks/lock-service.js';
+import { LockService } from '../../locks/index.js';
 
 const KEY = 'invoice:1';
 const CROWD = 1_200;

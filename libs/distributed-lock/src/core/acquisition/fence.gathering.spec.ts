@@ -52,13 +52,7 @@ describe('the allowed delay of a fence raise', () => {
 
   it('is 0 in an open transaction, which occupies a connection', async () => {
     const { locks, delaysMs } = setUp();
-    locks.fences.add({
-      raise: () => Promise.resolve(),
-      tracker: {
-        calls: { runIdempotent: (_key, run) => run(), outerTransactions: () => [] },
-        isInTransaction: () => true,
-      },
-    });
+    locks.runtime.transactions.add({ isInTransaction: () => true });
     await locks.withLock('invoice:1', TIMING, work);
     expect(delaysMs).toEqual([0]);
   });

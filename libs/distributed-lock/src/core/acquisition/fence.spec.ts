@@ -4,7 +4,6 @@ import { warningsIn } from '../../../test/spied-warnings.js';
 import { type Lease } from '../leases/lease.js';
 import { FencedOutError } from '../errors/errors.js';
 import { type Fence } from './fence.js';
-import type { CommitHook, TransactionOutcome, TransactionTracker } from './transaction-tracker.js';
 
 const KEY = 'invoice:1';
 const TTL = { ttlMs: 3_000 };
@@ -295,7 +294,7 @@ describe('an idempotent call', () => {
     locks.fences.add(fenceThat(() => Promise.resolve())); // has no transactions
     const remove = locks.fences.add(barring('archive'));
     const call = (): Promise<unknown> =>
-      locks.fences.barOpenTransactions(KEY, () => Promise.resolve(steps.push('call')));
+      locks.runtime.runIdempotent(KEY, () => Promise.resolve(steps.push('call')));
     await call();
     expect(steps).toEqual([
       'archive bars invoice:1',
@@ -308,36 +307,5 @@ describe('an idempotent call', () => {
     steps.length = 0;
     await call();
     expect(steps).toEqual(['billing bars invoice:1', 'call', 'billing ends']);
-  });
-
-  it.each<[TransactionOutcome, TransactionOutcome, TransactionOutcome]>([
-    ['committed', 'committed', 'committed'],
-    ['rolled-back', 'rolled-back', 'rolled-back'],
-    ['committed', 'rolled-back', 'unknown'],
-    ['rolled-back', 'committed', 'unknown'],
-  ])('that has written in two transactions, which end as %s and %s, is %s', async (first, last, expected) => {
-    const { locks } = lockBench();
-    const hooks: CommitHook[] = [];
-    const tracker = (): TransactionTracker => ({
-      calls: {
-        runIdempotent: (_key, work) => work(),
-        outerTransactions: () => [{ defer: (hook) => void hooks.push(hook) }],
-      },
-    });
-    for (const members of [{ tracker: tracker() }, {}, { tracker: tracker() }])
-      locks.fences.add({ raise: settled, ...members });
-    const outcomes: TransactionOutcome[] = [];
-    locks.fences.outerTransaction()?.defer({
-      beforeCommit: () => {
-        throw new Error('the record is lost');
-      },
-      settle: async (outcome) => void outcomes.push(outcome),
-    });
-
-    for (const hook of hooks) expect(() => hook.beforeCommit()).toThrow('the record is lost');
-    await hooks[0]?.settle(first);
-    expect(outcomes).toEqual([]);
-    await hooks[1]?.settle(last);
-    expect(outcomes).toEqual([expected]);
   });
 });

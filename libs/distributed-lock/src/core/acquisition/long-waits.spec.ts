@@ -1,15 +1,14 @@
 import { lockBench, ManualClock, outcomeOf, type LockBench } from '../../../test/lock-bench.js';
 import { after } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { LockService } from '../locks/lock-service.js';
-import type { LockServiceOptions } from '../locks/service-options.js';
+import { LockService, type LockServiceOptions } from '../../locks/index.js';
 
 const KEY = 'account:1';
 
 /** Runs `work` as the last attempt of a queue job. The result says how it has ended, and when. */
 function inLastAttempt({ locks, clock }: Pick<LockBench, 'locks' | 'clock'>, work: () => Promise<unknown>) {
   const startedAtMs = clock.monotonicMs();
-  return outcomeOf(locks.lifecycle.runFetched(work, true)).then((outcome) => ({
+  return outcomeOf(locks.runtime.lifecycle.runFetched(work, true)).then((outcome) => ({
     outcome: outcome instanceof Error ? Reflect.get(outcome, 'code') : outcome,
     seconds: Math.round((clock.monotonicMs() - startedAtMs) / 1_000),
   }));
@@ -132,8 +131,8 @@ describe('a call that nobody retries', () => {
 
   it('gives up halfway through the grace period, even if it began during the drain', async () => {
     const bench = await behindHolder(3_600_000);
-    const leave = bench.locks.lifecycle.track();
-    const drained = bench.locks.lifecycle.drain(40_000);
+    const leave = bench.locks.runtime.lifecycle.track();
+    const drained = bench.locks.runtime.lifecycle.drain(40_000);
     await bench.clock.advance(1_000);
     const calls = [deposit(bench), deposit(bench)];
     leave();
@@ -145,7 +144,7 @@ describe('a call that nobody retries', () => {
 
 it('a job that has attempts left gives up after 5 seconds', async () => {
   const { locks, clock } = await behindHolder(15_000);
-  const call = outcomeOf(locks.lifecycle.runFetched(() => locks.withLock(KEY, () => 'booked')));
+  const call = outcomeOf(locks.runtime.lifecycle.runFetched(() => locks.withLock(KEY, () => 'booked')));
   await clock.advance(20_000);
   expect(await call).toMatchObject({ code: 'LOCK_TIMEOUT' });
 });

@@ -1,7 +1,7 @@
 import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
 import { after, ScriptedStore } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { LockService } from '../locks/lock-service.js';
+import { LockService } from '../../locks/index.js';
 import type { Holder, LockStore } from '../store/store.js';
 
 const KEY = 'export';

@@ -1,6 +1,6 @@
 import { lockBench, ManualClock, outcomeOf } from '../../../test/lock-bench.js';
 import { after, noResponse, ScriptedStore } from '../../../test/scripted-store.js';
-import { LockService } from '../locks/lock-service.js';
+import { LockService } from '../../locks/index.js';
 
 const KEY = 'invoice:1';
 

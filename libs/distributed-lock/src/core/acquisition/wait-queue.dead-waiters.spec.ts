@@ -1,6 +1,6 @@
 import { ManualClock } from '../../../test/lock-bench.js';
 import { after, ScriptedStore } from '../../../test/scripted-store.js';
-import { LockService } from '../locks/lock-service.js';
+import { LockService } from '../../locks/index.js';
 import type { LockStore } from '../store/store.js';
 
 const KEY = 'account:house';

@@ -1,7 +1,7 @@
 import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
 import { after, connectionRefused, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { LockService } from '../locks/lock-service.js';
+import { LockService } from '../../locks/index.js';
 import type { LockStore, WaitQueueState } from '../store/store.js';
 
 const KEY = 'account:house';
@@ -259,7 +259,7 @@ describe('the last attempts of jobs on several replicas', () => {
     for (let index = 0; index < count; index += 1) {
       const [locks, startedAtMs] = [cluster.replica(), clock.monotonicMs()];
       const job = () => locks.withLock(KEY, () => after(clock, workMs, async () => 'booked'));
-      const call = locks.lifecycle.runFetched(job, true).catch(({ code }) => code);
+      const call = locks.runtime.lifecycle.runFetched(job, true).catch(({ code }) => code);
       calls.push(call.then((outcome) => [outcome, Math.round((clock.monotonicMs() - startedAtMs) / 1_000)]));
       await clock.advance(gapMs);
     }

@@ -1,6 +1,8 @@
 import { ManualClock } from '../../../test/lock-bench.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { LockConfigInvalidError, LockService, type ProcessRegistry } from '../index.js';
+import { LockConfigInvalidError } from '../errors/errors.js';
+import { LockService } from '../../locks/index.js';
+import type { ProcessRegistry } from '../store/store.js';
 
 /** Two processes with one slow store, whose process registry may be unavailable. */
 function processes() {
@@ -23,7 +25,7 @@ function processes() {
       clock,
     });
   const [one, other] = [start('billing-1'), start('billing-2')];
-  const reported = async () => (await other.inspector.snapshot())?.held.map(({ key }) => key);
+  const reported = async () => (await other.runtime.inspector.snapshot())?.held.map(({ key }) => key);
   return { clock, slow, one, other, reported, store };
 }
 
@@ -77,7 +79,7 @@ describe('A process reports a lock', () => {
     await clock.advance(1_000);
     slow.board = undefined;
     await clock.advance(2_000);
-    expect((await one.inspector.snapshot())?.past.taken).toMatchObject([
+    expect((await one.runtime.inspector.snapshot())?.past.taken).toMatchObject([
       { key: 'invoice:42', reason: 'it hangs' },
     ]);
   });
@@ -95,10 +97,10 @@ it('A long wait is reported every ten seconds, stays listed, and is unlisted as 
   slow.posts = 0;
   for (let second = 0; second < 60; second += 1) {
     await clock.advance(1_000);
-    expect((await other.inspector.snapshot())?.waiting).toHaveLength(1);
+    expect((await other.runtime.inspector.snapshot())?.waiting).toHaveLength(1);
   }
   expect(slow.posts).toBe(6);
   stop.abort();
   await Promise.all([ended, clock.advance(1_000)]);
-  expect((await other.inspector.snapshot())?.waiting).toEqual([]);
+  expect((await other.runtime.inspector.snapshot())?.waiting).toEqual([]);
 });

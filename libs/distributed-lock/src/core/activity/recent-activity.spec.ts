@@ -1,6 +1,8 @@
 import { ManualClock } from '../../../test/lock-bench.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { LockService, type LockStore, type ProcessReport, type RecentActivity } from '../index.js';
+import { LockService } from '../../locks/index.js';
+import type { LockStore, ProcessReport } from '../store/store.js';
+import type { RecentActivity } from './recent-activity.js';
 
 const MINUTE_MS = 60_000;
 const DAY_MS = 86_400_000;
@@ -15,7 +17,7 @@ function processes() {
   const start = (name: string, namespace = 'shop') =>
     new LockService({ name, namespace, stores: { default: store }, clock });
   const pastFor = async (locks: LockService): Promise<RecentActivity | undefined> =>
-    (await locks.inspector.snapshot())?.past;
+    (await locks.runtime.inspector.snapshot())?.past;
   return { clock, posted, start, pastFor };
 }
 
@@ -36,13 +38,13 @@ describe('The reported activity of the last day', () => {
     const [one, other, stranger] = [start('billing-1'), start('billing-2'), start('orders-1', 'orders')];
     const { token } = await one.acquire('invoice:42', { ttlMs: 2 * DAY_MS, maxHoldMs: 2 * DAY_MS });
     await clock.advance(5_000);
-    expect((await other.inspector.snapshot())?.held).toHaveLength(1);
+    expect((await other.runtime.inspector.snapshot())?.held).toHaveLength(1);
     await other.forceRelease('invoice:42', { token, reason: 'it hangs' });
-    expect((await other.inspector.snapshot())?.held).toEqual([]); // although its holder still reports it
+    expect((await other.runtime.inspector.snapshot())?.held).toEqual([]); // although its holder still reports it
     await clock.advance(2_000);
     const taken = { key: 'invoice:42', token, holder: 'billing-1', reason: 'it hangs' };
     expect(await pastFor(one)).toMatchObject({ taken: [{ ...taken, agoMs: 2_000 }] });
-    expect((await one.inspector.snapshot())?.held).toEqual([]);
+    expect((await one.runtime.inspector.snapshot())?.held).toEqual([]);
     expect(await pastFor(stranger)).toMatchObject({ taken: [] });
     await clock.advance(DAY_MS - MINUTE_MS);
     expect(await pastFor(one)).toMatchObject({ taken: [taken] });
@@ -87,13 +89,13 @@ describe('The reported activity of the last day', () => {
   it('counts the replays of all processes, and none older than a day', async () => {
     const { clock, start, pastFor } = processes();
     const [one, other] = [start('billing-1'), start('billing-2')];
-    one.noteRepeat('Payouts.send');
+    one.runtime.inspector.mainActivity.noteRepeat('Payouts.send');
     await clock.advance(DAY_MS / 2);
-    for (const locks of [one, other, other]) locks.noteRepeat('Payouts.send');
+    for (const locks of [one, other, other]) locks.runtime.inspector.mainActivity.noteRepeat('Payouts.send');
     await clock.advance(2_000);
     expect((await pastFor(one))?.repeats).toMatchObject({ sums: [['Payouts.send', 4]], total: 4 });
     await clock.advance(DAY_MS / 2);
-    one.noteRepeat('Payouts.send');
+    one.runtime.inspector.mainActivity.noteRepeat('Payouts.send');
     await clock.advance(2_000);
     expect((await pastFor(one))?.repeats.total).toBe(4);
     await clock.advance(DAY_MS);
@@ -106,7 +108,7 @@ describe('The reported activity of the last day', () => {
     const subject = { template: 'invoice:<id>', store: 'default' };
     for (let i = 0; i < 10_000; i += 1) {
       const key = `invoice:${i}`;
-      one.noteRepeat(`Call${i}`);
+      one.runtime.inspector.mainActivity.noteRepeat(`Call${i}`);
       one.events.emit({ ...subject, key, type: 'gave-up', waitedMs: 100 + i });
       const late = { token: i, entity: 'Invoice', late: 'billing-1', heldMs: 5, successor: null };
       one.events.emit({ ...subject, key, type: 'stale-write-refused', ...late });

@@ -1,7 +1,6 @@
-// Wraps `AsyncLocalStorage` as a chain of nested scopes. Holds, executions and requests store their scopes in it.
+// A chain of nested scopes in the async context. Holds, executions and requests store their scopes in one.
 
-import { globalSlot, type GlobalSlotName } from '../runtime/global-slots.js';
-import { AsyncLocalStorage } from '../runtime/platform.js';
+import { callContext, type ContextSlot } from './context-storage.js';
 
 /**
  * Tracks the scopes ("parts") that enclose the running code, also after an `await`: locks, transactions, idempotent
@@ -16,17 +15,11 @@ import { AsyncLocalStorage } from '../runtime/platform.js';
  * find a token or to warn, but never to decide who gets a lock.
  */
 export class AsyncContext<Part extends { readonly over: boolean }> {
-  readonly #storage: AsyncLocalStorage<Frame<Part> | undefined>;
-
-  /** @param name two copies of this package share the chain of this name; without a name, each has its own */
-  constructor(name?: GlobalSlotName) {
-    const slot = name && globalSlot<AsyncLocalStorage<Frame<Part> | undefined>>(name);
-    this.#storage = slot ? (slot.value ??= new AsyncLocalStorage()) : new AsyncLocalStorage();
-  }
+  constructor(private readonly slot: ContextSlot<Frame<Part> | undefined> = callContext.slot()) {}
 
   /** The innermost frame of the current chain. Save it to continue from here later, with {@link runFrom}. */
   get current(): Frame<Part> | undefined {
-    return this.#storage.getStore();
+    return this.slot.getStore();
   }
 
   /** The parts that enclose this code, innermost first. A part may have ended, if it did not await this code. */
@@ -43,22 +36,17 @@ export class AsyncContext<Part extends { readonly over: boolean }> {
 
   /** As {@link run}, but adds `part` to another chain, whose {@link current} frame was saved earlier. */
   runFrom<T>(outer: Frame<Part> | undefined, part: Part, work: () => T, keeps?: Keeps<Part>): T {
-    return this.#storage.run({ part, outer: withoutEnded(outer, keeps) }, work);
+    return this.slot.run({ part, outer: withoutEnded(outer, keeps) }, work);
   }
 
   /** Adds `part` for the rest of the current async flow. For scopes without a callback, such as BEGIN to COMMIT. */
   enter(part: Part, keeps?: Keeps<Part>): void {
-    this.#storage.enterWith({ part, outer: withoutEnded(this.current, keeps) });
-  }
-
-  /** Disables the storage. While it is enabled, it slows down every promise of the process. */
-  close(): void {
-    this.#storage.disable();
+    this.slot.enterWith({ part, outer: withoutEnded(this.current, keeps) });
   }
 
   /** Runs `work` with an empty chain, so that its timers and promises do not keep the current chain in memory. */
   runOutside<T>(work: () => T): T {
-    return this.current ? this.#storage.run(undefined, work) : work();
+    return this.current ? this.slot.run(undefined, work) : work();
   }
 }
 
@@ -87,7 +75,7 @@ function withoutEnded<Part extends { readonly over: boolean }>(
  * The leases that code runs under, and the fencing tokens that it has received. There is one chain for the process,
  * even with two copies of the package. `../leases/context.ts` reads it.
  */
-export const contextChain = new AsyncContext<{ readonly over: boolean }>('context');
+export const contextChain = new AsyncContext<{ readonly over: boolean }>(callContext.slot('scopes'));
 
 /** Runs `work` outside of all locks, so that its timers and promises do not keep the leases of their caller in memory. */
 export function runOutside<T>(work: () => T): T {

@@ -1,3 +1,4 @@
+import { LockService } from '../../locks/index.js';
 import * as core from '../index.js';
 import {
   FencedOutError,
@@ -106,13 +107,13 @@ describe('an error of this library', () => {
   });
 
   it('shares call chains and leases with another copy of the package', async () => {
-    let copy!: typeof core;
+    let copy!: typeof core & { LockService: typeof LockService };
     await jest.isolateModulesAsync(async () => {
-      copy = await import('../index.js');
+      copy = { ...(await import('../index.js')), ...(await import('../../locks/index.js')) };
     });
     const { memoryStore } = await import('../../stores/memory/index.js');
     const stores = { default: memoryStore() };
-    const [locks, theirs] = [new core.LockService({ stores }), new copy.LockService({ stores })];
+    const [locks, theirs] = [new LockService({ stores }), new copy.LockService({ stores })];
     await locks.withLock('k', async (lease) => {
       expect(copy.currentLease()).toBe(lease);
       expect(lease).toBeInstanceOf(copy.Lease);

@@ -1,7 +1,7 @@
 // Recognises a hand-written key that a template would have escaped, so that one resource has two spellings.
 
 import { WarnOnce } from '../warnings/warn-once.js';
-import { warn } from '../warnings/index.js';
+import { warn } from '../warnings/channel.js';
 import { matchKey, type KeyTemplate } from './key-template.js';
 import { escapeValue } from './key-text.js';
 

@@ -1,7 +1,7 @@
 import * as fc from 'fast-check';
 
 import { memoryStore } from '../../stores/memory/index.js';
-import { LockService } from '../locks/lock-service.js';
+import { LockService } from '../../locks/index.js';
 import { qualifyKey } from './key-space.js';
 import { matchKey, parseKeyTemplate, renderKey, type KeyPart } from './key-template.js';
 import { canonicalText, spellingsOf } from './key-text.js';

@@ -4,7 +4,7 @@ import { runInNewContext } from 'node:vm';
 
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { LockService } from '../locks/lock-service.js';
+import { LockService } from '../../locks/index.js';
 import { contextLeases, currentLease, requireLease } from './context.js';
 import { type Lease } from './lease.js';
 

@@ -1,7 +1,7 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { after, connectionRefused, ScriptedStore, noResponse } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { LockService } from '../locks/lock-service.js';
+import { LockService } from '../../locks/index.js';
 import { systemClock, type Clock, type Timer } from '../runtime/clock.js';
 
 const TTL = { ttlMs: 3_000 };

@@ -1,6 +1,6 @@
 import { lockBench, ManualClock, outcomeOf } from '../../../test/lock-bench.js';
 import { ScriptedStore } from '../../../test/scripted-store.js';
-import { LockService } from '../locks/lock-service.js';
+import { LockService } from '../../locks/index.js';
 import { type LockStore } from '../store/store.js';
 import { type LockOptions } from './options.js';
 

@@ -3,7 +3,7 @@ import { setTimeout as pause } from 'node:timers/promises';
 import { ScriptedStore } from '../../../test/scripted-store.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { contextLeases, currentLease } from '../leases/context.js';
-import { LockService } from '../locks/lock-service.js';
+import { LockService } from '../../locks/index.js';
 import { systemClock } from '../runtime/clock.js';
 import type { LockEvent } from '../events/events.js';
 import type { LockClaim, LockStore } from '../store/store.js';

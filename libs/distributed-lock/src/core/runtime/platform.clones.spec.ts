@@ -3,7 +3,6 @@
 import crypto from 'node:crypto';
 import { performance } from 'node:perf_hooks';
 
-import type * as Core from '../index.js';
 import { holderNumber } from '../store/permit-slots.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { ManualClock } from '../../../test/lock-bench.js';
@@ -22,12 +21,12 @@ beforeEach(() => {
 });
 afterEach(() => jest.restoreAllMocks());
 
-async function clone(): Promise<typeof Core> {
+async function clone() {
   jest.resetModules();
   const core = await import('../index.js');
   core.newOwnerId(); // as its boot does
   expect(entropy).toHaveBeenCalled();
-  return core;
+  return { ...core, ...(await import('../../locks/index.js')) };
 }
 
 describe('clones of one process', () => {

@@ -4,7 +4,7 @@
 import { hasCode } from '../errors/errors.js';
 import type { Clock } from '../runtime/clock.js';
 import { rootCauseMessage } from './connection-errors.js';
-import { warn } from '../warnings/index.js';
+import { warn } from '../warnings/channel.js';
 
 interface BackgroundTask {
   /** Completes the sentence "The … has failed". */

@@ -82,7 +82,7 @@ it('a request whose call has failed in its work may still compensate during a sh
   };
   const response = outcomeOf(runInRequest(request, handler));
   await settled();
-  const drained = locks.lifecycle.drain(WAIT_MS);
+  const drained = locks.runtime.lifecycle.drain(WAIT_MS);
   closing.open();
   expect(await response).toBe('refunded');
   request.untrack?.();

@@ -1,7 +1,8 @@
-import { gate, ManualClock, outcomeOf, settled } from '../../../test/lock-bench.js';
+import { gate, ManualClock, outcomeOf, settled, lockBench } from '../../../test/lock-bench.js';
 import { connectionRefused } from '../../../test/scripted-store.js';
 import { mockRecordTransactions } from '../../../test/step-internals.js';
-import { LockConfigInvalidError, type OuterTransaction } from '../../core/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
+import type { OuterTransaction } from '../../transaction/index.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
 import type { Attempt } from '../options/idempotency-options.js';
@@ -140,7 +141,9 @@ describe("a call in its caller's transaction", () => {
     const hooks: Parameters<OuterTransaction['defer']>[0][] = [];
     const outer: OuterTransaction = { defer: (hook) => void hooks.push(hook) };
     const events: string[] = [];
-    const calls = new IdempotencyService({ store, clock, fences: { outerTransaction: () => outer } });
+    const { fences, runtime } = lockBench().locks;
+    jest.spyOn(runtime.transactions, 'outerTransaction').mockReturnValue(outer);
+    const calls = new IdempotencyService({ store, clock, fences });
     calls.subscribe(({ type }) => void events.push(type));
     await calls.runOnce('k', {}, () => 'first');
     clock.block(pauseMs);

@@ -10,6 +10,7 @@ import type { ResultEncryption } from '../serialization/encryption.js';
 import type { FinalAnswer, RecordOwner, StoredResult } from '../store/idempotency-store.js';
 import { knownClassesOf } from '../result-classes/known-classes.js';
 import { fromTypedJson, toTypedJson, type ResultClasses } from '../serialization/typed-json.js';
+import { Parts } from '../../core/index.js';
 
 /** Stands in for a result that must not be stored. A retry learns that the work was done, but not what it returned. */
 export class UnstoredResult {
@@ -26,8 +27,7 @@ interface ResultRules {
    * `lifecycle` and `fences` are the keys under which the application's entity classes are looked up. If they are
    * missing, only instances of the classes in `options.classes` can be stored.
    */
-  readonly lifecycle?: RunOnceCall['lifecycle'];
-  readonly fences?: RunOnceCall['fences'];
+  readonly parts?: Parts;
 }
 
 const PLAIN = 'typed-json/1';
@@ -42,13 +42,13 @@ export async function encodeResult(
   recordId: string,
   outcome: 'value' | 'error',
   value: unknown,
-  { options: { classes = {}, maxResultBytes }, encryption, emit, lifecycle, fences, origin }: ResultRules,
+  { options: { classes = {}, maxResultBytes }, encryption, emit, parts, origin }: ResultRules,
 ): Promise<{ readonly result: StoredResult; readonly omittedBecause?: unknown }> {
   try {
     if (value instanceof UnstoredResult) throw new TypeError(value.why);
     const onPlain = (className: string): void => emit?.({ type: 'class-not-registered', className });
     const toReturn = outcome === 'value';
-    const known = toReturn && lifecycle ? knownClassesOf({ lifecycle, fences }) : undefined;
+    const known = toReturn && parts ? knownClassesOf({ parts }) : undefined;
     const maxLength = maxTextLength(maxResultBytes, encryption !== undefined);
     const text = toTypedJson(value, {
       classes,
@@ -121,16 +121,12 @@ export function replay<T>(call: RunOnceCall<T>, stored: StoredResult, onReplay?:
 }
 
 function valueOf<T>(call: RunOnceCall<T>, outcome: StoredResult['outcome'], text: string): T {
-  const { identity, options, lifecycle, fences } = call;
+  const { identity, options } = call;
   let value: unknown;
   try {
     if (identity.shared?.withholdsResult) throw new TypeError('it was stored without its user');
     if (outcome === 'omitted') throw new TypeError('the result was not stored');
-    value = fromTypedJson(
-      text,
-      options.classes,
-      knownClassesOf({ lifecycle, fences }).forTenant(identity.tenant),
-    );
+    value = fromTypedJson(text, options.classes, knownClassesOf(call).forTenant(identity.tenant));
   } catch (cause) {
     throw resultOmitted(call, cause);
   }

@@ -85,7 +85,7 @@ describe('after the grace period of a shutdown', () => {
   it('the work of a claimed call does not begin, and its record is freed', async () => {
     const { calls, locks } = await setUp();
     const paid: string[] = [];
-    const around = (work: () => Promise<number>) => locks.lifecycle.drain(0).then(work);
+    const around = (work: () => Promise<number>) => locks.runtime.lifecycle.drain(0).then(work);
     await expect(calls.runOnce('k', { around }, () => paid.push('k'))).rejects.toMatchObject({
       code: 'SHUTTING_DOWN',
       outcome: 'not-started',
@@ -96,7 +96,7 @@ describe('after the grace period of a shutdown', () => {
   it('work that catches the rejection of a nested call does not complete its record', async () => {
     const { calls, locks, lock } = await setUp();
     const work = async () => {
-      await locks.lifecycle.drain(0);
+      await locks.runtime.lifecycle.drain(0);
       return lock('free').catch(() => 'skipped');
     };
     await expect(calls.runOnce('k', {}, work)).rejects.toMatchObject({

@@ -1,6 +1,7 @@
 import { gate, lockBench, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { after, connectionRefused, noResponse } from '../../../test/scripted-store.js';
-import { markUnsent, type LockServiceOptions } from '../../core/index.js';
+import { markUnsent } from '../../core/index.js';
+import type { LockServiceOptions } from '../../locks/index.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
 import type { IdempotencyDefaults, RunOnceOptions } from '../options/idempotency-options.js';

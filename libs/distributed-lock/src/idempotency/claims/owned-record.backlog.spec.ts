@@ -17,7 +17,7 @@ function oneConnection(clock: ManualClock) {
     (last = last.then(() => after(clock, 100, command))) as Promise<T>;
 }
 
-/** On a manual clock. `test/guarantees/load/renewals.full.spec.ts` covers the real stores. */
+/** On a manual clock. `test/guarantees/locks/load/renewals.full.spec.ts` covers the real stores. */
 function setUp(leaseMs = LEASE_MS) {
   const clock = new ManualClock();
   const store = Object.assign(memoryIdempotencyStore({ clock }), { claimsAtOnce: 2 });

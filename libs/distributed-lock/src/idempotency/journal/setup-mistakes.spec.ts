@@ -1,5 +1,5 @@
 import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
-import { commitMarkerDatabasesOf, mockDatabase } from '../../../test/step-internals.js';
+import { fencesWith, mockDatabase } from '../../../test/step-internals.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
 import type { Attempt } from '../options/idempotency-options.js';
@@ -18,8 +18,7 @@ describe.each<[string, Operation]>([
   ['a transaction', ({ transaction }, effect) => transaction('book', effect)],
 ])('%s of a standalone service', (_, operation) => {
   async function run(namespace: string | undefined) {
-    const [clock, fences] = [new ManualClock(), {}];
-    commitMarkerDatabasesOf(fences).add(mockDatabase(undefined));
+    const [clock, fences] = [new ManualClock(), fencesWith(mockDatabase(undefined))];
     const calls = new IdempotencyService({
       store: memoryIdempotencyStore({ clock }),
       namespace,

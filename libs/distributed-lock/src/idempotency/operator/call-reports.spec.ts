@@ -1,4 +1,4 @@
-import { LockService } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { CallReports } from './call-reports.js';
 
@@ -9,6 +9,6 @@ it.each([
   const locks = new LockService({ stores: { default: memoryStore() } });
   const record = { id: 'id', key: 'payout:42', label: 'payout:<id>' };
   new CallReports(locks, false).note(record, { type: 'in-progress', waitedMs: 0 }, isRecovery);
-  expect(locks.inspector.localActivity().failedRetries?.total).toBe(total);
+  expect(locks.runtime.inspector.localActivity().failedRetries?.total).toBe(total);
   await locks.close(0);
 });

@@ -1,13 +1,8 @@
 // Adds failed retries, takeovers, unknown outcomes and operator changes to the activity report that this process
 // publishes for the dashboard. `IdempotencyService` calls it with each event of a call.
 
-import {
-  hasCode,
-  shortId,
-  type LockService,
-  type ReportedRecord,
-  type SettledCall,
-} from '../../core/index.js';
+import { hasCode, shortId, type ReportedRecord, type SettledCall } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
 import { isRetryableBusyLock } from '../outcomes/busy-locks.js';
 import type { IdempotencyHappening } from '../outcomes/idempotency-events.js';
 import type { CallName } from './call-view.js';
@@ -26,9 +21,9 @@ export class CallReports {
     switch (event.type) {
       case 'in-progress':
         if (isRecovery) return;
-        return this.locks?.inspector.mainActivity.noteFailedRetry(this.#reported(record));
+        return this.locks?.runtime.inspector.mainActivity.noteFailedRetry(this.#reported(record));
       case 'outcome-unknown':
-        if (!isRecovery) this.locks?.inspector.mainActivity.noteFailedRetry(this.#reported(record));
+        if (!isRecovery) this.locks?.runtime.inspector.mainActivity.noteFailedRetry(this.#reported(record));
         return this.#noteUnknown(record);
       case 'failed':
         if (event.ending !== 'lapsed' || isRetryableBusyLock(event.cause)) return;
@@ -41,7 +36,7 @@ export class CallReports {
   }
 
   noteTakeover(label: string): void {
-    this.locks?.inspector.mainActivity.noteTakeover(label);
+    this.locks?.runtime.inspector.mainActivity.noteTakeover(label);
   }
 
   /**
@@ -53,7 +48,7 @@ export class CallReports {
     change: Pick<SettledCall, 'change' | 'reason' | 'isLogged'>,
     others: readonly NamedRecord[] = [],
   ): Promise<void> {
-    await this.locks?.inspector.publishSettled({
+    await this.locks?.runtime.inspector.publishSettled({
       ...this.#reported(record),
       ...(others.length > 0 && { others: others.map(({ id }) => shortId(id)) }),
       ...change,
@@ -65,12 +60,12 @@ export class CallReports {
    * or does not respond.
    */
   async readChanges(): Promise<readonly SettledCall[]> {
-    const inspector = this.locks?.inspector;
+    const inspector = this.locks?.runtime.inspector;
     return (await inspector?.snapshot(inspector.mainStore).catch(() => null))?.past.settled ?? [];
   }
 
   #noteUnknown(record: NamedRecord): void {
-    this.locks?.inspector.mainActivity.noteUnknownOutcome(this.#reported(record));
+    this.locks?.runtime.inspector.mainActivity.noteUnknownOutcome(this.#reported(record));
   }
 
   #reported({ id, label, key, operation, caller }: NamedRecord): ReportedRecord {

@@ -1,7 +1,8 @@
 // Warns if a record stores an error that may be temporary. The error stays stored, because a rerun could repeat what the
 // work did before it. record-endings.ts calls this for each stored error, and the routes add the cases of HTTP.
 
-import { hasCode, isThrownByOnBusy, warn, WarnOnce } from '../../core/index.js';
+import { hasCode, warn, WarnOnce } from '../../core/index.js';
+import { isThrownByOnBusy } from '../../locks/index.js';
 
 /** Ends each advice that turns a stored error into one that frees the record. */
 export const RERUN_CAUTION =

@@ -1,6 +1,7 @@
 import { ManualClock } from '../../../test/lock-bench.js';
 import { after, connectionRefused, ScriptedStore } from '../../../test/scripted-store.js';
-import { LockService, type Lease, type LockOptions } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
+import type { Lease, LockOptions } from '../../core/index.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import { IdempotencyService } from '../idempotency-service.js';
 import type { IdempotencyStore } from '../store/idempotency-store.js';
@@ -98,7 +99,7 @@ describe('a lock that is paired with a record', () => {
 
   it('is released before its result is encrypted, which may call another service', async () => {
     const heldLocks: number[] = [];
-    const encrypt = (text: string) => (heldLocks.push([...locks.leases].length), text);
+    const encrypt = (text: string) => (heldLocks.push([...locks.runtime.leases].length), text);
     const encryption = { encrypt, decrypt: (text: string) => text };
     records = new IdempotencyService({ store: recordStore, locks, clock, encryption });
     const call = pay('a', {}, () => 'paid');
@@ -107,8 +108,8 @@ describe('a lock that is paired with a record', () => {
   });
 
   it("does not complete its record before the caller's transaction has committed", async () => {
-    const fences = { outerTransaction: () => ({ defer: () => undefined }) };
-    records = new IdempotencyService({ store: recordStore, locks, clock, fences });
+    jest.spyOn(locks.runtime.transactions, 'outerTransaction').mockReturnValue({ defer: () => undefined });
+    records = new IdempotencyService({ store: recordStore, locks, clock });
     const call = pay('a', {}, () => 'paid');
     await clock.advance(1);
     expect([await call, await records.inspect('a')]).toMatchObject(['paid', { state: 'running' }]);

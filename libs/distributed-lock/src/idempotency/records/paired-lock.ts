@@ -4,13 +4,13 @@
 import {
   isLockKey,
   nextIteration,
-  types,
   type KeyInput,
   type Lease,
   type LockOptions,
-  type LockService,
   type LockStore,
+  types,
 } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
 import type { ClaimAnswer, IdempotencyStore, RecordClaim } from '../store/idempotency-store.js';
 import type { PairableStore, PairedStores, RecordCompletion } from '../store/paired-stores.js';
 

@@ -1,9 +1,8 @@
 import { createHash } from 'node:crypto';
 
 import { hasCode } from '../../core/index.js';
-import type { ResultClasses } from '../serialization/typed-json.js';
+import { type ResultClasses, toTypedJson } from '../serialization/typed-json.js';
 import { sameRequest } from '../store/idempotency-store.js';
-import { toTypedJson } from '../serialization/typed-json.js';
 import { asFingerprint, fingerprintOf, fingerprintOfRequest } from './record-identity.js';
 
 class PayInvoice {

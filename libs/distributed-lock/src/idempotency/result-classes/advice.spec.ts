@@ -1,5 +1,6 @@
 import { Decimal as BaseDecimal } from 'decimal.js';
 
+import { Parts } from '../../core/index.js';
 import { fromTypedJson, toTypedJson, type ResultClasses } from '../serialization/typed-json.js';
 import { knownClassesOf } from './known-classes.js';
 
@@ -47,7 +48,7 @@ class Secret {
 class Price extends BaseDecimal {}
 const Decimal = BaseDecimal.clone({ precision: 50 });
 const SCOPE = { Line, Receipt, Money, Range, URL, Price, Decimal };
-const known = knownClassesOf({ lifecycle: {} });
+const known = knownClassesOf({ parts: new Parts() });
 
 function warningFor(value: unknown): string {
   try {

@@ -1,7 +1,6 @@
 // Copies the data of a value that typed JSON cannot restore, such as the response of an SDK. `SavedValues` uses it for
 // the results of steps. Reading a member that was not copied throws, instead of returning undefined.
 
-import { types } from '../../core/index.js';
 import { withFallback, type ClassFinder, type KnownClass } from '../result-classes/known-class.js';
 import {
   fromTypedJson,
@@ -10,6 +9,7 @@ import {
   type MarkingOptions,
   type ResultClasses,
 } from './typed-json.js';
+import { types } from '../../core/index.js';
 
 /**
  * Matches the names of the properties in which SDKs and HTTP clients keep their credentials and the request. These

@@ -1,5 +1,6 @@
 import * as fc from 'fast-check';
 
+import { Parts } from '../../core/index.js';
 import { fingerprintOf } from '../records/record-identity.js';
 import { knownClassesOf } from '../result-classes/known-classes.js';
 import { fromTypedJson, isReturnable, toTypedJson } from './typed-json.js';
@@ -40,7 +41,7 @@ describe('the budget of typed JSON', () => {
   });
 
   it('is the longest string by default, and rejects 30 levels of shared parts without expanding them', () => {
-    const known = knownClassesOf({ lifecycle: {} });
+    const known = knownClassesOf({ parts: new Parts() });
     expect(() => toTypedJson(sharing(30), { known, toReturn: true })).toThrow('characters as JSON');
     expect(() => fingerprintOf(sharing(30))).toThrow('characters as JSON');
     expect(isReturnable(sharing(30), {})).toBe(false);

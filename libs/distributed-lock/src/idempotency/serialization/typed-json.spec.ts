@@ -2,6 +2,7 @@ import * as fc from 'fast-check';
 import { Readable } from 'node:stream';
 import { inspect } from 'node:util';
 
+import { Parts } from '../../core/index.js';
 import { knownClassesOf } from '../result-classes/known-classes.js';
 import { fromTypedJson, toTypedJson, type ResultClasses } from './typed-json.js';
 
@@ -34,7 +35,7 @@ const classes: ResultClasses = {
   },
 };
 
-const known = knownClassesOf({ lifecycle: {} });
+const known = knownClassesOf({ parts: new Parts() });
 
 function roundTrip(value: unknown): unknown {
   return fromTypedJson(toTypedJson(value, { classes }), classes);

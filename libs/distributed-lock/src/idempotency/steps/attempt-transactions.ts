@@ -98,7 +98,7 @@ export class AttemptTransactions {
     const { call, journal, ownCallId } = this.progress;
     const saved = journal.call;
     if (!saved || saved.callId === ownCallId || saved.callId === this.#foundCallId) return undefined;
-    return commitMarkerDatabasesOf(call.fences)
+    return commitMarkerDatabasesOf(call)
       .findAndKeep(saved)
       .then((found) => {
         for (const [database, ids] of found) for (const id of ids) this.#noteCommitted(database, id);
@@ -144,7 +144,7 @@ export class AttemptTransactions {
     const { progress } = this;
     const { call, journal } = progress;
     const { label, tenant } = call.identity;
-    const databases = commitMarkerDatabasesOf(call.fences);
+    const databases = commitMarkerDatabasesOf(call);
     const leases = contextLeases();
     const database = databases.choose(chosen, tenant, leases);
     if (!chosen && databases.isAmbiguous(database, tenant, leases)) {
@@ -214,7 +214,7 @@ export class AttemptTransactions {
     try {
       progress.requireOwner();
     } catch (error) {
-      progress.call.fences?.countIfLost?.(error, [...progress.leases, ...contextLeases()]);
+      progress.call.runtime?.fences.countIfLost(error, [...progress.leases, ...contextLeases()]);
       throw error;
     }
   }

@@ -1,5 +1,5 @@
 import { ManualClock, outcomeOf } from '../../../test/lock-bench.js';
-import { mockDatabase } from '../../../test/step-internals.js';
+import { fencesWith, mockDatabase } from '../../../test/step-internals.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
 import type { Attempt } from '../options/idempotency-options.js';
 
@@ -7,11 +7,10 @@ it('replays the error of a transaction where DOMException is missing, as in the 
   const descriptor = Object.getOwnPropertyDescriptor(globalThis, 'DOMException')!;
   Reflect.deleteProperty(globalThis, 'DOMException');
   jest.resetModules();
-  const { IdempotencyService, commitMarkerDatabasesOf } = await import('../index.js').finally(() =>
+  const { IdempotencyService } = await import('../index.js').finally(() =>
     Object.defineProperty(globalThis, 'DOMException', descriptor),
   );
-  const [clock, fences] = [new ManualClock(), {}];
-  commitMarkerDatabasesOf(fences).add(mockDatabase(undefined));
+  const [clock, fences] = [new ManualClock(), fencesWith(mockDatabase(undefined))];
   const calls = new IdempotencyService({
     store: memoryIdempotencyStore({ clock }),
     namespace: 'shop',
@@ -33,9 +32,8 @@ it('replays the error of a transaction where DOMException is missing, as in the 
 });
 
 it('does not complete a call that swallows the error of its last transaction, and runs that again', async () => {
-  const { IdempotencyService, commitMarkerDatabasesOf } = await import('../index.js');
-  const [clock, fences] = [new ManualClock(), {}];
-  commitMarkerDatabasesOf(fences).add(mockDatabase(undefined));
+  const { IdempotencyService } = await import('../index.js');
+  const [clock, fences] = [new ManualClock(), fencesWith(mockDatabase(undefined))];
   const store = memoryIdempotencyStore({ clock });
   const calls = new IdempotencyService({ store, namespace: 'shop', clock, fences });
   const soldOut = new RangeError('sold out');

@@ -2,7 +2,8 @@ import { ManualClock, outcomeOf, settled } from '../../../test/lock-bench.js';
 import { connectionRefused } from '../../../test/scripted-store.js';
 import { warningsIn } from '../../../test/spied-warnings.js';
 import { mockDatabase } from '../../../test/step-internals.js';
-import { LockConfigInvalidError, LockService } from '../../core/index.js';
+import { LockConfigInvalidError } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 import { memoryIdempotencyStore, memoryStore } from '../../stores/memory/index.js';
 import { IdempotencyService, type IdempotencyServiceOptions } from '../idempotency-service.js';
 import type { Attempt } from '../options/idempotency-options.js';
@@ -14,12 +15,12 @@ const timeOut = (): Promise<never> => Promise.reject(new Error('timeout'));
 const book = ({ transaction }: Attempt, database?: object, name = 'book') =>
   transaction(name, (manager: string) => manager, database && { database });
 
-/** `test/guarantees/steps/attempt-transactions.ts` covers the real databases. */
+/** `test/guarantees/idempotency/steps/attempt-transactions.ts` covers the real databases. */
 function setUp(options: Partial<IdempotencyServiceOptions> = {}) {
   const clock = new ManualClock();
   const store = memoryIdempotencyStore({ clock });
   const locks = new LockService({ stores: { default: memoryStore({ clock }) }, namespace: 'shop', clock });
-  const databases = commitMarkerDatabasesOf(locks.fences);
+  const databases = commitMarkerDatabasesOf(locks.runtime);
   const replica = (changes: Partial<IdempotencyServiceOptions> = {}) =>
     new IdempotencyService({ store, namespace: 'shop', clock, locks, ...options, ...changes });
   /** Its transactions get `name` as their manager, and it is protected by the lock of that name. */

@@ -6,7 +6,6 @@
 // unfinished again, and the marker then keeps a rerun from repeating the transaction.
 
 import {
-  globalSlot,
   hasCode,
   type Lease,
   LockConfigInvalidError,
@@ -15,6 +14,7 @@ import {
   TenantSet,
   warn,
   withinTime,
+  Parts,
 } from '../../core/index.js';
 import type { ErrorClass } from '../options/step-options.js';
 import type {
@@ -192,14 +192,8 @@ export class CommitMarkerDatabases {
   }
 }
 
-const byFences = (globalSlot<WeakMap<object, CommitMarkerDatabases>>('markerDatabases').value ??=
-  new WeakMap());
-
-/** @param fences the fences of the application's `LockService` */
-export function commitMarkerDatabasesOf(fences: object | undefined): CommitMarkerDatabases {
-  const databases = (fences && byFences.get(fences)) ?? new CommitMarkerDatabases();
-  if (fences) byFences.set(fences, databases);
-  return databases;
+export function commitMarkerDatabasesOf({ parts }: { readonly parts: Parts }): CommitMarkerDatabases {
+  return parts.get('commit marker databases', () => new CommitMarkerDatabases());
 }
 
 const RECORD_ID_LENGTH = 43;

@@ -7,9 +7,9 @@ import {
   runOutside,
   systemClock,
   type LockError,
-  type LockService,
   type Timer,
 } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
 import { UNUSED_RECORD_ID, type IdempotencyService } from '../../idempotency/index.js';
 import { escapingLogger } from '../framework/loggers.js';
 
@@ -29,7 +29,7 @@ export function explainByOutage({ store }: LockError): boolean {
 }
 
 export function logOutages(locks: LockService, idempotency: IdempotencyService | undefined): void {
-  const { closing } = locks.lifecycle;
+  const { closing } = locks.runtime.lifecycle;
   const ofLocks = new Map<string, StoreWatch>();
   locks.events.subscribeToRare((event) => {
     if (event.type !== 'acquire-unanswered' && event.type !== 'renewal-unanswered') return;

@@ -7,7 +7,7 @@ import { lastValueFrom, of, type Observable } from 'rxjs';
 
 import { LockConfigInvalidError } from '../../core/index.js';
 import { memoryStore } from '../../stores/memory/index.js';
-import { DistributedLockModule } from '../module.js';
+import { DistributedLockModule } from '../../module/index.js';
 import { LockExceptionFilter } from './lock-exception.filter.js';
 
 /** As `@WebSocketGateway()` marks a class. */

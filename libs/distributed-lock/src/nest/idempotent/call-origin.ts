@@ -3,7 +3,7 @@
 
 import type { ExecutionContext } from '@nestjs/common';
 
-import type { LockService } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
 import { CallOrigin, isInCallWithSteps, KNOWN_NAMES, type OriginParts } from '../../idempotency/index.js';
 import { hostParametersOf } from '../framework/nest-common.js';
 import type { AppIdempotency } from '../methods/app-services.js';

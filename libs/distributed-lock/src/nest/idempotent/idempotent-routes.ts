@@ -4,7 +4,8 @@
 import { Module, type DynamicModule } from '@nestjs/common';
 import { InitializeOnPreviewAllowlist, ModulesContainer } from '@nestjs/core';
 
-import { LockConfigInvalidError, readOptions, type LockService, type OptionRules } from '../../core/index.js';
+import { LockConfigInvalidError, readOptions, type OptionRules } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
 import { changesData } from '../framework/nest-common.js';
 import { wrapRoutes, wrapScans } from '../framework/route-patches.js';
 import { idempotencyOf } from '../methods/app-services.js';

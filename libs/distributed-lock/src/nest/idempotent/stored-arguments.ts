@@ -1,6 +1,7 @@
 // Converts the arguments of a method with `recover` to text and back, and checks its parameter types at boot.
 
-import { isObjectId, LockConfigInvalidError, type LockService } from '../../core/index.js';
+import { isObjectId, LockConfigInvalidError } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
 import {
   blameOversizedData,
   fromTypedJson,
@@ -51,7 +52,7 @@ export function revivedArguments(
 }
 
 function classesOf(method: IdempotentMethod, locks: LockService): ClassFinder {
-  return withFallback(knownClassesOf(locks), new ArgumentClasses(method));
+  return withFallback(knownClassesOf(locks.runtime), new ArgumentClasses(method));
 }
 
 /** The parameters of methods with `recover` whose declared type shows that no argument could be stored. */

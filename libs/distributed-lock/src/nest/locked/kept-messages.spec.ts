@@ -5,7 +5,7 @@ import { runInNewContext } from 'node:vm';
 import { lastValueFrom, NEVER, Observable, of, retry, Subject, switchMap, tap, timer, toArray } from 'rxjs';
 
 import { useStandaloneLocks } from '../../../test/standalone-locks.js';
-import type { LockService } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
 import { Locked } from './locked.js';
 
 type Rows = Observable<unknown>;

@@ -1,7 +1,8 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { isTakenIn, useStandaloneLocks } from '../../../test/standalone-locks.js';
-import { currentLease, Lease, LockService, type LockStore } from '../../core/index.js';
+import { currentLease, Lease, type LockStore } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 import { CurrentLease } from '../methods/filled-parameters.js';
 import { Locked } from './locked.js';
 

@@ -14,7 +14,8 @@ import {
 } from 'rxjs';
 
 import { isTakenIn, useStandaloneLocks } from '../../../test/standalone-locks.js';
-import { currentLease, Lease, LockService, type LockStore } from '../../core/index.js';
+import { currentLease, Lease, type LockStore } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 import { CurrentLease } from '../methods/filled-parameters.js';
 import { Locked } from './locked.js';
 

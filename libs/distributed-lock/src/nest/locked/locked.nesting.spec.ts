@@ -4,10 +4,11 @@ import { Injectable, Logger } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 
 import { recordEvents, useStandaloneLocks } from '../../../test/standalone-locks.js';
-import { currentLease, Lease, lockKey, LockService, type LockEvent } from '../../core/index.js';
+import { currentLease, Lease, lockKey, type LockEvent } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { CurrentLease } from '../methods/filled-parameters.js';
-import { DistributedLockModule } from '../module.js';
+import { DistributedLockModule } from '../../module/index.js';
 import { Locked } from './locked.js';
 
 let events: LockEvent[];

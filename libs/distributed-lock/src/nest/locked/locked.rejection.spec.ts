@@ -1,7 +1,8 @@
 import { StreamableFile } from '@nestjs/common';
 
 import { useStandaloneLocks } from '../../../test/standalone-locks.js';
-import { currentLease, LockService } from '../../core/index.js';
+import { currentLease } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 import { serveStandalone } from '../methods/app-services.js';
 import { Locked } from './locked.js';
 

@@ -1,5 +1,6 @@
 import { recordEvents, useStandaloneLocks } from '../../../test/standalone-locks.js';
-import { lockKey, LockService, type Lease, type LockEvent, type LockKey } from '../../core/index.js';
+import { lockKey, type Lease, type LockEvent, type LockKey } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 import { CurrentLease } from '../methods/filled-parameters.js';
 import { Locked } from './locked.js';
 

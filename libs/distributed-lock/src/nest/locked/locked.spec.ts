@@ -1,14 +1,8 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import { recordEvents, useStandaloneLocks } from '../../../test/standalone-locks.js';
-import {
-  currentLease,
-  LockService,
-  systemClock,
-  type Clock,
-  type LockEvent,
-  type Timer,
-} from '../../core/index.js';
+import { currentLease, systemClock, type Clock, type LockEvent, type Timer } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { serveStandalone } from '../methods/app-services.js';
 import { Locked } from './locked.js';

@@ -4,12 +4,13 @@ import { Socket } from 'node:net';
 import { Injectable, type Type } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 
-import { LockService, type Lease } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
+import type { Lease } from '../../core/index.js';
 import type { IdempotencyService } from '../../idempotency/index.js';
 import { memoryIdempotencyStore, memoryStore } from '../../stores/memory/index.js';
 import { Idempotent } from '../idempotent/idempotent.js';
 import { Locked } from '../locked/locked.js';
-import { DistributedLockModule } from '../module.js';
+import { DistributedLockModule } from '../../module/index.js';
 import { provideIdempotency, serveStandalone } from './app-services.js';
 import { CurrentLease, CurrentManager, IdempotencyKey } from './filled-parameters.js';
 

@@ -18,8 +18,8 @@ import {
   type KeysInput,
   LockConfigInvalidError,
   type LockOptions,
-  LockService,
 } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 
 /** Finds the lock keys of a request. With an empty list, the request takes no lock. Guards have run by then; pipes have not. */
 type RequestKeys = (context: ExecutionContext) => KeysInput | Promise<KeysInput>;

@@ -1,7 +1,7 @@
 // Looks for an untracked transaction on the HTTP request of a call. `@Locked` and `@Idempotent` call it if the arguments
 // and the async context have none.
 
-import type { LockService } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
 import { currentExecutionContext } from './request-context.js';
 
 /** The handlers in whose requests a method has been checked. */
@@ -18,5 +18,9 @@ export function checkRequestTransaction(
   const checked = checkedHandlers.get(method) ?? new WeakSet();
   if (checked.has(context.getHandler())) return;
   checkedHandlers.set(method, checked.add(context.getHandler()));
-  locks.untracked.checkRequest(decorator, context.switchToHttp().getRequest<object>(), method.label);
+  locks.runtime.transactions.untracked.checkRequest(
+    decorator,
+    context.switchToHttp().getRequest<object>(),
+    method.label,
+  );
 }

@@ -1,6 +1,6 @@
 // Stores the claims of `TableClaims` as rows of `lock_fence`. `DatabaseFence` creates it.
 
-import type { ClaimStore, ClaimWrite, StoredClaim } from '../../transaction/index.js';
+import type { ClaimStore, ClaimWrite, StoredClaim } from '../../fences/index.js';
 import type { SqlDatabase, SqlSession } from '../connections/connection.js';
 import { backgroundConnection, type OwnConnections } from '../connections/own-connections.js';
 import { NOW_MS, quoteName, storedKey, textLiteral } from '../text/dialect.js';

@@ -11,7 +11,6 @@ import {
   labelledKey,
   Lease,
   LockConfigInvalidError,
-  type LockService,
   matchKey,
   nextSequenceNumber,
   type TokenCheck,
@@ -19,15 +18,15 @@ import {
   RESET_ADVICE,
   type WaitLimit,
 } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
+import type { FenceRow, PinnedToken } from '../../transaction/index.js';
 import {
-  type FenceRow,
   ownerRejection,
-  type PinnedToken,
   staleWriteEvent,
   TableClaims,
   type TenantKeys,
   voidTransaction,
-} from '../../transaction/index.js';
+} from '../../fences/index.js';
 import type { OwnSession, SqlDatabase, SqlSession } from '../connections/connection.js';
 import { OwnConnections } from '../connections/own-connections.js';
 import { isMissingTable, resetTable } from '../connections/test-resets.js';

@@ -2,7 +2,7 @@
 // `DatabaseFence.accept()` calls it.
 
 import type { TokenCheck } from '../../core/index.js';
-import { isNewestToken, requireFromThePast, staleTokenError } from '../../transaction/index.js';
+import { isNewestToken, requireFromThePast, staleTokenError } from '../../fences/index.js';
 import type { SqlSession } from '../connections/connection.js';
 import { type Dialect, NOW_MICROS } from '../text/dialect.js';
 import type { FenceRows } from './fence-rows.js';

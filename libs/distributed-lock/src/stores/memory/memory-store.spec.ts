@@ -1,4 +1,5 @@
-import { LockService, type Clock } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
+import type { Clock } from '../../core/index.js';
 import { memoryStore } from './memory-store.js';
 
 const clock = { monotonic: 0, wall: 1_700_000_000_000 };

@@ -3,7 +3,7 @@
 import { setTimeout as pause } from 'node:timers/promises';
 
 import { countdown, type Lease, LockConfigInvalidError } from '../../core/index.js';
-import type { ClaimStore, StoredClaim } from '../../transaction/index.js';
+import type { ClaimStore, StoredClaim } from '../../fences/index.js';
 import type { DriverSession, Fields } from './driver.js';
 import { isServerTimeout, isTimeout, isTransient } from './errors.js';
 import { all, any, firstOf, is, literal, not, NOW } from './expressions.js';

@@ -4,7 +4,7 @@ import type { ConnectionOptions } from 'node:tls';
 
 import type { InspectionTerms, OwnFence, ServerReport, StoresAt } from '../../addresses/index.js';
 import { LockConfigInvalidError, storeFromFactory, systemClock } from '../../core/index.js';
-import { claimNotes } from '../../transaction/index.js';
+import { claimNotes } from '../../fences/index.js';
 import { FenceDocuments, needsReplicaSet } from './fence-documents.js';
 import { loadMongoClient } from './load-driver.js';
 import { MongoLockStore } from './lock-store.js';

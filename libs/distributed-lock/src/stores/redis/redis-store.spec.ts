@@ -1,5 +1,6 @@
 import { redisKeys, tagBeside, type RedisClient } from './server/index.js';
-import { redisStore, type RedisStoreOptions } from './redis-store.js';
+import { redisStore } from './redis-store.js';
+import type { RedisStoreOptions } from './store-options.js';
 
 const claim = { key: 'invoice:1', ownerId: 'a', ttlMs: 1_000 };
 const request = { key: 'invoice:1', ownerId: 'a', keepForMs: 0 };

@@ -2,7 +2,8 @@
 
 import assert from 'node:assert/strict';
 
-import { hasCode, LockService, type LockStore } from '../../core/index.js';
+import { hasCode, type LockStore } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 import type { ConformanceCase, LockStoreHarness } from './conformance-case.js';
 import { withRenewableTtl } from './stalls.js';
 import {

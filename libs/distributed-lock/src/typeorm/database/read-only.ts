@@ -5,7 +5,7 @@ import type { DataSource } from 'typeorm';
 import { LockConfigInvalidError } from '../../core/index.js';
 import { realDataSource } from './data-source.js';
 
-/** A global symbol, because nest/diagnostics/data-sources.ts reads it too. A copy of the DataSource gets it as well. */
+/** A global symbol, because checks/data-sources.ts reads it too. A copy of the DataSource gets it as well. */
 const READ_ONLY = Symbol.for('nestjs-distributed-lock/read-only');
 /** The DataSources in whose databases a store keeps its locks or records. */
 const ofStores = new WeakSet<DataSource>();

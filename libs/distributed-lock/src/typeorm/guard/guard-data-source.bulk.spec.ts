@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { DataSource, type EntityManager, EntitySchema } from 'typeorm';
 
 import { removeDatabaseFolder } from '../../../test/database-folder.js';
-import { LockService } from '../../core/index.js';
+import { LockService } from '../../locks/index.js';
 import { memoryStore } from '../../stores/memory/index.js';
 import { lockTokenColumn } from '../fence/index.js';
 import { GuardExpressions } from './expression/guard-expression.js';

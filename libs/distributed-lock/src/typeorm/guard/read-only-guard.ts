@@ -3,7 +3,8 @@
 
 import type { DataSource, EntityManager, EntityMetadata, QueryRunner } from 'typeorm';
 
-import { type LockService, MethodLayer, UnfencedWriteError, wrapMethod } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
+import { MethodLayer, UnfencedWriteError, wrapMethod } from '../../core/index.js';
 import { classify, type Dialect, type DriverQuery, textOf } from '../../sql/index.js';
 import { dialectOf, originalOf, realDataSource } from '../database/index.js';
 import { fencedEntitiesOf, type FencedEntity, fencedJunctionsOf } from '../fence/index.js';

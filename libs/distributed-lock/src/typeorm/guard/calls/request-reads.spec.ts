@@ -1,6 +1,7 @@
 import { AsyncResource } from 'node:async_hooks';
 
-import { contextLeases, type Lease, LockService } from '../../../core/index.js';
+import { contextLeases, type Lease } from '../../../core/index.js';
+import { LockService } from '../../../locks/index.js';
 import { memoryStore } from '../../../stores/memory/index.js';
 import {
   readsOf,

@@ -1,8 +1,8 @@
 import { compileFunction } from 'node:vm';
 
-import { LockService } from '../../../core/index.js';
+import { LockService } from '../../../locks/index.js';
 import { memoryStore } from '../../../stores/memory/index.js';
-import { CallSite, CAPTURES_PER_PLACE } from '../../../transaction/index.js';
+import { CallSite, CAPTURES_PER_PLACE } from '../../../fences/index.js';
 
 const sites = (entity: string, length: number, operation = 'read'): CallSite[] =>
   Array.from({ length }, () => new CallSite({ operation, entity }));

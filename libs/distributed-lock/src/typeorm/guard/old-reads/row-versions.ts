@@ -15,7 +15,7 @@ import type { Dialect } from '../../../sql/index.js';
 import { type FencedEntity, tokenStorageOf } from '../../fence/index.js';
 import type { LoadedVersion } from '../calls/request-reads.js';
 import { CURRENT_SCHEMA } from '../expression/guard-expression.js';
-import { ContextSlot } from '../hooks/context-slot.js';
+import { guardContext } from '../hooks/guard-context.js';
 import { rowIdOf } from '../hooks/row-identity.js';
 import type {
   BuiltQuery,
@@ -54,7 +54,7 @@ interface RunningQuery {
   sending?: { readonly builder: ReadBuilder; readonly sources: readonly Source[] } | undefined;
 }
 
-const running = new ContextSlot<RunningQuery>();
+const running = guardContext.slot<RunningQuery>();
 const keyNames = new WeakMap<EntityMetadata, string>();
 
 export class RowVersions implements SelectInterceptor {

@@ -1,5 +1,6 @@
 import { warningsIn } from '../../../../test/spied-warnings.js';
-import { type LockEvent, LockService } from '../../../core/index.js';
+import type { LockEvent } from '../../../core/index.js';
+import { LockService } from '../../../locks/index.js';
 import { memoryStore } from '../../../stores/memory/index.js';
 import { GuardPolicy } from './guard-policy.js';
 

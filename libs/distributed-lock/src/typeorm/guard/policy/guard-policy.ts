@@ -5,7 +5,7 @@ import { warn, type LockEvent, type LockEventHub, type WarningCode } from '../..
 import type { FencedEntity } from '../../fence/index.js';
 import { isExemptInMigration } from '../calls/migration-calls.js';
 import { currentWriteCall } from '../calls/write-call.js';
-import { CallSite } from '../../../transaction/index.js';
+import { CallSite } from '../../../fences/index.js';
 import { completesTransfer } from './multi-key-writes.js';
 
 /** The store in events about writes without a lock. */

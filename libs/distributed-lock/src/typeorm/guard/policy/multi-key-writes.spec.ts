@@ -1,4 +1,4 @@
-import { LockService } from '../../../core/index.js';
+import { LockService } from '../../../locks/index.js';
 import { MOST_MARKED_KEYS } from '../../../sql/fence/index.js';
 import { memoryStore } from '../../../stores/memory/index.js';
 import { representativesOf } from './multi-key-writes.js';

@@ -14,7 +14,7 @@ import {
   matchKey,
   oncePerList,
 } from '../../../core/index.js';
-import type { TenantKeys } from '../../../transaction/index.js';
+import type { TenantKeys } from '../../../fences/index.js';
 import type { FencedEntity } from '../../fence/index.js';
 import { currentPersistCall, demandsToken, isUnfenced } from '../calls/call-context.js';
 import { type WriteToken, writeTokenOf } from '../expression/guard-expression.js';

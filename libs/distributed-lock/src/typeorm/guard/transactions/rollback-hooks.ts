@@ -2,9 +2,9 @@
 // tenant. If the guard rejected these with the rest of a stale transaction, the ROLLBACK would never be sent.
 
 import type { GuardedTransaction as Transaction } from '../connection/transaction.js';
-import { ContextSlot } from '../hooks/context-slot.js';
+import { guardContext } from '../hooks/guard-context.js';
 
-const running = new ContextSlot<{ transaction: Transaction | undefined }>();
+const running = guardContext.slot<{ transaction: Transaction | undefined }>();
 
 export function runRollback(
   transaction: Transaction | undefined,

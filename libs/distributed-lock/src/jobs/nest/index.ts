@@ -1,0 +1,11 @@
+export { Campaigns } from './campaigns.js';
+export { watchFixedKeys } from './fixed-keys.js';
+export type { JobOverview, JobStatus, LocalJobStatus } from './job-list.js';
+export { Job, type JobHistory } from './job.js';
+export { Leading, type LeadingDecorator, leadingMethodsOf } from './leading.js';
+export { markMissedTicksHandled, repeatMissedTicks, selectMissedTicks } from './missed-ticks.js';
+export type { JobRun } from './run-log.js';
+export { type ScheduledJobOptions, ScheduledJobs } from './scheduled-jobs.js';
+export { oncePerTick, requireSchedules } from './schedules.js';
+export { runsOf, shownState } from './shown-state.js';
+export { unarmedJobs } from './unarmed-jobs.js';

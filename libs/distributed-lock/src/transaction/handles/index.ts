@@ -1,1 +1,0 @@
-export { collectUntracked, markTracked } from './untracked.js';
