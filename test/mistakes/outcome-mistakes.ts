@@ -2,6 +2,15 @@ const QUERY_TIMEOUTS = { spec: 'test/orm/unsent-rollback.matrix.spec.ts', on: 'p
 
 export const OUTCOME_MISTAKES = [
   {
+    name: 'a transactional call ignores the lock around it',
+    file: 'transaction/model/pins.ts',
+    instead: 'return { pins: leases, last };',
+    write: 'return { pins: leases };',
+    spec: 'test/guarantees/transactions/rules/rules.matrix.spec.ts',
+    test: 'TypeORM.* a transactional call commits nothing',
+    on: 'postgres',
+  },
+  {
     name: 'false outcome: transaction() resolves after the rollback at release',
     file: 'typeorm/guard/writes/entity-managers.ts',
     instead: 'transaction?.isRolledBackAtRelease',

@@ -20,7 +20,7 @@ export const TRIGGER_MISTAKES = [
   {
     name: 'published keys include a lock that has a new owner',
     file: 'orm/adapter-transactions.ts',
-    instead: 'pinned.length < owners.length',
+    instead: 'pinned.length < pins.length',
     write: 'false',
     spec: 'test/orm/write-trigger/rules.matrix.spec.ts',
     test: 'passed to a new owner',

@@ -2,7 +2,6 @@
 // its key matches one of the configured key templates.
 
 import {
-  contextLeases,
   isLive,
   receivedTokens,
   type KeyTemplate,
@@ -37,7 +36,6 @@ import {
 import { keyDigests } from '../sql/write-trigger/index.js';
 import { TenantKeys } from '../fences/index.js';
 import type { Nesting } from './nesting.js';
-import type { Owners } from './transaction-tokens.js';
 import { PoolMeter } from './pool-meter.js';
 import { inspectTriggers } from './required-triggers.js';
 import { identify, type TableIdentity } from './same-database.js';
@@ -88,7 +86,6 @@ export class AdapterFence extends DatabaseFence {
       noteAcquired: (lease) => {
         if (nesting.hasTransactionLibrary && !this.concerns(lease)) nesting.noteUnfenced(lease);
       },
-      resumeRules: nesting,
     };
     this.#tenantKeys = tenantKeys;
     this.#oldReads = new OldReadCheck(database, 'GLOBAL', { isTenant: tenant !== undefined });
@@ -100,18 +97,6 @@ export class AdapterFence extends DatabaseFence {
     // The acquisition may have given up meanwhile.
     if (this.concerns(lease) && isLive(lease.state))
       this.options.nesting.noteAcquired(lease, this.upSince(lease));
-  }
-
-  /**
-   * The locks and received fencing tokens that apply to a transaction that needs no lock, such as an event listener's.
-   * A lock whose call has ended normally is left out.
-   */
-  inheritedTokens(): Owners {
-    const inherited = contextLeases().filter((lease) => this.concerns(lease));
-    const held = inherited.filter(
-      ({ over, state: { kind } }) => kind === 'lease-lost' || (!over && kind !== 'released'),
-    );
-    return { owners: [...held, ...this.receivedTokens()], outer: held, inherited };
   }
 
   /**

@@ -1,3 +1,4 @@
+export type { Backend, Breach } from './model/backend.js';
 export { driverCode } from './model/driver-code.js';
 export {
   type Hazard,
@@ -6,23 +7,30 @@ export {
   isSessionError,
   LOCK_FIRST,
   OLD_SNAPSHOT,
-  RELEASED_EARLY,
   requireLevel,
   RolledBackAtCommitError,
   SessionEndedError,
-  unsafeWrite,
 } from './model/errors.js';
-export { OpenCall, tieRecords } from './model/open-call.js';
+export { InnerWork, LOST_BEFORE_COMMIT } from './model/inner-work.js';
 export type { FenceRow, PinnedToken } from './model/pinned-token.js';
 export {
-  acquireOrResume,
-  type Candidate,
-  isProvisional,
-  type PendingCall,
-  type ResumeRules,
-  RetainedLocks,
-  type RunInContext,
-} from './model/retained-locks.js';
+  assertHeld,
+  includesToken,
+  inheritedTokens,
+  interrupts,
+  isNeeded,
+  isRunning,
+  neededLeases,
+  tokensOfCall,
+  type TransactionTokens,
+  transactionTokensOf,
+  watchExecution,
+  watchLocks,
+  withOuterLocksLast,
+} from './model/pins.js';
+export { resumeRulesOf } from './model/resume.js';
+export { acquireOrResume, RetainedLocks, type RunInContext } from './model/retained-locks.js';
+export { type Rules, TRANSACTION_RULES } from './model/rules.js';
 export type { Effect, SavepointCommand } from './model/statement.js';
 export type { OuterTransaction, TransactionOutcome } from './model/transaction-end.js';
 export { type SnapshotProbe, Transaction } from './model/transaction.js';

@@ -4,12 +4,12 @@
 import {
   LockConfigInvalidError,
   KEEP_CONTEXT_ADVICE,
-  type Lease,
   LockInsideTransactionError,
   rootCauseMessage,
   isError,
 } from '../../core/index.js';
 import { driverCode } from './driver-code.js';
+import type { PinnedToken } from './pinned-token.js';
 
 /**
  * The database session ended before the transaction did: its idle limit passed, it was terminated, or its
@@ -142,9 +142,13 @@ export const RELEASED_EARLY: Hazard = {
   fix: 'Release after COMMIT, or let withLock() or @Locked release the lock.',
 };
 
-export function unsafeWrite({ key, store }: Lease, { problem, fix }: Hazard): LockInsideTransactionError {
+export function unsafeWrite(
+  { key, store }: PinnedToken,
+  { problem, fix }: Hazard,
+  write: string,
+): LockInsideTransactionError {
   return new LockInsideTransactionError(
-    `A write under "${key}" was rejected, because it ${problem}. ${fix}`,
+    `A ${write} under "${key}" was rejected, because it ${problem}. ${fix}`,
     {
       key,
       store,

@@ -1,10 +1,8 @@
 // Ties the record of an idempotent call to the older transactions that it writes in. The fences of TypeORM and of the
 // adapters use it.
 
-import { nextSequenceNumber, type WarnOnce, warn, contextChain } from '../../core/index.js';
+import { nextSequenceNumber, contextChain } from '../../core/index.js';
 import type { OuterTransaction, Participant, TransactionOutcome } from './transaction-end.js';
-import type { Effect } from './statement.js';
-import { writeInOlderTransaction } from './errors.js';
 import type { Transaction } from './transaction.js';
 
 /** A running idempotent call, as a part of the async context. */
@@ -50,36 +48,4 @@ export class OpenCall {
     outer.set(transaction, participant);
     participant.noteWrite(isCertain);
   }
-}
-
-interface StatementOfCalls {
-  readonly effect: Effect;
-  /** The idempotent calls around the statement that began after its transaction. Innermost first. */
-  readonly calls: readonly OpenCall[];
-  /** The transactions that the async context shows. */
-  readonly enclosing: readonly Transaction[];
-  /** True if the application has said that the write may happen more than once. */
-  readonly mayRepeat?: boolean;
-}
-
-/**
- * Makes the records of `calls` wait for `transaction`. A plain SELECT ties nothing: the call's effect is elsewhere.
- *
- * @throws {LockInsideTransactionError} a transactional call writes. It has a COMMIT of its own, which cannot wait for this transaction.
- */
-export function tieRecords(
-  transaction: Transaction,
-  { effect, calls, enclosing, mayRepeat }: StatementOfCalls,
-  warned: WarnOnce,
-): void {
-  const [innermost] = calls;
-  if (!innermost || effect === 'read') return;
-  // Without the context, a queue may have run the write of another caller here. Then the rollback has not undone this call.
-  const isAround = enclosing.includes(transaction);
-  const { begunAt } = calls.at(-1) as OpenCall;
-  if (isAround && enclosing.some(({ recordSince }) => recordSince > begunAt)) {
-    if (effect === 'write' && !mayRepeat) throw writeInOlderTransaction(innermost.key);
-    if (warned.isFirst('older transaction')) warn('WRITE_IN_OLDER_TRANSACTION');
-  }
-  for (const call of calls) call.join(transaction, effect === 'write' && isAround);
 }

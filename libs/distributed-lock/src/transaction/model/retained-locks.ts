@@ -1,5 +1,5 @@
 // A retained lock stays held after its call has returned, until the transaction that the call used has ended. `LockService` acquires
-// through `acquireOrResume()`, and each tracked transaction owns a `RetainedLocks`. See docs/adr/0028-transactions-that-begin-outside-the-lock.md.
+// through `acquireOrResume()`, and each tracked transaction owns a `RetainedLocks`. See ADR 37.
 //
 // A later call resumes a retained lock, instead of waiting for it, when all of these are true (`RetainedLocks.take()`):
 //
@@ -17,6 +17,10 @@ import {
   RESUMABLE,
   type TimeoutAdvice,
 } from '../../core/index.js';
+
+const OCCUPIES_POOL =
+  'This call waited inside a transaction, so it occupied a connection. If such calls exhaust the pool, the holder cannot get a second ' +
+  'connection and finish. Lock before you begin the transaction.';
 
 /** An open transaction that a call may belong to. */
 export interface Candidate {
@@ -67,7 +71,10 @@ export function acquireOrResume(
   { clock, request, hint, local, acquire }: NewCall,
 ): Promise<Hold> {
   const candidates = rules.flatMap((each) => each.candidates(hint, request.releasedBy));
-  const advice = (): string | undefined => rules.map((each) => each.timeoutAdvice(call)).find(Boolean);
+  const advice = (): string | undefined =>
+    [rules.map((each) => each.timeoutAdvice(call)).find(Boolean), candidates.length > 0 && OCCUPIES_POOL]
+      .filter(Boolean)
+      .join(' ') || undefined;
   const call: PendingCall = {
     clock,
     request,
@@ -94,7 +101,10 @@ export class RetainedLocks {
    * @param kind `inherited`: the transaction has only begun under these locks, as that of an event listener does. Its
    *   calls do not resume a lock that another transaction has used, because they would not see its writes.
    */
-  constructor(readonly kind: 'used' | 'inherited' = 'used') {}
+  constructor(
+    readonly kind: 'used' | 'inherited' = 'used',
+    readonly transaction?: object,
+  ) {}
 
   /** Resumes the lock if a candidate retains it and no body runs under it. Otherwise waits in `acquire`, like any other caller. */
   static async take(call: PendingCall): Promise<Hold> {

@@ -50,7 +50,7 @@ export class Participant implements OuterTransaction {
 
 /** Everything that waits for the end of one transaction. */
 export class TransactionEnd {
-  readonly locks = new RetainedLocks();
+  readonly locks: RetainedLocks;
   /** Run synchronously at the end, before the connection returns to the pool. */
   readonly cleanups: (() => void)[] = [];
   /** Called after a rollback to a savepoint, with the sequence number of that savepoint. */
@@ -62,6 +62,10 @@ export class TransactionEnd {
   readonly #participants = new Set<Participant>();
   /** The oldest first. A name may occur twice, and then means the newer one. */
   readonly #savepoints: { readonly name: string; readonly since: number }[] = [];
+
+  constructor(transaction: object) {
+    this.locks = new RetainedLocks('used', transaction);
+  }
 
   /**
    * @param since when the work began: a rollback to an earlier savepoint undoes it

@@ -9,6 +9,7 @@ import { type Hold, type Lease, markOutcomeUnknown, nextSequenceNumber } from '.
 import { type TransactionOutcome, TransactionEnd } from './transaction-end.js';
 import { isCommitRejection, isQueryTimeout, isServerRejection, type SessionEndedError } from './errors.js';
 import type { Statement } from './statement.js';
+import { RetainedLocks } from './retained-locks.js';
 
 const ABANDONED = Symbol('abandoned');
 
@@ -39,7 +40,7 @@ export class Transaction {
   begunAt = nextSequenceNumber();
   /** When the server responded to BEGIN. */
   confirmedAt = Infinity;
-  readonly end = new TransactionEnd();
+  readonly end = new TransactionEnd(this);
   /** The first reason why the transaction must not commit. */
   failure: { readonly error: unknown } | undefined;
   /** Set if the database session ended before COMMIT was sent. */
@@ -56,9 +57,13 @@ export class Transaction {
   hasSavepointInDoubt = false;
 
   /** The locks that the transaction's statements ran under. */
-  readonly owners = new Set<Lease>();
+  readonly heldLeases = new Set<Lease>();
   /** The locks that were acquired after BEGIN, and stay held until the transaction ends. */
   readonly retained = new Set<Lease>();
+  /** The locks that it began under and retains, if it needs no lock of its own. */
+  inheritedLocks: RetainedLocks | undefined;
+  /** True if it was passed to a locked call. */
+  isPassed = false;
   /**
    * For each retained lock, the point in time (a sequence number) from which reads are up to date. Before it, another
    * connection may still have written under that lock.
@@ -192,7 +197,7 @@ export class Transaction {
    * own.
    */
   #outcomeOfRollback(): TransactionOutcome {
-    return [...this.owners].some(({ state }) => state.kind === 'lease-lost') ? 'unknown' : 'rolled-back';
+    return [...this.heldLeases].some(({ state }) => state.kind === 'lease-lost') ? 'unknown' : 'rolled-back';
   }
 
   // The database session
@@ -243,7 +248,7 @@ export class Transaction {
   }
 
   /**
-   * Keeps the lock held until the transaction ends.
+   * Keeps the lock held until the transaction ends. That also proves that a provisional call belongs to it.
    *
    * @param fencedAt the sequence number since which earlier owners can no longer write
    */
@@ -251,6 +256,7 @@ export class Transaction {
     const { hold } = lease;
     if (!this.freshSince.has(hold)) this.freshSince.set(hold, Math.max(fencedAt, hold.resumption?.at ?? 0));
     this.retained.add(lease);
+    hold.resumption?.unconfirmed.delete(this.end.locks);
     this.end.locks.retain(hold);
   }
 

@@ -14,7 +14,7 @@ beforeEach(async () => {
   bench = lockBench();
   sessions = new SessionWatch(bench.locks.events);
   transaction = new Transaction();
-  transaction.owners.add(await bench.locks.acquire('invoice:1'));
+  transaction.heldLeases.add(await bench.locks.acquire('invoice:1'));
 });
 afterEach(() => void jest.useRealTimers());
 

@@ -50,7 +50,7 @@ export class SessionWatch {
       if (driverCode(cause) === POSTGRES_IDLE_TIMEOUT) onError(cause);
       // The running statement fails with this error, and its ROLLBACK is sent before the socket closes.
       else if (driverCode(cause) === POSTGRES_TERMINATED && !isReported && transaction.isActive)
-        for (const lease of transaction.owners) void countIfStale(lease, transaction);
+        for (const lease of transaction.heldLeases) void countIfStale(lease, transaction);
     };
     connection.on('error', onError);
     protocol?.on('errorMessage', onMessage);
@@ -67,13 +67,13 @@ export class SessionWatch {
   }
 
   #report(transaction: Transaction, isIdle: boolean, cause: unknown, pid: number): void {
-    const { activity, owners } = transaction;
+    const { activity, heldLeases } = transaction;
     const idleLimitMs = isIdle && activity ? Math.round(activity.limitMs) : undefined;
-    const [owner] = owners;
+    const [lease] = heldLeases;
     transaction.sessionEnded(new SessionEndedError({ cause, idleLimitMs }));
-    if (transaction.sessionError) for (const lease of owners) void countIfStale(lease, transaction);
-    if (idleLimitMs === undefined || !owner) return;
-    const { key, template, store, token } = owner;
+    if (transaction.sessionError) for (const held of heldLeases) void countIfStale(held, transaction);
+    if (idleLimitMs === undefined || !lease) return;
+    const { key, template, store, token } = lease;
     this.events.emit({ type: 'session-terminated', key, template, store, token, pid, idleLimitMs });
   }
 }

@@ -3,9 +3,8 @@
 
 import type { DataSource, EntityManager, QueryRunner } from 'typeorm';
 
-import { type Lease } from '../../core/index.js';
 import { maxIdleMs, runPinned } from '../../sql/fence/index.js';
-import { requireLevel } from '../../transaction/index.js';
+import { requireLevel, type TransactionTokens, neededLeases, isRunning } from '../../transaction/index.js';
 import type { Pipelines, SqlSession } from '../../sql/index.js';
 import type { Claim } from '../../stores/sql/idempotency-table/index.js';
 import type { DataSourceFence } from './fence/data-source-fence.js';
@@ -24,9 +23,9 @@ export interface TransactionGuard {
 
 export interface PinnedTransactionOptions {
   /** The locks whose fence is pinned. */
-  readonly leases: readonly Lease[];
+  readonly held: TransactionTokens;
   readonly isolation: Isolation | undefined;
-  /** The server may end the transaction after this long without a statement. The ttl of `leases` also sets such a limit. */
+  /** The server may end the transaction after this long without a statement. The ttl of the locks also sets such a limit. */
   readonly idleLimitMs?: number;
   /** If set, `work` runs in the open transaction of this manager. */
   readonly manager?: EntityManager | undefined;
@@ -45,9 +44,11 @@ export interface PinnedTransactionOptions {
  */
 export async function pinnedTransaction<T>(
   guard: TransactionGuard,
-  { leases, isolation, idleLimitMs = Infinity, manager: joined, claim }: PinnedTransactionOptions,
+  { held, isolation, idleLimitMs = Infinity, manager: joined, claim }: PinnedTransactionOptions,
   work: (manager: EntityManager, runner: QueryRunner, session: SqlSession) => Promise<T>,
 ): Promise<T> {
+  const [leases, last = []] = [neededLeases(held), held.last];
+  guard.fence.requireWritable([...leases, ...last.filter(isRunning)]);
   const outer = joined?.queryRunner && guard.transactions.of(joined.queryRunner);
   if (outer)
     requireLevel(
@@ -64,6 +65,11 @@ export async function pinnedTransaction<T>(
   const sessionOf = (runner: QueryRunner): SqlSession => {
     const pipeline = claim && transactions.of(runner)?.pipeline;
     return pipeline?.isUsable ? pipeline : runner;
+  };
+  const pinAfter = async (working: Promise<T>, runner: QueryRunner): Promise<T> => {
+    const result = await working;
+    for (const lease of last.filter(isRunning)) await fence.pinOuter(runner, lease);
+    return result;
   };
   return runPinned<EntityManager, T>({
     isJoined: Boolean(outer),
@@ -91,7 +97,8 @@ export async function pinnedTransaction<T>(
     },
     work(manager): Promise<T> {
       const runner = manager.queryRunner as QueryRunner;
-      return work(manager, runner, sessionOf(runner));
+      const result = work(manager, runner, sessionOf(runner));
+      return last.length === 0 ? result : pinAfter(result, runner);
     },
   });
 }

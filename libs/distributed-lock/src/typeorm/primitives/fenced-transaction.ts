@@ -4,7 +4,6 @@
 import type { DataSource, EntityManager } from 'typeorm';
 
 import {
-  contextLeases,
   readOptions,
   type OptionRules,
   type Lease,
@@ -19,6 +18,7 @@ import {
   type Isolation,
   pinnedTransaction,
 } from '../guard/index.js';
+import { withOuterLocksLast } from '../../transaction/index.js';
 
 const PASS_LEASES = 'To use another lock than the innermost one, pass its lease: { leases: [lease] }';
 
@@ -97,22 +97,8 @@ export async function fencedTransaction<T>(
   const guard = named ? guardGiven(named) : guardMeant(held);
   const leases = held.filter((lease) => guard.fence.concerns(lease));
   if (leases.length === 0) reject(`${lockOf(held)} protects none of its entities. ${PASS_LEASES}`);
-  const { fence } = guard;
-  const outer = given
-    ? []
-    : contextLeases().filter((lease) => !leases.includes(lease) && fence.concerns(lease));
-  fence.requireWritable([...leases, ...outer.filter(isRunning)]);
-  return pinnedTransaction(guard, { leases, isolation, manager }, async (inner, runner) => {
-    const result = await work(inner);
-    // The outer locks come last, because their calls may end during the work.
-    for (const lease of outer.filter(isRunning)) await fence.pinOuter(runner, lease, isRunning);
-    return result;
-  });
-}
-
-/** A listener, a timer or the task of an in-process queue may outlive the call in whose context it runs. */
-function isRunning(lease: Lease): boolean {
-  return !lease.over && lease.state.kind !== 'released';
+  const pins = given ? { pins: leases } : withOuterLocksLast(guard.fence, leases);
+  return pinnedTransaction(guard, { held: pins, isolation, manager }, (inner) => work(inner));
 }
 
 function guardGiven(dataSource: DataSource): DataSourceGuard {

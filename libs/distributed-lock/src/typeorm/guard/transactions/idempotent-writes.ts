@@ -4,10 +4,10 @@
 import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, WarnOnce, warn } from '../../../core/index.js';
 import { noteWrite } from '../../../idempotency/index.js';
 import { FENCE_TABLE } from '../../../sql/fence/index.js';
-import { tieRecords } from '../../../transaction/index.js';
 import { currentPersistCall } from '../calls/call-context.js';
 import type { Statement } from '../connection/statement.js';
-import type { Transactions } from './transactions.js';
+import type { Transaction, Transactions } from './transactions.js';
+import { InnerWork } from '../../../transaction/index.js';
 
 /** Limits the log and the memory of an application that makes up table names. */
 const MOST_WARNINGS = 300;
@@ -27,21 +27,23 @@ export function bypassedTransaction(table: string): OutsideTransactionError {
  * repeat them.
  */
 export class IdempotentWrites {
-  readonly #warned = new WarnOnce();
   /** Each table is reported, so that a harmless statement does not hide the next one. */
   readonly #warnedTables = new WarnOnce(MOST_WARNINGS);
 
-  constructor(private readonly transactions: Transactions) {}
+  constructor(
+    private readonly transactions: Transactions,
+    private readonly inner: Pick<InnerWork<Transaction>, 'tieRecords'>,
+  ) {}
 
   /**
    * @throws {LockInsideTransactionError} it writes into a transaction that began before a transactional call
    * @throws {OutsideTransactionError} it bypasses the transaction of the call, comes after its end, or would end it too early
    */
   requireInside(statement: Statement): void {
-    const { runner, sql } = statement;
+    const { runner, sql, transaction } = statement;
     // A fast path for the common case, in which no idempotent call is involved with this statement or its connection.
     if (!this.transactions.hasContext && !statement.connection.lastIdempotent) return;
-    this.#trackOuter(statement);
+    if (transaction) this.inner.tieRecords(transaction, statement.classified.effect, statement.isUnfenced);
     noteWrite(() => tableToReport(statement));
     const place = this.transactions.placeOf(runner);
     if (place !== 'inside') this.#warnOfRead(statement);
@@ -65,18 +67,6 @@ export class IdempotentWrites {
           'Remove it: the library commits when the method returns. To roll back, throw an error instead.',
         {},
       );
-  }
-
-  /**
-   * If the statement may be a write of an idempotent call in a transaction that began before that call, defers
-   * completing the call's record until that transaction has ended.
-   */
-  #trackOuter({ transaction, classified, isUnfenced }: Statement): void {
-    const calls = transaction ? this.transactions.callsInside(transaction) : [];
-    if (!transaction || calls.length === 0) return;
-    const enclosing = this.transactions.enclosing();
-    const { effect } = classified;
-    tieRecords(transaction, { effect, calls, enclosing, mayRepeat: isUnfenced }, this.#warned);
   }
 
   /**

@@ -38,9 +38,9 @@ export class Rollbacks {
 }
 
 function isOrphanedBy(
-  { transaction: { owners, end }, under, hasReturned }: Rollback,
+  { transaction: { heldLeases, end }, under, hasReturned }: Rollback,
   leases: readonly Lease[],
 ): boolean {
-  if (!hasReturned && (owners.size > 0 || end.hasParticipants)) return true;
+  if (!hasReturned && (heldLeases.size > 0 || end.hasParticipants)) return true;
   return leases.some((lease) => end.locks.requested.has(lease.hold) && !under.includes(lease));
 }

@@ -1,7 +1,7 @@
 // Tracks the locks that each transaction runs under, marks its PostgreSQL session with them so that the next owner can
 // find it, and rolls it back when one is taken away. `RunnerGuard` calls it before each statement.
 
-import { isLive, type Lease, type LossReason } from '../../../core/index.js';
+import { isLive, type Lease } from '../../../core/index.js';
 import {
   advisoryMarks,
   markStatement,
@@ -15,12 +15,7 @@ import { driverQuery } from '../connection/driver-query.js';
 import { representativesOf } from '../policy/multi-key-writes.js';
 import type { IdleLimits } from './idle-transactions.js';
 import type { Transaction } from './transactions.js';
-
-/**
- * The reasons for a lost lock that roll its transaction back at once. A forced release in another process is seen here
- * as `taken-over`.
- */
-const ENDS_WORK: readonly LossReason[] = ['max-hold', 'released-by-hand', 'taken-over'];
+import { interrupts, TRANSACTION_RULES } from '../../../transaction/index.js';
 
 export class TransactionLeases {
   #configuredName: string | undefined;
@@ -39,9 +34,9 @@ export class TransactionLeases {
   beginning(transaction: Transaction, sql: string, leases: readonly Lease[]): string {
     this.#track(transaction, leases);
     if (transaction.mark.isCurrent || !this.sessions.enabled || transaction.pipeline) return sql;
-    const owners = markedLeases(transaction);
-    transaction.mark.isCurrent = advisoryMarks(owners) === undefined;
-    return `${sql}\n; ${nameMark(this.#assumeName(transaction), owners)}`;
+    const heldLeases = markedLeases(transaction);
+    transaction.mark.isCurrent = advisoryMarks(heldLeases) === undefined;
+    return `${sql}\n; ${nameMark(this.#assumeName(transaction), heldLeases)}`;
   }
 
   /**
@@ -87,14 +82,14 @@ export class TransactionLeases {
   #mark(transaction: Transaction): Promise<unknown> | undefined {
     if (!this.sessions.enabled) return undefined;
     transaction.mark.isCurrent = true;
-    const owners = markedLeases(transaction);
-    const advisory = advisoryMarks(owners);
+    const heldLeases = markedLeases(transaction);
+    const advisory = advisoryMarks(heldLeases);
     if (transaction.pipeline?.isBeginning) {
-      transaction.pipeline.addToBegin(markStatement(owners));
+      transaction.pipeline.addToBegin(markStatement(heldLeases));
       if (advisory) transaction.pipeline.addToBegin({ sql: advisory });
       return undefined;
     }
-    const sql = `${nameMark(this.#assumeName(transaction), owners)}; ${advisory ?? ''}`;
+    const sql = `${nameMark(this.#assumeName(transaction), heldLeases)}; ${advisory ?? ''}`;
     return driverQuery(transaction.runner, sql).then(
       () => this.restoreName(transaction),
       () => undefined, // ignored: the application's next statement will fail with the same cause
@@ -113,10 +108,10 @@ export class TransactionLeases {
   }
 
   #add(transaction: Transaction, leases: Iterable<Lease>): void {
-    const { owners, end } = transaction;
+    const { heldLeases, end } = transaction;
     for (const lease of leases) {
-      if (owners.has(lease) || lease.over || lease.state.kind === 'released') continue;
-      if (owners.add(lease).size <= MOST_MARKED_KEYS) transaction.mark.isCurrent = false;
+      if (heldLeases.has(lease) || lease.over || lease.state.kind === 'released') continue;
+      if (heldLeases.add(lease).size <= MOST_MARKED_KEYS) transaction.mark.isCurrent = false;
       end.cleanups.push(
         lease.onStateChange(() => this.#stateChanged(transaction, lease)),
         lease.hold.execution.onTerminate(() => void this.#abort(transaction, lease)),
@@ -130,12 +125,12 @@ export class TransactionLeases {
     if (state.kind === 'released') {
       // The transaction outlives the lock, perhaps because a queue started it in the lock's async context. Remove the
       // lock from the session's mark, so that the next owner does not terminate the session as stale.
-      transaction.owners.delete(lease);
+      transaction.heldLeases.delete(lease);
       void this.#mark(transaction);
     } else {
       if (hold.retainedBy?.size) queueMicrotask(() => void hold.releaseIfUnused());
       const needsLock = transaction.leases.has(lease) || hold.retainedBy?.has(transaction.end.locks);
-      if (needsLock && ENDS_WORK.includes(state.reason)) void this.#abort(transaction, lease);
+      if (needsLock && interrupts(lease, TRANSACTION_RULES.typeorm)) void this.#abort(transaction, lease);
     }
   }
 
@@ -175,6 +170,6 @@ function configuredName({ runner }: Transaction): string {
   );
 }
 
-function markedLeases({ owners }: Transaction): readonly Lease[] {
-  return [...owners].slice(0, MOST_MARKED_KEYS);
+function markedLeases({ heldLeases }: Transaction): readonly Lease[] {
+  return [...heldLeases].slice(0, MOST_MARKED_KEYS);
 }
