@@ -12,9 +12,9 @@ const ADAPTER = `${SRC}/(stores/[^/]+|orm|typeorm|operations/(?:metrics|health|d
 /** The folders that the main entry point loads with Nest. */
 const NEST = `${SRC}/(?:nest|jobs/nest|checks|module)/`;
 /** The folders that know neither Nest nor a driver. */
-const PLAIN = `${SRC}/(core|transaction|locks|fences|idempotency|jobs/scheduling)/`;
+const PLAIN = `${SRC}/(warnings|core|transaction|locks|fences|idempotency|jobs/scheduling)/`;
 const FOLDER = `${SRC}/((?:stores|jobs|operations)/[^/]+|(?!stores/|jobs/|operations/)[^/]+)/`;
-const CORE = `${SRC}/core/`;
+const CORE = `${SRC}/(warnings|core)/`;
 const SQL = `${SRC}/(sql|stores/sql|orm)/`;
 /** Layers whose inner folders have an order instead of an index. */
 const ORDERED = `${SRC}/(${Object.keys(FOLDER_ORDER).join('|')})/`;
@@ -203,7 +203,10 @@ module.exports = {
       name: 'sql-and-addresses-know-no-adapter',
       severity: 'error',
       from: { path: `${SRC}/(sql|addresses)/`, pathNot: SPEC },
-      to: { path: `${SRC}/`, pathNot: `${SRC}/($1|core|transaction|locks|fences|idempotency|addresses)/` },
+      to: {
+        path: `${SRC}/`,
+        pathNot: `${SRC}/($1|warnings|core|transaction|locks|fences|idempotency|addresses)/`,
+      },
     },
     {
       name: 'typeorm-wraps-the-sql-stores',

@@ -30,7 +30,7 @@ export const GENERATORS: Readonly<Record<string, () => Files>> = {
   diagrams,
   versions: () => ({
     ...withTable('docs/reference/versioning.md', 'versions', versionRows()),
-    'libs/distributed-lock/src/core/warnings/tested-versions.ts': versionsSource(),
+    'libs/distributed-lock/src/warnings/tested-versions.ts': versionsSource(),
   }),
 };
 

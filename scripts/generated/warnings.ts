@@ -1,7 +1,9 @@
 // Makes docs/reference/warnings.md from the catalogue of warnings.
-import { WARNING_GROUPS } from '../../libs/distributed-lock/src/core/warnings/catalogue.js';
-import type { WarningEntry } from '../../libs/distributed-lock/src/core/warnings/entry.js';
-import { WARNING_SUMMARIES } from './warning-summaries.js';
+import { globSync, readFileSync } from 'node:fs';
+import { join } from 'node:path';
+
+import { WARNING_GROUPS } from '../../libs/distributed-lock/src/warnings/catalogue.js';
+import type { WarningEntry } from '../../libs/distributed-lock/src/warnings/entry.js';
 
 const HEAD = `# Warnings
 
@@ -17,16 +19,26 @@ The log level is \`warn\`, unless another follows the code. Alert on those with 
 /** Good news, which `inform()` logs below the level of a warning. */
 const NOTICES = ['CALL_FINISHED'];
 
+const SOURCES = join(import.meta.dirname, '../../libs/distributed-lock/src/warnings/*.ts');
+
 export function warningsPage(): string {
+  const sources = globSync(SOURCES)
+    .map((file) => readFileSync(file, 'utf8'))
+    .join('');
   const chapters = Object.entries(WARNING_GROUPS).map(([heading, entries]) => {
     const sorted = Object.entries<WarningEntry>(entries).sort(([a], [b]) => (a < b ? -1 : 1));
-    const rows = sorted.map(
-      ([code, entry]) =>
-        `| ${nameOf(code, entry)} | ${WARNING_SUMMARIES[code as keyof typeof WARNING_SUMMARIES]} |\n`,
-    );
+    const rows = sorted.map(([code, entry]) => `| ${nameOf(code, entry)} | ${summaryOf(code, sources)} |\n`);
     return `\n## ${heading}\n\n| Code | Meaning |\n| --- | --- |\n${rows.join('')}`;
   });
   return HEAD + chapters.join('');
+}
+
+/** The line comment above the entry. */
+function summaryOf(code: string, sources: string): string {
+  const summary = new RegExp(`// (.+)\\r?\\n  ${code}: `).exec(sources)?.[1];
+  if (!summary)
+    throw new Error(`The warning ${code} has no summary. Write it as a line comment above its entry.`);
+  return summary;
 }
 
 function nameOf(code: string, { level = 'warn' }: WarningEntry): string {

@@ -12,11 +12,11 @@ import {
   type Lifecycle,
   promiseOf,
   raiseOnce,
-  TESTED_VERSIONS,
   type Warning,
   warningOf,
   wrapMethod,
 } from '../../core/index.js';
+import { TESTED_VERSIONS } from '../../warnings/index.js';
 import {
   type AmqpConnection,
   amqpConnectionsOf,

@@ -1,6 +1,7 @@
 // The warnings about a version of TypeORM or its driver that the guard cannot work with.
 
-import { TESTED_VERSIONS, type Warning, warningOf } from '../../../core/index.js';
+import { TESTED_VERSIONS } from '../../../warnings/index.js';
+import { type Warning, warningOf } from '../../../core/index.js';
 
 export function missingHook(hooks: string, consequence: string, cause?: unknown): Warning {
   const problem = `has failed the self-test: it did not call ${hooks}. So ${consequence}`;

@@ -1,4 +1,5 @@
 // The catalogue of all warnings. docs/reference/warnings.md is generated from it. A released code never changes.
+// The line comment above each entry is its summary on that page.
 
 import { BACKGROUND_WARNINGS } from './background.js';
 import { DATABASE_WARNINGS } from './database.js';

@@ -3,6 +3,7 @@
 import type { Values, WarningEntries } from './entry.js';
 
 export const BACKGROUND_WARNINGS = {
+  // A purge, the search for calls to recover or the update of a gauge has failed
   BACKGROUND_TASK_FAILED: {
     message: ({ task, reason }: Values<'task' | 'reason'>) => `The ${task} has failed: ${reason}.`,
     fix:
