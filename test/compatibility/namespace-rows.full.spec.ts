@@ -1,4 +1,4 @@
-/* The replicas and the command line of the last release work on a `lock_fence` that has our signatures and claims. */
+/* The replicas and the command line of the last release work on a `lock_fence` that has our claims. */
 import { execFile } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
@@ -14,7 +14,7 @@ const runOldCommand = (...args: string[]) =>
     ...args,
   ]);
 
-describeWithServers(['postgres'], 'the signatures and claims of a namespace', () => {
+describeWithServers(['postgres'], 'the claims of a namespace', () => {
   const cleanups: (() => unknown)[] = [];
   afterEach(async () => {
     for (const cleanup of cleanups.splice(0).reverse()) await cleanup();
@@ -29,7 +29,7 @@ describeWithServers(['postgres'], 'the signatures and claims of a namespace', ()
       () => present.kill(),
     );
     const { places, sql } = deployment;
-    const signatures = () =>
+    const rows = () =>
       sql.query("SELECT key, owner_id FROM lock_fence WHERE store_id = 'namespace' ORDER BY key");
     await deployment.migrate(await old.do('schema', 'postgres'));
     for (const replica of [present, old]) {
@@ -62,7 +62,8 @@ describeWithServers(['postgres'], 'the signatures and claims of a namespace', ()
     await expect(old.do('resume', '1')).rejects.toThrow(/FENCED_OUT|LEASE_LOST/);
 
     expect(await sql.query('SELECT writer FROM account')).toEqual([{ writer: 'owner' }]);
-    expect(await signatures()).toEqual([
+    // The last release still writes the signatures `keys`, `lock of` and `table`.
+    expect(await rows()).toEqual([
       { key: '\\@claim guarded keys account:<>', owner_id: 'shop|account:<>' },
       { key: '\\@claim table public.account', owner_id: 'shop|account:<>' },
       { key: '\\@keys account:<>', owner_id: 'shop' },

@@ -22,11 +22,11 @@ function useBank(start: () => Promise<TestDatabase>, layerOn: (database: TestDat
   const programs = new Programs(() => place.bank);
   testClaims(programs, () => place.bank);
 
-  it('adds two statements to the first boot, one to a later boot, and none to a call', async () => {
+  it('sends three statements at the first boot, one at a boot just after it, and none for a call', async () => {
     await programs.boot(API);
-    expect(programs.statements.splice(0)).toEqual(['read', 'write', 'read']); // the write has the signatures too
+    expect(programs.statements.splice(0)).toEqual(['read', 'write', 'read']);
     await (await programs.boot(API)).deposit();
-    expect(programs.statements).toEqual(['read', 'write']);
+    expect(programs.statements).toEqual(['read']);
   });
 
   it('leaves the highest token of the table to the fences', async () => {

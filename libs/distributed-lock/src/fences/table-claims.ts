@@ -13,7 +13,7 @@ import {
   warnOnce,
 } from '../core/index.js';
 import type { LockService } from '../locks/index.js';
-import { type ClaimSubjects, claimSubjects, type FencedData, type Signature } from './claim-subjects.js';
+import { type ClaimSubjects, claimSubjects, type FencedData } from './claim-subjects.js';
 import {
   CLAIM_MS,
   conflictOf,
@@ -34,8 +34,8 @@ export interface ClaimWrite {
   readonly ttlMs: number;
   /** The `expiresAtMs` of the claims that were read. One that has been renewed since then stays. */
   readonly replaced: readonly number[];
-  /** They are always stored. */
-  readonly signatures: readonly Signature[];
+  /** Never set. Remove it together with its last reader, sql/fence/claim-rows.ts. */
+  readonly signatures: readonly { subject: string; namespace: string; hasTables: boolean }[];
 }
 
 /** Each method sends one statement, and settles within seconds. */
@@ -62,7 +62,6 @@ export class TableClaims {
   readonly #closing = new AbortController();
   readonly #rivals: RivalClaims;
   readonly #idleMs: number;
-  #signatures: readonly Signature[];
   /** When the claims were last found to be ours. A failed statement counts too, so that it stops nothing. */
   #checkedAt: Instant | undefined;
   #lockedAtMs = -Infinity;
@@ -76,7 +75,6 @@ export class TableClaims {
     // Parallel tests often share a database, with a namespace each.
     const isOff = claimedNamespace === undefined || nodeEnv() === 'test';
     this.#subjects = claimSubjects(claimedNamespace ?? '', isOff ? [] : options.entities);
-    this.#signatures = this.#subjects.signatures;
     this.#idleMs = options.isTenant ? 0 : IDLE_MS;
     this.#rivals = new RivalClaims(this.#subjects.checked, clock, this.#idleMs);
   }
@@ -149,7 +147,12 @@ export class TableClaims {
       } else if (!isObserving && !this.#mayWrite(stored)) {
         this.#checkedAt = undefined; // So the first lock checks again.
         return;
-      } else if (stored && !hasWritten && (await this.#write(store, stored)) === 'contested') {
+      } else if (
+        stored &&
+        !isObserving &&
+        !hasWritten &&
+        (await this.#write(store, stored)) === 'contested'
+      ) {
         hasWritten = true;
       } else {
         this.#checkedAt = readAt;
@@ -180,19 +183,17 @@ export class TableClaims {
 
   /** `contested`: another program may have written first, so the claims must be read again. */
   async #write(store: ClaimStore, stored: readonly StoredClaim[]): Promise<'done' | 'contested'> {
-    const names = this.options.isObserving ? new Map<string, string>() : this.#subjects.written;
+    const names = this.#subjects.written;
     const ours = stored.filter(({ subject, name }) => names.get(subject) === name);
     const leftMs = ours.length < names.size ? 0 : Math.min(...ours.map((claim) => claim.leftMs));
-    const signatures = this.#signatures;
     const isJustRenewed = leftMs > CLAIM_MS - RENEW_MS / 2 && leftMs <= CLAIM_MS;
-    if (isJustRenewed && signatures.length === 0) return 'done';
+    if (isJustRenewed) return 'done';
     const replaced = stored.map(({ expiresAtMs }) => expiresAtMs);
     try {
-      await store.write({ names, ttlMs: CLAIM_MS, replaced, signatures });
+      await store.write({ names, ttlMs: CLAIM_MS, replaced, signatures: [] });
     } catch {
       return 'done'; // The next renewal tries again.
     }
-    this.#signatures = [];
     return leftMs > RENEW_MS ? 'done' : 'contested';
   }
 

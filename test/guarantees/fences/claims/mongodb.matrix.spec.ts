@@ -5,7 +5,7 @@ import {
   type MongoReplicaSet,
   startMongoReplicaSet,
 } from '../../../support/servers/index.js';
-import { API, testClaims } from './contract.js';
+import { testClaims } from './contract.js';
 import { mongoBank } from './mongo-bank.js';
 import { Programs } from './programs.js';
 
@@ -21,12 +21,4 @@ describeWithServers(['mongodb'], 'The claim of a FencedMongoDatabase', () => {
   const bank = () => mongoBank(client, set.url);
   const programs = new Programs(bank);
   testClaims(programs, bank);
-
-  it('keeps the signature that 1.7 reads', async () => {
-    await programs.boot(API);
-    const subject = 'keys account:<>';
-    expect(await client.db().collection('lock_fence').find({ subject }).toArray()).toEqual([
-      { _id: { subject }, subject, namespace: 'api', hasTables: false },
-    ]);
-  });
 });

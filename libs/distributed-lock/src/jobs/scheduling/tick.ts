@@ -6,7 +6,7 @@ import type { LockLocation } from '../../core/index.js';
 export interface Tick extends LockLocation {
   readonly name: string;
   /**
-   * The job's name in version 0.2. The tick is marked as done under both names. Otherwise a replica of 1.7 would
+   * The job's name in version 0.2. The tick is marked as done under both names. Otherwise a replica of 2.0 would
    * report it as shared.
    */
   readonly formerName?: string | undefined;

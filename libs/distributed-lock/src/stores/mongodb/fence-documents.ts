@@ -29,17 +29,15 @@ type Delay =
   | { readonly kind: 'stale-owner'; readonly token: number };
 
 export class FenceDocuments {
-  /** The id of a claim or a signature is an object, so it cannot be the key of a lock. */
+  /** The id of a claim is an object, so it cannot be the key of a lock. */
   readonly claims: ClaimStore = {
     read: (subjects) => this.#findClaims({ _id: { $in: subjects.map((subject) => ({ subject })) } }),
-    write: ({ names, ttlMs, replaced, signatures }) => {
-      const upsert = (subject: string, u: object): object => ({ q: { _id: { subject } }, u, upsert: true });
-      const claims = [...names].sort().map(([subject, name]) => {
+    write: ({ names, ttlMs, replaced }) => {
+      const updates = [...names].sort().map(([subject, name]) => {
         const isFree = any(not('$name'), is('$name', name), { $in: ['$expiresAtMs', replaced] });
         const claim = { name: literal(name), expiresAtMs: { $add: [NOW_MS, ttlMs] } };
-        return upsert(subject, firstOf([isFree, claim]));
+        return { q: { _id: { subject } }, u: firstOf([isFree, claim]), upsert: true };
       });
-      const updates = [...claims, ...signatures.map((signature) => upsert(signature.subject, signature))];
       return this.server.write({ update: FENCES, updates }, CLAIM_TIMEOUT_MS);
     },
   };
