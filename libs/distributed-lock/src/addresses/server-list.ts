@@ -47,7 +47,7 @@ export function readServerList(text: string, form: ServerListForm): ServerList |
   const query = new URLSearchParams(search);
   const tls = takeTlsParameters(query);
   if (path !== '' && (!form.allowsPath || path.includes('@'))) return null;
-  if ([...query.keys()].some((name) => !form.parameters?.test(name))) return null;
+  if (query.keys().some((name) => !form.parameters?.test(name))) return null;
   const servers = list.split(',').map((each) => readServer(each.trim(), form));
   if (!servers.every((server) => server !== null)) return null;
   const known = servers.find(({ login }) => login.username + login.password !== '');

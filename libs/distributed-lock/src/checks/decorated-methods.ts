@@ -90,8 +90,7 @@ export function requireSamePermits(methods: readonly LockedMethod[]): void {
     const { store = DEFAULT_STORE, tenant, permits } = method.options;
     for (const { text, literals } of method.templates) {
       const place = JSON.stringify([store, tenant, literals]);
-      const other = known.get(place) ?? method;
-      known.set(place, other);
+      const other = known.getOrInsert(place, method);
       if (other.options.permits === permits) continue;
       throw new LockConfigInvalidError(
         `@Locked on ${method.label} has ${permits ?? 'no'} permits, and on ${other.label} ${other.options.permits ?? 'none'}, for the same key ` +

@@ -32,7 +32,7 @@ export function sharedBusinessKeys(methods: readonly IdempotentMethod[]): readon
     if (!literals) continue;
     const { name, tenant, caller } = method.options;
     const record = JSON.stringify({ literals, name, tenant, hasCaller: typeof caller === 'function' });
-    groups.set(record, [...(groups.get(record) ?? []), method]);
+    groups.getOrInsert(record, []).push(method);
   }
   return [...groups.values()].flatMap((group) => {
     const sharing = group.filter((one) => group.some((other) => !isSameMethod(one, other)));
@@ -102,9 +102,8 @@ export function sharedBetweenVersions(
       )
         continue;
       for (const route of routesOf(metatype, place)) {
-        const labels = labelsByRouteAndVersion.get(route) ?? new Map<unknown, string>();
+        const labels = labelsByRouteAndVersion.getOrInsert(route, new Map());
         labels.set(versionOf(metatype, place), labelOf(prototype, place.name));
-        labelsByRouteAndVersion.set(route, labels);
       }
     }
   }

@@ -104,8 +104,7 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
 
   /** True for the last of the `SHUTDOWN_MODULES` to reach this hook. It follows all such hooks of the application. */
   isLast(hook: string, module: object): boolean {
-    const reached = this.#reached.get(hook) ?? new Set<object>();
-    this.#reached.set(hook, reached.add(module));
+    const reached = this.#reached.getOrInsert(hook, new Set()).add(module);
     return reached.size === SHUTDOWN_MODULES.length;
   }
 }

@@ -83,8 +83,7 @@ class ForceReleaseReasons {
   constructor(private readonly locks: LockService) {}
 
   async of({ key, token, store }: Loss): Promise<string> {
-    const query = this.#queries.get(store) ?? this.#query(store);
-    this.#queries.set(store, query);
+    const query = this.#queries.getOrInsertComputed(store, () => this.#query(store));
     const released = (await query).find((one) => one.key === key && one.token === token);
     return released
       ? `It was force-released: ${JSON.stringify(released.reason)}.`

@@ -66,7 +66,7 @@ export class Shutdown {
     this.#graceMs = shutdownGraceMs ?? MODULE_RULES.shutdownGraceMs.default;
     this.#consumers = new MessageConsumers(app.modules, lifecycle);
     const dropsEvents = (): boolean =>
-      [...app.modules.values()].some(({ metatype }) => metatype.name === 'CqrsModule');
+      app.modules.values().some(({ metatype }) => metatype.name === 'CqrsModule');
     const queues = { consumers: this.#consumers, workers: app.workers, graceMs: this.#graceMs, dropsEvents };
     this.#finishing = finishOnShutdown ? new FinishingDrain(clock, queues) : undefined;
     this.#barrier = new HookBarrier(lifecycle, clock, queues);

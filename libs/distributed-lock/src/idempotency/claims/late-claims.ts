@@ -36,8 +36,7 @@ export class LateClaims {
   async track(id: string, leaseMs: number, undo: Undo, inFlight?: Promise<unknown>): Promise<void> {
     if (this.#size >= MAX_CLAIMS) return;
     const claim: LateClaim = { undo, resolved: new AbortController(), isPolled: true };
-    const claims = (this.#byRecord.get(id) ?? new Set<LateClaim>()).add(claim);
-    this.#byRecord.set(id, claims);
+    const claims = this.#byRecord.getOrInsert(id, new Set()).add(claim);
     this.#size += 1;
     // Once the claim has a response, `Releases` sends the last undo.
     inFlight?.then(

@@ -80,14 +80,10 @@ function membersOf(error: unknown, seen: Set<unknown>): unknown[] {
 /** Groups equal lines, the most frequent first. If that gives too many groups, it ignores words with digits, such as ids. */
 function kindsOf(lines: readonly string[]): string[][] {
   const ignoresIds = new Set(lines).size > MAX_KINDS;
-  const kinds = new Map<string, string[]>();
-  for (const line of lines) {
+  const kinds = Map.groupBy(lines, (line) => {
     const text = ignoresIds ? line.replace(/\S+/g, (word) => (/\d/.test(word) ? '' : word)) : line;
-    const key = text.slice(0, MAX_KINDS_LENGTH);
-    const kind = kinds.get(key) ?? [];
-    kind.push(line);
-    kinds.set(key, kind);
-  }
+    return text.slice(0, MAX_KINDS_LENGTH);
+  });
   return [...kinds.values()].sort((a, b) => b.length - a.length);
 }
 

@@ -25,8 +25,7 @@ const warnedByStore = new WeakMap<object, WarnOnce>();
 /** Warns once for each label in a store. Two applications in one process may have the same routes. */
 export function warnOfStoredContention(store: object, label: string, error: unknown): void {
   if (!isCausedByContention(error)) return;
-  const warned = warnedByStore.get(store) ?? new WarnOnce(MAX_LABELS);
-  warnedByStore.set(store, warned);
+  const warned = warnedByStore.getOrInsertComputed(store, () => new WarnOnce(MAX_LABELS));
   if (!warned.isFirst(label)) return;
   warn('ERROR_STORED', {
     method: `"${label}"`,

@@ -31,8 +31,7 @@ export class RecoveryQueue {
 
   /** Visits the call as soon as there is a slot. A call that waits already keeps its place. */
   add(method: string, { id, fence, version }: JournalPosition): void {
-    const queue = this.#methods.get(method) ?? { waiting: new Map<string, JournalPosition>(), running: 0 };
-    this.#methods.set(method, queue);
+    const queue = this.#methods.getOrInsertComputed(method, () => ({ waiting: new Map(), running: 0 }));
     if (queue.waiting.size < MAX_WAITING || queue.waiting.has(id))
       queue.waiting.set(id, { id, fence, version });
     this.#startNext();

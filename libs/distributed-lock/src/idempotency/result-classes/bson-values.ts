@@ -62,9 +62,7 @@ export function bsonClassNamed(name: string): KnownClass | undefined {
 }
 
 function classesOf(source: string): ReadonlyMap<unknown, KnownClass> {
-  let classes = loaded.get(source);
-  if (!classes) loaded.set(source, (classes = load(source)));
-  return classes;
+  return loaded.getOrInsertComputed(source, load);
 }
 
 function load(source: string): ReadonlyMap<unknown, KnownClass> {

@@ -53,8 +53,8 @@ export class EntityClasses {
     const typesByName = new Map<string, Set<unknown>>();
     const lazySources = new Map<unknown, Set<unknown>>();
     for (const { type, names, dataSource, hasLazyRelations } of mappings) {
-      for (const name of names) addTo(typesByName, name, type);
-      if (hasLazyRelations) addTo(lazySources, type, dataSource);
+      for (const name of names) typesByName.getOrInsert(name, new Set()).add(type);
+      if (hasLazyRelations) lazySources.getOrInsert(type, new Set()).add(dataSource);
     }
     for (const { type, names, create } of mappings) {
       // A replay would lose the private values, or load its lazy relations from another tenant's database.
@@ -62,7 +62,7 @@ export class EntityClasses {
       for (const name of names.filter((one) => typesByName.get(one)?.size === 1)) {
         const known = { name, create };
         this.#byName.set(name, known);
-        if (!this.#byPrototype.has(type.prototype)) this.#byPrototype.set(type.prototype, known);
+        this.#byPrototype.getOrInsert(type.prototype, known);
       }
     }
   }
@@ -82,7 +82,7 @@ let lastClassId = 0;
 /** Equal for DataSources that map the same classes to the same names. */
 export function layoutOf(sources: readonly NamedSource[]): string {
   const mappings = sources.flatMap(mappingsOf);
-  for (const { type } of mappings) if (!classIds.has(type)) classIds.set(type, (lastClassId += 1));
+  for (const { type } of mappings) classIds.getOrInsertComputed(type, () => (lastClassId += 1));
   return sha256(
     JSON.stringify(
       mappings.map(({ type, names, hasLazyRelations }) => [classIds.get(type), names, hasLazyRelations]),
@@ -107,8 +107,4 @@ function mappingsOf({ dataSource, name: sourceName = 'default' }: NamedSource): 
       ),
     ];
   });
-}
-
-function addTo<Key>(sets: Map<Key, Set<unknown>>, key: Key, value: unknown): void {
-  sets.set(key, (sets.get(key) ?? new Set()).add(value));
 }

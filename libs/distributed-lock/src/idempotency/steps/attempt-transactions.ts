@@ -229,7 +229,7 @@ export class AttemptTransactions {
   ): Promise<string | undefined> {
     const { progress } = this;
     const { journal } = progress;
-    const isStored = this.hasCommitted || [...journal.steps.values()].some(({ state }) => state === 'done');
+    const isStored = this.hasCommitted || journal.steps.values().some(({ state }) => state === 'done');
     const callId = progress.begin();
     given.beforeBegin();
     journal.update(committingIn(database));

@@ -144,7 +144,7 @@ function factsOf(state: CallState, run: FailedRun, { step, likeness, isThrown }:
   );
   return {
     mayHavePaidInstead: hasOtherTransaction || isFollowedByDoneStep(state, refused),
-    hasDoneStep: [...state.steps.values()].some(hasEffect),
+    hasDoneStep: state.steps.values().some(hasEffect),
     hasCommitted,
     wasActedOn: isActedOn,
     mayHaveMissedRelease: hasCommitted && !isRecognized,

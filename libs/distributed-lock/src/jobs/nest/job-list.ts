@@ -134,9 +134,7 @@ export class JobList {
     for (const listed of this.#jobs().filter(({ job }) => !this.#announced.has(job))) {
       const { place } = listed.job.definition;
       const id = JSON.stringify([place.store, place.tenant]);
-      const group = groups.get(id) ?? { place, jobs: [] };
-      group.jobs.push(listed);
-      groups.set(id, group);
+      groups.getOrInsert(id, { place, jobs: [] }).jobs.push(listed);
     }
     for (const { place, jobs } of groups.values()) {
       if (this.locks.shutdownSignal.aborted) return;

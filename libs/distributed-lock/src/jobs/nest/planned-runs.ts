@@ -88,11 +88,11 @@ const sharedSearches = new WeakMap<object, Map<string, Searches>>();
 function searchesOf(cronTime: CronTime): Searches {
   const own = searches.get(cronTime);
   if (own) return own;
-  const shared = sharedSearches.get(cronTime.constructor) ?? new Map<string, Searches>();
+  const shared = sharedSearches.getOrInsertComputed(cronTime.constructor, () => new Map());
   const text = scheduleTextOf(cronTime);
   const known = shared.get(text) ?? { forward: [], backward: [] };
   if (shared.size >= MAX_SHARED_SCHEDULES) shared.clear();
-  sharedSearches.set(cronTime.constructor, shared.set(text, known));
+  shared.set(text, known);
   searches.set(cronTime, known);
   return known;
 }
@@ -184,8 +184,7 @@ function runBeforeByFields(fields: CronFields, zoned: CronDate): (runMs: number)
    */
   const offsetMsNear = (ms: number, direction: 1 | -1): number => {
     const sampleMs = (Math.round(ms / OFFSET_SAMPLE_MS) + direction) * OFFSET_SAMPLE_MS;
-    if (!offsets.has(sampleMs)) offsets.set(sampleMs, at(zoned, sampleMs).offset * MINUTE_MS);
-    return offsets.get(sampleMs) as number;
+    return offsets.getOrInsertComputed(sampleMs, () => at(zoned, sampleMs).offset * MINUTE_MS);
   };
   return (runMs) => {
     const offsetMs = offsetMsNear(runMs, 1);
@@ -262,9 +261,7 @@ const zonedDates = new WeakMap<CronTime, CronDate>();
  * for the next run on each call.
  */
 function zonedDateOf(cronTime: CronTime): CronDate {
-  const date = zonedDates.get(cronTime) ?? cronTime.sendAt();
-  zonedDates.set(cronTime, date);
-  return date;
+  return zonedDates.getOrInsertComputed(cronTime, () => cronTime.sendAt());
 }
 
 /** Returns `ms`, rounded down to a second, as a date in the time zone of `date`. */

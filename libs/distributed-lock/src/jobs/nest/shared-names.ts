@@ -25,8 +25,7 @@ export function requireDistinctNames(registered: readonly [callback: object, job
     const { store = DEFAULT_STORE, tenant } = job.definition.place;
     const [name = ''] = job.definition.names();
     const id = JSON.stringify([name, store, tenant ?? null, scheduleIdOf(cronJob.cronTime)]);
-    if ((jobs.get(id) ?? job) !== job) throw sharedName(name, 'only one of them would run each time');
-    jobs.set(id, job);
+    if (jobs.getOrInsert(id, job) !== job) throw sharedName(name, 'only one of them would run each time');
   }
 }
 

@@ -14,7 +14,7 @@ import { SERVICE_TOKENS } from './service-providers.js';
 /** It must run when the package is loaded, because without the module no code of ours runs during the boot. */
 export function explainMissingModule(): void {
   explainUnknownDependencies(SERVICE_TOKENS, (dependent, modules, token) => {
-    if ([...modules.values()].some(({ providers }) => providers.has(LOCKS))) return undefined;
+    if (modules.values().some(({ providers }) => providers.has(LOCKS))) return undefined;
     // A unit test needs no locks until it calls a decorated method. That call then fails with the same advice.
     if (token === LOCKS && isUnderTest(modules)) return { standIn: NO_LOCKS };
     const fix = isUnderTest(modules)

@@ -29,7 +29,7 @@ import { SERVICE_PROVIDERS, SERVICE_TOKENS } from './service-providers.js';
 export function serveTestingModules(): void {
   addGlobalProviders((modules) => {
     const locks = standaloneLocks();
-    const isRegistered = [...modules.values()].some(({ providers }) => providers.has(LOCKS));
+    const isRegistered = modules.values().some(({ providers }) => providers.has(LOCKS));
     if (!locks || isRegistered || !isUnderTest(modules)) return undefined;
     return {
       providers: [

@@ -34,12 +34,9 @@ export function logOutages(locks: LockService, idempotency: IdempotencyService |
   locks.events.subscribeToRare((event) => {
     if (event.type !== 'acquire-unanswered' && event.type !== 'renewal-unanswered') return;
     const { store } = event;
-    if (!ofLocks.has(store))
-      ofLocks.set(
-        store,
-        new StoreWatch(store, `The lock store "${store}"`, () => locks.probe(store), closing),
-      );
-    ofLocks.get(store)?.noteFailure(event.cause);
+    const newWatch = (): StoreWatch =>
+      new StoreWatch(store, `The lock store "${store}"`, () => locks.probe(store), closing);
+    ofLocks.getOrInsertComputed(store, newWatch).noteFailure(event.cause);
   });
   if (!idempotency) return;
   const { storeKind, calls } = idempotency;

@@ -82,7 +82,7 @@ export async function findScheduled(modules: ModulesContainer): Promise<void> {
 }
 
 function hasScheduleModule(modules: ModulesContainer): boolean {
-  return [...modules.values()].some(({ metatype }) => metatype.name === 'ScheduleModule');
+  return modules.values().some(({ metatype }) => metatype.name === 'ScheduleModule');
 }
 
 function explorersOf(modules: ModulesContainer): NestProvider[] {

@@ -50,8 +50,7 @@ export class ArgumentClasses implements ClassFinder {
 
   #add(prefix: string, declared: readonly Declared[]): void {
     for (const [segment, type] of declared)
-      if (typeof type === 'function' && !this.#names.has(type.prototype))
-        this.#names.set(type.prototype, prefix + segment);
+      if (typeof type === 'function') this.#names.getOrInsert(type.prototype, prefix + segment);
   }
 }
 

@@ -45,9 +45,7 @@ function otherKeyHeaderOf({ request }: CallFacts): string | undefined {
 
 /** Equal calls in one request are retries, as by an interceptor. */
 function idOf(request: object): string {
-  const id = requestIds.get(request) ?? newUuid();
-  requestIds.set(request, id);
-  return id;
+  return requestIds.getOrInsertComputed(request, () => newUuid());
 }
 
 /** The ids of the operation in the request's body, such as that of a webhook's event. */

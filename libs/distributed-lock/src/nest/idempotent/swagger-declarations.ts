@@ -23,8 +23,7 @@ const heirs = new WeakMap<object, Set<object>>();
 
 export function noteInheritance(prototype: object): void {
   for (const homeObject of chainOf(prototype))
-    if (decoratedMethodsOf(homeObject).length > 0)
-      heirs.set(homeObject, (heirs.get(homeObject) ?? new Set()).add(prototype));
+    if (decoratedMethodsOf(homeObject).length > 0) heirs.getOrInsert(homeObject, new Set()).add(prototype);
 }
 
 export interface DescribedRoute extends DecoratedMethod {

@@ -183,13 +183,10 @@ function methodInClass({ homeObject, name }: MethodPlace): MethodDefinition['val
 const classes = new WeakMap<ClassConstructor, Class | null>();
 
 function parsedClass(constructor: ClassConstructor): Class | null {
-  let parsed = classes.get(constructor);
-  if (parsed === undefined) {
+  return classes.getOrInsertComputed(constructor, () => {
     const expression = parseExpression(Function.prototype.toString.call(constructor));
-    parsed = expression?.type === 'ClassExpression' ? expression : null;
-    classes.set(constructor, parsed);
-  }
-  return parsed;
+    return expression?.type === 'ClassExpression' ? expression : null;
+  });
 }
 
 function isNamed({ key, computed }: MethodDefinition, name: string | symbol): boolean {

@@ -181,10 +181,9 @@ export function viewOf(
   query: DashboardQuery,
   { nameOf, guardsOf, methodsOf, isRole, ...about }: About,
 ): DashboardView {
-  const calls = new Map<string, WaitingCalls[]>();
   // A replica that stands by for a tick or a role waits by design, and delays no work.
-  for (const one of waiting.filter(({ key }) => !isTick(key) && !isRole(key)))
-    calls.set(one.qualifiedKey, [...(calls.get(one.qualifiedKey) ?? []), one]);
+  const delayed = waiting.filter(({ key }) => !isTick(key) && !isRole(key));
+  const calls = Map.groupBy(delayed, ({ qualifiedKey }) => qualifiedKey);
   const callsFor = ({ qualifiedKey }: HeldLock): readonly WaitingCalls[] => calls.get(qualifiedKey) ?? [];
   const { timeouts, failedRetries, ...recent } = activity;
   const retriesByRecord = new Map(failedRetries?.sums.map(([name, sum]) => [recordNamed(name).id, sum]));

@@ -136,7 +136,7 @@ export class SignalRecorder {
     const seriesOf: Recording['seriesOf'] = (event, own) => make(this.#labelsOf(signal, event, own));
     for (const [type, reader] of Object.entries(signal.from)) {
       const recording = { read: reader as Recording['read'], seriesOf, series: new Map() };
-      this.#recordings.set(type, [...(this.#recordings.get(type) ?? []), recording]);
+      this.#recordings.getOrInsert(type, []).push(recording);
     }
   }
 

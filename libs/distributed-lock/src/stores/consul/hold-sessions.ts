@@ -85,8 +85,7 @@ export class TriesInFlight {
   ): Promise<T> {
     const name = nameOfOwner(owner);
     const stop = new AbortController();
-    const stops = this.#stops.get(name) ?? new Set();
-    this.#stops.set(name, stops.add(stop));
+    const stops = this.#stops.getOrInsert(name, new Set()).add(stop);
     try {
       return await withDeadline(timeoutMs, (deadline) => acquire(AbortSignal.any([deadline, stop.signal])));
     } finally {

@@ -40,7 +40,7 @@ export class Ballot {
    */
   get decided(): boolean {
     if (this.won) return !this.#granted.some(({ again }) => again);
-    return [...this.#rivals.values()].some((votes) => votes >= this.#majority);
+    return this.#rivals.values().some((votes) => votes >= this.#majority);
   }
 
   /**

@@ -58,7 +58,7 @@ export function spreadTags(count: number): readonly string[] {
 function tagIn(slot: number): string {
   for (; !tags.has(slot); tried += 1) {
     const tag = String(tried);
-    if (!tags.has(slotOf(tag))) tags.set(slotOf(tag), tag);
+    tags.getOrInsert(slotOf(tag), tag);
   }
   return tags.get(slot) as string;
 }
