@@ -4,7 +4,6 @@
 import type { ConnectionOptions } from 'node:tls';
 
 import { unquoted } from '../core/index.js';
-import { normalizeDatabaseUrl } from './database-url.js';
 import { MONGODB_EXAMPLE, mongoUrlOf } from './mongodb-url.js';
 import { isRedisUrl, normalizeRedisUrl } from './redis-url.js';
 import {
@@ -15,7 +14,7 @@ import {
   type ServerListForm,
 } from './server-list.js';
 import { mergeTls, takeTlsParameters } from './tls-parameters.js';
-import { invalidUrl } from './url-text.js';
+import { invalidUrl, encodeLogin } from './url-text.js';
 
 /** A parsed store URL. `postgres`, `mysql`, `sqlite`, `mongodb`, `redis` and `memory` also store idempotency records. */
 export type StoreAddress =
@@ -100,6 +99,10 @@ const ALIASES: Readonly<Record<string, Scheme>> = {
   mariadb: 'mysql',
   'mariadb+getlock': 'mysql+getlock',
 };
+/** A login without reserved characters, or no login. Any later `@` belongs to the database name or the query. */
+const WELL_FORMED =
+  /^(?:([^/?#]*)@)?((?:[\w.%-]*|\[[\da-f:]+\])(?::\d+)?(?:\/[^/?#:]*)?(?:\?[\w.-]+=.*)?)$/is;
+const SOCKET_PARAMETER = /^\/.*[?&](?:host|socket|socketPath|unix_socket)=/is;
 
 /**
  * Parses an address such as `redis://localhost:6379`. To get the store itself, use `storesAt()`.
@@ -264,4 +267,19 @@ function hosts({ urls, login, tls, path }: ServerList) {
     ...(tls && { tls }),
     ...(path && { chroot: path }),
   };
+}
+
+/**
+ * Rewrites a PostgreSQL or MySQL URL so that the drivers can parse it. The password may lack its percent-encoding, and a socket URL its host.
+ *
+ * @param rest what follows the scheme and its colon
+ * @throws {LockConfigInvalidError} it names neither a host nor a socket
+ */
+function normalizeDatabaseUrl(driver: string, rest: string, example: string): URL {
+  const text = rest.startsWith('//') ? rest.slice(2) : '';
+  const [, login, server = text] = WELL_FORMED.exec(text) ?? /^(.*)@(.*)$/s.exec(text) ?? [];
+  const href = `${driver}://${encodeLogin(login)}${SOCKET_PARAMETER.test(server) ? 'localhost' : ''}${server}`;
+  const url = URL.parse(href);
+  if (url?.host) return url;
+  throw invalidUrl(`${driver}:${rest}`, `names no server. Write ${example}`);
 }

@@ -20,6 +20,7 @@ import {
   type LockTimeoutError,
   type OptionRules,
   warn,
+  hasCode,
 } from '../../core/index.js';
 import { LockService } from '../../locks/index.js';
 import { ON_CRASH_RULE, errorLine } from '../../idempotency/index.js';
@@ -33,7 +34,6 @@ import {
   type LockedMethod,
 } from '../../nest/index.js';
 import type { CronJob } from './cron-job.js';
-import { JobAnnouncer } from './job-announcer.js';
 import {
   addIntervalJob,
   JobList,
@@ -75,6 +75,9 @@ const RULES = {
   onCrash: ON_CRASH_RULE,
   everyMs: new NumberRule('everyMs', { type: 'duration', default: undefined, atLeast: 1 }),
 } satisfies OptionRules<ScheduledJobOptions>;
+/** Gives the application time to register its jobs, so that they share one write. */
+const DELAY_MS = 1_000;
+const MAX_DELAY_MS = 60_000;
 
 /**
  * Lists and pauses the scheduled jobs, and repeats their failed or missed ticks. It also runs jobs that are created at run time once
@@ -368,4 +371,27 @@ function logTick(event: LockEvent, locks: LockService): void {
       advice: event.hasFailed ? FAILED_ADVICE : 'If the tick stays unresolved, repeat it.',
     });
   else warn('RUN_SHARED', run);
+}
+
+/** Announces the names of new jobs in the store, so that the command line can pause them. */
+class JobAnnouncer {
+  #isPlanned = false;
+
+  constructor(
+    private readonly locks: LockService,
+    private readonly jobs: JobList,
+  ) {}
+
+  plan(delayMs = DELAY_MS): void {
+    const { clock, lifecycle } = this.locks.runtime;
+    if (this.#isPlanned || lifecycle.isScript) return;
+    this.#isPlanned = true;
+    const announce = (): void => {
+      this.#isPlanned = false;
+      this.jobs.announce().catch((error: unknown) => {
+        if (hasCode(error, 'STORE_UNAVAILABLE')) this.plan(Math.min(2 * delayMs, MAX_DELAY_MS));
+      });
+    };
+    runOutside(() => clock.schedule(delayMs, announce)).unref?.();
+  }
 }

@@ -33,9 +33,10 @@ import {
 import { checkFixedKey } from './fixed-keys.js';
 import { Job, type JobIdentity, type JobTick } from './job.js';
 import { addIntervalJob } from './job-list.js';
-import { warnIfDateIsNotPassed, withDate } from './date-parameter.js';
 import { WrappedRun } from './tick-tries.js';
 import { markArmed } from './unarmed-jobs.js';
+
+const DATE_NAMES = /^(?:(?:planned|scheduled|tick|run)(?:At|Date|Time|For)|planned|date|at|now)$/;
 
 type Place = Pick<LockedMethod, 'homeObject' | 'name' | 'method'>;
 
@@ -270,4 +271,38 @@ export function warnOfDynamicJob(callback: object, locked: readonly LockedMethod
     callee: callees[0].label,
     advice: 'create its callback with ScheduledJobs.oncePerTick()',
   });
+}
+
+/** Puts the planned time into a first parameter of the type `Date`. The scheduler itself passes no useful argument. */
+function withDate(
+  method: LockedMethod,
+  { plannedAt }: Pick<PlannedRun, 'plannedAt'>,
+  args: readonly unknown[],
+): readonly unknown[] {
+  const type = firstParameterType(method);
+  // Compare by name too, because fake timers may replace the global Date after the class has been loaded.
+  return type === Date || type?.name === 'Date' ? [plannedAt, ...args.slice(1)] : args;
+}
+
+/**
+ * Warns if a method seems to expect the planned time in vain. A name or a default value is only a guess. Passing a date
+ * on a guess would break `run(dryRun = false)`.
+ */
+function warnIfDateIsNotPassed(method: LockedMethod): void {
+  if ((firstParameterType(method)?.name ?? 'Object') !== 'Object') return;
+  const { name, pattern } = readMethodSource(method)?.parameters[0] ?? {};
+  if (!name) return;
+  const initial = pattern?.type === 'AssignmentPattern' ? pattern.right : undefined;
+  const expectsDate = initial
+    ? initial.type === 'NewExpression' &&
+      pathOf(initial.callee)?.join() === 'Date' &&
+      initial.arguments.length === 0
+    : DATE_NAMES.test(name);
+  if (expectsDate) warn('JOB_DATE_NOT_PASSED', { method: method.label, parameter: name });
+}
+
+function firstParameterType({ homeObject, name }: LockedMethod): { readonly name?: string } | undefined {
+  return (
+    Reflect.getMetadata('design:paramtypes', homeObject, name) as { readonly name?: string }[] | undefined
+  )?.[0];
 }

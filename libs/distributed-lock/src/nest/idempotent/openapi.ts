@@ -2,23 +2,17 @@
 // prototype.
 //
 // It only writes metadata, so that package need not be installed. What the application has declared takes precedence.
+// So the headers and responses that it has declared for the whole document, or on a controller, are left out: the
+// metadata of a handler would replace them.
 
 import { headerParametersOf, isHttpHandler, successStatusOf } from '../framework/nest-common.js';
 import { isAccepting } from '../locked/accept-fencing-token.js';
 import { isLocked } from '../locked/locked-call.js';
-import type { DecoratedMethod } from '../methods/method-source.js';
+import { type DecoratedMethod, chainOf } from '../methods/method-source.js';
 import { decoratedMethodsOf } from '../methods/wrap-method.js';
 import { FENCING_TOKEN_HEADER } from '../providers/lock-context.js';
 import { DEFAULT_KEY_HEADER } from '../requests/client-key.js';
 import { isIdempotent } from '../requests/idempotent-method.js';
-import {
-  declaredParameters,
-  declaredStatuses,
-  type DescribedRoute,
-  noteInheritance,
-  type Parameter,
-  RESPONSES,
-} from './swagger-declarations.js';
 
 /** A metadata key of `@nestjs/swagger`. */
 const PARAMETERS = 'swagger/apiParameters';
@@ -61,6 +55,8 @@ const PROBLEM_SCHEMA = {
     outcome: { type: 'string', enum: ['not-started', 'unknown', 'committed'] },
   },
 };
+const RESPONSES = 'swagger/apiResponse';
+const CLASS_HEADERS = 'swagger/apiHeaders';
 
 export function describeRoutes(homeObject: object): void {
   noteInheritance(homeObject);
@@ -210,4 +206,46 @@ function problemResponse(status: string, description: string): object {
 /** The function that is on the prototype now. A later decorator may have replaced our wrapper. */
 function handlerOf({ homeObject, name }: DecoratedMethod): object {
   return Reflect.get(homeObject, name) as object;
+}
+
+interface Parameter {
+  readonly name: string;
+  readonly in: string;
+}
+
+/** Where `DocumentBuilder` keeps its global declarations before version 12.1. Later versions have them only in its result. */
+interface SwaggerGlobals {
+  readonly SwaggerGlobalParametersStorage?: { getAll(): readonly Parameter[] };
+  readonly SwaggerGlobalResponsesStorage?: { getAll(): object };
+}
+
+/** For each prototype with decorated methods, itself and the prototypes that inherit from it. */
+const heirs = new WeakMap<object, Set<object>>();
+
+function noteInheritance(prototype: object): void {
+  for (const homeObject of chainOf(prototype))
+    if (decoratedMethodsOf(homeObject).length > 0) heirs.getOrInsert(homeObject, new Set()).add(prototype);
+}
+
+interface DescribedRoute extends DecoratedMethod {
+  /** The prototype of the one controller that is described. Default: all that share the handler. */
+  readonly controller?: object;
+}
+
+function declaredParameters(route: DescribedRoute): readonly Parameter[] {
+  const global = (globalThis as SwaggerGlobals).SwaggerGlobalParametersStorage?.getAll() ?? [];
+  return [...global, ...ofControllers<Parameter[]>(CLASS_HEADERS, route).flat()];
+}
+
+function declaredStatuses(route: DescribedRoute): readonly string[] {
+  const global = (globalThis as SwaggerGlobals).SwaggerGlobalResponsesStorage?.getAll() ?? {};
+  return [global, ...ofControllers<object>(RESPONSES, route)].flatMap((responses) => Object.keys(responses));
+}
+
+/** All classes that inherit a route share its handler, so a declaration on one of them counts for all. */
+function ofControllers<Value>(key: string, { homeObject, name, controller }: DescribedRoute): Value[] {
+  return (controller ? [controller] : [...(heirs.get(homeObject) ?? [])])
+    .filter((heir) => Reflect.get(heir, name) === Reflect.get(homeObject, name))
+    .map((heir) => Reflect.getMetadata(key, heir.constructor) as Value | undefined)
+    .filter((value) => value !== undefined);
 }

@@ -8,6 +8,8 @@ import {
   readableKey,
   rootCauseMessage,
   shellCommand,
+  warningOf,
+  warningText,
 } from '../../core/index.js';
 import {
   causeOf,
@@ -20,11 +22,14 @@ import {
   type CallAddress,
   type IdempotencyService,
   type CallView,
+  BEFORE_FORGET_ALL,
+  FORGOTTEN,
+  settledValues,
+  type Selection,
 } from '../../idempotency/index.js';
 import { UsageError, type CliArgs } from './args.js';
 import { callTable, needsIds } from './call-table.js';
 import { commands, type Command, type CommandResult } from './commands.js';
-import { forgetAll } from './forget-all.js';
 import { hasRecords, withRecords } from './open-records.js';
 import type { OpenStore } from './open-store.js';
 import { describePlace, locationFlags, table } from './output.js';
@@ -308,4 +313,53 @@ function change(args: CliArgs, store: OpenStore, action: CallAction): Promise<Co
 function addressOf({ command, key, operation, caller, tenant }: CliArgs): CallAddress {
   if (!key) throw new UsageError(`Which call? Write: npx nestjs-distributed-lock ${command} payment:42`);
   return { key, operation, caller, tenant };
+}
+
+/** The command `forget TEXT --all`. `CallSelection` has the rules. Without a revision, it only shows the calls. */
+function forgetAll(args: CliArgs, store: OpenStore): Promise<CommandResult> {
+  const { key: text, revision, reason = '', operation, caller, step, result } = args;
+  if (!text) throw new UsageError('Which calls? Write: npx nestjs-distributed-lock forget TEXT --all');
+  if ([operation, caller, step, result].some((flag) => flag !== undefined))
+    throw new UsageError(
+      'Nothing was changed: --all selects calls only by TEXT. Remove --operation, --caller, --step and --result.',
+    );
+  return withRecords(args, store, async ({ inspector: { selection } }) => {
+    const scope = { text, tenant: args.tenant };
+    if (revision === undefined)
+      return showSelection(args, await selection.select(scope), 'Nothing was changed yet.');
+    const report = await selection.forget(scope, { revision, reason, isRemote: true });
+    if (report.outcome === 'moved-on')
+      return showSelection(args, await selection.select(scope), report.message);
+    const changed = report.outcome === 'changed';
+    return {
+      text: [...report.forgotten.map((call) => logLineOf(call, args)), report.message].join('\n'),
+      data: { changed, ...report, reason },
+      isFine: changed,
+    };
+  });
+}
+
+function showSelection(args: CliArgs, { calls, revision }: Selection, finding: string): CommandResult {
+  const data = { changed: false, calls, revision };
+  if (calls.length === 0)
+    return {
+      text: `${finding} No stopped call matches.\n${describePlace(args, 'calls')}`,
+      data,
+      isFine: false,
+    };
+  const command = shellCommand('forget', args.key, { ...locationFlags(args), all: true, revision });
+  const text = [
+    callTable(calls),
+    '',
+    `${finding} ${calls.length === 1 ? '1 stopped call matches' : `${calls.length} stopped calls match`}.`,
+    BEFORE_FORGET_ALL,
+    `To forget exactly these:\n  ${command} --reason ''`,
+  ];
+  return { text: text.join('\n'), data, isFine: false };
+}
+
+/** The output is a log too, because the replica that has logged the stop may be gone. */
+function logLineOf(call: CallView, args: CliArgs): string {
+  const values = settledValues(call, FORGOTTEN, args.reason?.trim(), locationFlags(args));
+  return printable(`[CALL_SETTLED] ${warningText(warningOf('CALL_SETTLED', values))}`);
 }

@@ -6,7 +6,6 @@ import { installWriteTriggerSql, removeWriteTriggerSql } from '../../sql/write-t
 import { createLockTablesSql, dropLockTablesSql } from '../../stores/sql/setup/index.js';
 import { type CliArgs, UsageError } from './args.js';
 import type { CommandResult } from './commands.js';
-import { sqlScript } from './sql-script.js';
 
 const DIALECTS = new Map<string, Dialect>([
   ['postgres', 'postgres'],
@@ -15,6 +14,13 @@ const DIALECTS = new Map<string, Dialect>([
   ['mariadb', 'mysql'],
   ['sqlite', 'sqlite'],
 ]);
+/** drizzle-kit sends the text between two of these as one statement. To all others it is a comment. */
+const BREAKPOINT = '-- --> statement-breakpoint';
+/**
+ * The command-line client would cut a trigger at its inner semicolon, but the server knows no `DELIMITER`. The client
+ * takes what is between two of these for a string. The server skips them, as comments for a future version.
+ */
+const QUOTE = '/*!999999 " */';
 
 /** The SQL that creates or drops the tables or a trigger. It needs no connection and no driver. */
 export function schemaSql({ key = '', schema, down, trigger }: CliArgs): CommandResult {
@@ -49,4 +55,13 @@ function namesOtherColumn(key = ''): boolean {
 
 function unindented(sql: string): string {
   return sql.trim().replace(/\n +(\)?)/g, (_, closing: string) => `\n${closing || '  '}`);
+}
+
+/** Joins the statements into one script, which clients and migration tools all run unchanged. */
+function sqlScript(subject: string, dialect: Dialect, statements: readonly string[]): string {
+  // The empty migrations of Prisma and drizzle-kit end in a comment, which swallows the first line that is appended.
+  const title = `-- The ${subject} of nestjs-distributed-lock\n`;
+  if (dialect !== 'mysql') return title + statements.map((sql) => `${sql};`).join('\n\n');
+  const whole = statements.map((sql) => (sql.includes(';') ? `${QUOTE} ${sql} ${QUOTE};` : `${sql};`));
+  return title + whole.join(`\n${BREAKPOINT}\n`);
 }

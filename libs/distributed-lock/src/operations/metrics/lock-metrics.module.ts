@@ -4,6 +4,7 @@
 import { Inject, Module, type DynamicModule, type OnApplicationShutdown } from '@nestjs/common';
 
 import { readOptions, LockConfigInvalidError } from '../../core/index.js';
+import type { IdempotencyService } from '../../idempotency/index.js';
 import { isTick, keysOfLimitedJobs, LeaderElection } from '../../jobs/scheduling/index.js';
 import { LockService } from '../../locks/index.js';
 import { DecoratedProviders } from '../../module/index.js';
@@ -11,10 +12,9 @@ import { idempotencyOf, LockEvents } from '../../nest/index.js';
 import { ScheduledJobs } from '../../jobs/nest/index.js';
 import { gaugeReader } from './gauge-reader.js';
 import { globalMeter, openTelemetry, type OpenTelemetryMeter } from './open-telemetry.js';
-import { overdueCallsOf } from './overdue-calls.js';
 import { prometheus, type PrometheusRegistry } from './prometheus.js';
 import { SignalRecorder, type MetricsBackend } from './recorder.js';
-import type { LockState } from './signal-shape.js';
+import type { LockState, OverdueReading } from './signal-shape.js';
 import { globalTracer, traceWith, type OpenTelemetryTracer } from './traces.js';
 
 /** Where the metrics go. Without options: to the default registry of `prom-client`. */
@@ -130,4 +130,23 @@ async function backendFor({ registry, meter }: LockMetricsOptions): Promise<Metr
       },
     );
   }
+}
+
+/**
+ * Reads the number and age of unfinished calls when the metrics are collected. An application without steps reads the
+ * journal only at the first collection.
+ */
+function overdueCallsOf(
+  { inspector, storeKind: store }: IdempotencyService,
+  locks: LockService,
+): LockState['overdueCalls'] {
+  let probe: Promise<void> | undefined;
+  const read = async (): Promise<OverdueReading[]> => {
+    await (probe ??= inspector.lookForSteps());
+    const { incomplete, ...calls } = await inspector.overdue();
+    return [{ store, calls, isComplete: incomplete === undefined }];
+  };
+  return gaugeReader('overdue calls', locks, read, ([earlier]) => [
+    { store, calls: earlier?.calls, isComplete: false },
+  ]);
 }

@@ -23,7 +23,6 @@ import {
 import { messageOf, RedisProcessRegistry, requireAccepted } from '../server/index.js';
 import { Acquisition } from './acquisition.js';
 import { checkServers } from './boot-check.js';
-import { watchMajority } from './majority-watch.js';
 import { Membership } from './membership.js';
 import { majorityOf, poll } from './poll.js';
 import {
@@ -46,6 +45,11 @@ import { tooFewVotes, type Vote } from './too-few-votes.js';
 const MIN_TTL_MS = 50;
 /** How long `close()` waits for commands in flight. A server that is down never responds. */
 const CLOSE_TIMEOUT_MS = 500;
+/**
+ * The servers publish one release at slightly different times. A waiter that retried after the first notification would
+ * find the other servers still busy.
+ */
+const COALESCE_MS = 1;
 
 /**
  * Stores locks on an odd number of independent Redis servers (5 or newer). A majority of them has to agree,
@@ -259,4 +263,25 @@ function renewedBy(vote: RenewResponse, i: number): boolean | null {
 
 function releasedBy({ kind }: ReleaseVote): boolean | null {
   return kind === 'no-response' ? null : kind === 'released';
+}
+
+/** Combines the release notifications of all servers. The watch counts as subscribed while a majority is. */
+function watchMajority(nodes: readonly RedlockNode[], key: string, wake: () => void): KeyWatch {
+  let timer: NodeJS.Timeout | undefined;
+  const scheduleWake = (): void => {
+    timer ??= setTimeout(() => {
+      timer = undefined;
+      wake();
+    }, COALESCE_MS);
+  };
+  const watches = nodes.map((node) => node.watch(key, scheduleWake));
+  return {
+    get hears() {
+      return watches.filter(({ hears }) => hears).length >= majorityOf(nodes.length);
+    },
+    stop() {
+      clearTimeout(timer);
+      for (const watch of watches) watch.stop();
+    },
+  };
 }

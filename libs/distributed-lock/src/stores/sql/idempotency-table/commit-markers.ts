@@ -2,6 +2,8 @@
 // even if the idempotency records are in another store. The TypeORM guard and `FencedDatabase` each create one
 // `SqlCommitMarkers`.
 
+import { randomBytes } from 'node:crypto';
+
 import { type Lease, Opening, runOutside } from '../../../core/index.js';
 import {
   type IdempotencyStore,
@@ -20,7 +22,6 @@ import {
 import { CommitMarkerExpiry } from './commit-marker-expiry.js';
 import { provesRollback } from './record-transactions.js';
 import { type RecordStatements, rowsOf, type Session } from './records.js';
-import { sharesTable } from './same-table.js';
 import { DEFAULT_IDEMPOTENCY_TABLE, recordStatements, RecordTableStore } from './sql-idempotency-store.js';
 
 const TIMEOUT_MS = 5_000;
@@ -31,6 +32,7 @@ const TIMEOUT_MS = 5_000;
 const BATCH_MS = 100;
 const TABLE_WITH_ROW_SECURITY =
   'SELECT relname FROM pg_class WHERE relrowsecurity AND pg_table_is_visible(oid) AND row_security_active(oid) LIMIT 1';
+const PROBE_MS = 60_000;
 
 interface Batch {
   readonly ids: string[];
@@ -169,4 +171,24 @@ export class SqlCommitMarkers implements CommitMarkerDatabase {
   get #table(): string {
     return tableIn(this.options.fence.database, DEFAULT_IDEMPOTENCY_TABLE);
   }
+}
+
+/**
+ * Proves that a connection of the application reaches the table of a record store.
+ *
+ * The store claims a random record, `session` frees it, and the store must then see that. Names prove nothing, because a
+ * copy has the same ones. A read would not suffice, because a replica receives the row too.
+ */
+async function sharesTable(store: RecordTableStore, session: Session, timeoutMs: number): Promise<boolean> {
+  const id = randomBytes(32).toString('base64url');
+  const ownerId = randomBytes(16).toString('hex');
+  const terms = { leaseMs: PROBE_MS, keepMs: PROBE_MS, takeOver: false, maxAttempts: 1 };
+  const freed = { kind: 'freed', countsAttempt: true, keepMs: PROBE_MS } as const;
+  await store.claim({ id, ownerId, fingerprint: '', label: 'boot check', ...terms }, timeoutMs);
+  const wasFreed = await store.statements
+    .settle(session, id, ownerId, freed)
+    .catch((error: Error) => (isMissingOrDenied(error) ? false : Promise.reject(error)));
+  const wasSeen = (await store.settle(id, ownerId, freed, timeoutMs)) === 'refused';
+  await store.forget(id, timeoutMs);
+  return wasFreed && wasSeen;
 }
