@@ -14,7 +14,7 @@ const FOLDERS = [
   'idempotency/recovery/',
   'idempotency/steps/',
   'module/boot/automatic-guard.ts',
-  'checks/persistence.ts',
+  'module/boot/persistence.ts',
   'nest/idempotent/call-origin.ts',
   'jobs/nest/fixed-keys.ts',
   'module/shutdown/queue-workers.ts',
