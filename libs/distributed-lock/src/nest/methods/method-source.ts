@@ -35,6 +35,10 @@ export interface DecoratedMethod extends MethodPlace {
   readonly wrapper: Method;
   /** `BillingService.settle`, for messages. */
   readonly label: string;
+  /** Read it with `isRoute()`, which sets it at the first call. */
+  isRoute?: boolean;
+  /** The handlers in whose requests `checkRequestTransaction()` has checked this method. */
+  checkedHandlers?: WeakSet<object>;
 }
 
 /** What the source text of a method says about it. */

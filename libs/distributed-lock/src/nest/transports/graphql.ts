@@ -7,6 +7,7 @@ import type { LockError } from '../../core/index.js';
 import type { ResultClasses } from '../../idempotency/index.js';
 import { toMessageProblem } from '../errors/lock-problem.js';
 import { graphQlObjectTypes } from '../framework/nest-graphql.js';
+import type { AppIdempotency } from '../methods/app-services.js';
 import { userIn, type CallerRequest, type Transport } from './transport.js';
 
 interface ResolverContext {
@@ -45,19 +46,17 @@ export function graphQlError(error: LockError): Error {
   return Object.assign(new Error(message, { cause: error }), { extensions: { code, outcome, retryAfterMs } });
 }
 
-const objectTypes = new WeakMap<object, () => ResultClasses>();
-
 /** The schema is built after this is called, so its types are read on first use. */
-export function registerObjectTypes(app: object, modules: ModulesContainer): void {
+export function registerObjectTypes(app: AppIdempotency, modules: ModulesContainer): void {
   let classes: ResultClasses | undefined;
   const read = (): ResultClasses =>
     Object.fromEntries(
       graphQlObjectTypes(modules).map(({ type, target }) => [`graphql:${type.name}`, { type: target }]),
     );
-  objectTypes.set(app, () => (classes ??= read()));
+  app.objectTypes = () => (classes ??= read());
 }
 
 /** Adds the `@ObjectType()` classes to `own`, so that a replayed result keeps its getters and its serializer rules. */
-export function objectTypesOf(app: object, own: ResultClasses | undefined): ResultClasses {
-  return { ...own, ...objectTypes.get(app)?.() };
+export function objectTypesOf(app: AppIdempotency, own: ResultClasses | undefined): ResultClasses {
+  return { ...own, ...app.objectTypes?.() };
 }
