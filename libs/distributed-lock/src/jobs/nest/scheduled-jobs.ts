@@ -76,8 +76,8 @@ const RULES = {
   everyMs: new NumberRule('everyMs', { type: 'duration', default: undefined, atLeast: 1 }),
 } satisfies OptionRules<ScheduledJobOptions>;
 /** Gives the application time to register its jobs, so that they share one write. */
-const DELAY_MS = 1_000;
-const MAX_DELAY_MS = 60_000;
+const ANNOUNCE_DELAY_MS = 1_000;
+const MAX_ANNOUNCE_DELAY_MS = 60_000;
 
 /**
  * Lists and pauses the scheduled jobs, and repeats their failed or missed ticks. It also runs jobs that are created at run time once
@@ -382,14 +382,14 @@ class JobAnnouncer {
     private readonly jobs: JobList,
   ) {}
 
-  plan(delayMs = DELAY_MS): void {
+  plan(delayMs = ANNOUNCE_DELAY_MS): void {
     const { clock, lifecycle } = this.locks.runtime;
     if (this.#isPlanned || lifecycle.isScript) return;
     this.#isPlanned = true;
     const announce = (): void => {
       this.#isPlanned = false;
       this.jobs.announce().catch((error: unknown) => {
-        if (hasCode(error, 'STORE_UNAVAILABLE')) this.plan(Math.min(2 * delayMs, MAX_DELAY_MS));
+        if (hasCode(error, 'STORE_UNAVAILABLE')) this.plan(Math.min(2 * delayMs, MAX_ANNOUNCE_DELAY_MS));
       });
     };
     runOutside(() => clock.schedule(delayMs, announce)).unref?.();
