@@ -52,7 +52,7 @@ function fingerprintOfPayload(method: IdempotentMethod): string {
 }
 
 /** The methods whose crashed call is not run again. */
-export interface StoppingMethods {
+interface StoppingMethods {
   readonly all: readonly IdempotentMethod[];
   /** Those that stop only because that is the default. */
   readonly byDefault: readonly IdempotentMethod[];

@@ -8,7 +8,7 @@ import type { IdempotencyStore } from '../store/idempotency-store.js';
 
 const LABEL = 'store was empty';
 /** No call has this id, because theirs are digests of a JSON array. */
-export const WAS_EMPTY_ID = sha256(LABEL);
+const WAS_EMPTY_ID = sha256(LABEL);
 const KEEP_MS = 50 * 365 * 86_400_000;
 const TIMEOUT_MS = 5_000;
 

@@ -13,7 +13,7 @@ import { withCatchRestored, type CallState } from './transitions.js';
  *
  * - `stale`: a newer attempt owns the entry.
  */
-export type WriteOutcome = 'written' | 'adopted' | 'stale';
+type WriteOutcome = 'written' | 'adopted' | 'stale';
 
 interface Owner extends Omit<JournalPosition, 'version'> {
   readonly keepMs: number;

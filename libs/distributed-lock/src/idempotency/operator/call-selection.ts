@@ -13,7 +13,7 @@ export interface Selection {
 }
 
 /** Selects the calls that have `text` in their name, method, locks or last error. */
-export interface SelectionScope {
+interface SelectionScope {
   readonly text: string;
   /** If given, only this tenant's calls are selected. */
   readonly tenant?: string | undefined;
@@ -26,7 +26,7 @@ export interface BulkChange {
   readonly isRemote?: boolean;
 }
 
-export interface BulkReport {
+interface BulkReport {
   /** `partial`: some calls are left. `moved-on`: the selection is no longer as shown, so nothing was changed. */
   readonly outcome: 'changed' | 'partial' | 'moved-on';
   readonly message: string;

@@ -9,7 +9,7 @@ import type { Likeness } from './saved-refusals.js';
 export type Names = Record<Operation[0], Set<string>>;
 
 /** A refusal that a step throws. */
-export interface Refusal {
+interface Refusal {
   readonly step: string;
   readonly error: unknown;
   readonly likeness: Likeness;

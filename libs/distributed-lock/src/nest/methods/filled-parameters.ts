@@ -92,7 +92,7 @@ export function CurrentManager(): ParameterDecorator {
 }
 
 /** What the library puts into a parameter, by the name of the decorator. */
-export type Filling = '@CurrentLease' | '@CurrentAttempt' | '@IdempotencyKey' | '@CurrentManager';
+type Filling = '@CurrentLease' | '@CurrentAttempt' | '@IdempotencyKey' | '@CurrentManager';
 
 /** The method decorator that each parameter decorator requires. */
 export const FILLED_BY = {

@@ -25,7 +25,7 @@ export function valueWithDefaults(
 }
 
 /** A property that a destructured parameter takes: `{ shop: { id: shopId } }` has the path `shop.id` and the variable `shopId`. */
-export interface DestructuredProperty {
+interface DestructuredProperty {
   readonly path: readonly string[];
   readonly variable: string;
 }

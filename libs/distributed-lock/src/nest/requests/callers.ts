@@ -170,7 +170,7 @@ export function nameFrom(value: unknown): string | undefined {
 const PUBLIC_ROUTE_ADVICE =
   "On a public route, write @Idempotent({ caller: 'anybody' }), with required: false if clients may omit the key.";
 
-export const CALLER_ADVICE =
+const CALLER_ADVICE =
   '@Idempotent({ caller: (request) => request.user.id }), or the same in ' +
   "forRoot({ idempotency: { caller } }). If all callers may see every response, write caller: 'anybody'. " +
   'A new decorator needs required: false if clients may omit the key.';

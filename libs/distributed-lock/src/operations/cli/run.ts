@@ -13,10 +13,10 @@ import { schemaSql } from './schema.js';
 import { TICK_COMMANDS, tickCommand } from './ticks.js';
 
 /** 0: success. 1: a problem was found, nothing was released or changed, or the store did not respond. 2: usage error. */
-export type ExitCode = 0 | 1 | 2;
+type ExitCode = 0 | 1 | 2;
 
 /** The output streams: those of `process`, or a test's. */
-export interface Terminal {
+interface Terminal {
   readonly stdout: { write(text: string): unknown };
   readonly stderr: { write(text: string): unknown };
 }

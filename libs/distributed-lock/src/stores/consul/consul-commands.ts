@@ -35,14 +35,14 @@ export interface TtlLimits {
   readonly maxMs: number;
 }
 
-export interface NewSession {
+interface NewSession {
   /** Shown to operators in Consul's session list. */
   readonly name: string;
   readonly ttlMs: number;
   readonly lockDelayMs: number;
 }
 
-export type LockResponse =
+type LockResponse =
   /** `createIndex`: the index of the Raft entry that created the key. */
   { readonly kind: 'locked'; readonly createIndex: number } | LockRejection;
 

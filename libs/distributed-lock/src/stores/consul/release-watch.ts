@@ -19,7 +19,7 @@ const RESPONSE_TIMEOUT_MS = QUERY_MS * (1 + 1 / 16) + 3_000;
 const QUERY_PAUSE_MS = 50;
 
 /** The only command that a watch needs. */
-export type ChangeReader = Pick<ConsulCommands, 'readChange'>;
+type ChangeReader = Pick<ConsulCommands, 'readChange'>;
 
 /**
  * Detects that a lock was released, or that its session has ended. It runs one blocking query per key that has waiters.

@@ -12,7 +12,7 @@ export interface KeyRecord {
   readonly leaseId: string;
 }
 
-export interface TakenKey {
+interface TakenKey {
   /** False if the key already existed. */
   readonly created: boolean;
   /** The current entry. Null if it has been deleted meanwhile. */

@@ -20,7 +20,7 @@ const NOW_MS = { $toDouble: NOW };
 const BLOCKED_LIMIT_MS = 25;
 
 /** The owner id of a received token is empty. */
-export type NewestOwner = Pick<Lease, 'storeId' | 'token' | 'ownerId'>;
+type NewestOwner = Pick<Lease, 'storeId' | 'token' | 'ownerId'>;
 type Owner = Pick<Lease, 'qualifiedKey' | 'token'> & Partial<NewestOwner>;
 /** `replication`: the primary has the write, and waits for a majority. */
 type Delay =

@@ -3,7 +3,7 @@
 import { valueRule } from '../../core/index.js';
 import type { NodeRedisClient, RedisClient, RedisTarget } from './server/index.js';
 
-export interface RedisStoreSettings {
+interface RedisStoreSettings {
   /**
    * The prefix of the store's Redis keys.
    *

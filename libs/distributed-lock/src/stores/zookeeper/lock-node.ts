@@ -16,7 +16,7 @@ import {
 } from './zk-protocol.js';
 
 /** The owner that is stored in a lock's node. */
-export interface LockOwner {
+interface LockOwner {
   readonly ownerId: string;
   readonly ticket: SessionTicket;
 }

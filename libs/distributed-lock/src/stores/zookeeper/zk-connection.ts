@@ -26,7 +26,7 @@ export interface ZkHost {
   readonly port: number;
 }
 
-export interface ConnectionSettings {
+interface ConnectionSettings {
   readonly at: ZkHost;
   readonly tls?: ConnectionOptions | undefined;
   readonly auth: ZkAuth | undefined;

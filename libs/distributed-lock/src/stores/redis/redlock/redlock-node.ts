@@ -25,7 +25,7 @@ import {
 import { ADMIT, GRANT, HOLDER, LOOK, RAISE, RELEASE, RENEW } from './redlock-scripts.js';
 
 /** No vote: the server did not respond, or its response is unusable. The command may have been applied. */
-export interface NoResponse {
+interface NoResponse {
   readonly kind: 'no-response';
   readonly cause: unknown;
 }
@@ -49,7 +49,7 @@ export interface Taken {
   readonly remainingMs: number;
 }
 export type GrantResponse = Granted | Taken | Outside | NoResponse;
-export type RaiseResponse = { readonly kind: 'raised' | 'refused' } | Outside | NoResponse;
+type RaiseResponse = { readonly kind: 'raised' | 'refused' } | Outside | NoResponse;
 export type RenewResponse =
   { readonly kind: 'renewals'; readonly renewed: readonly boolean[] } | Outside | NoResponse;
 export interface HeldResponse {
@@ -64,7 +64,7 @@ export type LookResponse =
   | { readonly kind: 'member'; readonly servers: number; readonly high: number; readonly longestMs: number }
   | { readonly kind: 'joining'; readonly id: string; readonly clockUs: number }
   | NoResponse;
-export type AdmitResponse = { readonly kind: 'member' | 'changed' } | NoResponse;
+type AdmitResponse = { readonly kind: 'member' | 'changed' } | NoResponse;
 
 /** A fence key expires this long after its last grant, so that keys do not accumulate. */
 const FENCE_RETENTION_MS = 30 * 24 * 60 * 60 * 1_000;

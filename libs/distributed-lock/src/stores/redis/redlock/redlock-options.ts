@@ -61,7 +61,7 @@ export const REDLOCK_RULES = {
 export type RedlockStoreSettings = Settings<RedlockStoreOptions, typeof REDLOCK_RULES>;
 
 /** A connection to a server, and its name in messages. */
-export interface NamedLink {
+interface NamedLink {
   readonly link: RedisConnection;
   readonly name: string;
 }

@@ -3,7 +3,7 @@
 import { TextRule } from '../../../core/index.js';
 
 /** The Redis keys of one lock. */
-export interface RedisKeys {
+interface RedisKeys {
   /** Stores the lock's owner, and expires with the lease. */
   readonly owner: string;
   /** Stores the last token of this lock. */

@@ -94,12 +94,7 @@ export class ScriptRunner {
  * Runs a script on several keys. The reply has one response per key, in order: see {@link responsesIn}. A response that
  * is an `Error` rejects only the request for that key. `singleKey` is true if each key needs its own command.
  */
-export type SendBatch = (
-  keys: string[],
-  args: string[],
-  timeoutMs: number,
-  singleKey: boolean,
-) => Promise<unknown>;
+type SendBatch = (keys: string[], args: string[], timeoutMs: number, singleKey: boolean) => Promise<unknown>;
 
 /**
  * Converts the reply of a batch script into a list with one response per key. For a single key, the script may return

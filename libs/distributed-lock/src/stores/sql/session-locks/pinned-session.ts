@@ -267,7 +267,7 @@ export class PinnedSession implements LockSession {
 }
 
 /** Called when the lease for which a session lock is held has expired without renewal. */
-export type LeaseExpired = (session: PinnedSession, name: string, grant: string) => void;
+type LeaseExpired = (session: PinnedSession, name: string, grant: string) => void;
 
 /** The locks that one connection holds, and the leases that need each of them. They end with the connection. */
 class HeldLocks {

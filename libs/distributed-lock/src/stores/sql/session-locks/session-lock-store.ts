@@ -36,7 +36,7 @@ import {
 } from '../lease-table/index.js';
 import { type PinnedSession, type SessionLocks, SessionPin } from './pinned-session.js';
 
-export interface SessionLockStoreSetup {
+interface SessionLockStoreSetup {
   readonly kind: string;
   readonly database: SqlDatabase;
   readonly table: string;

@@ -34,7 +34,7 @@ const LIMIT = {
     'SELECT LEAST(@@max_connections, IF(@@max_user_connections > 0, @@max_user_connections, @@max_connections)) AS most',
 } as const;
 
-export interface ConnectionBudget {
+interface ConnectionBudget {
   readonly text: string;
   /** Only if the number of replicas is known. */
   readonly isExceeded: boolean;
