@@ -7,7 +7,6 @@ import type { LockError } from '../../core/index.js';
 import type { ResultClasses } from '../../idempotency/index.js';
 import { toMessageProblem } from '../errors/lock-problem.js';
 import { graphQlObjectTypes } from '../framework/nest-graphql.js';
-import type { AppIdempotency } from '../methods/app-services.js';
 import { userIn, type CallerRequest, type Transport } from './transport.js';
 
 interface ResolverContext {
@@ -46,8 +45,13 @@ export function graphQlError(error: LockError): Error {
   return Object.assign(new Error(message, { cause: error }), { extensions: { code, outcome, retryAfterMs } });
 }
 
+/** The part of `AppIdempotency` that is used here. */
+interface WithObjectTypes {
+  objectTypes?: () => ResultClasses;
+}
+
 /** The schema is built after this is called, so its types are read on first use. */
-export function registerObjectTypes(app: AppIdempotency, modules: ModulesContainer): void {
+export function registerObjectTypes(app: WithObjectTypes, modules: ModulesContainer): void {
   let classes: ResultClasses | undefined;
   const read = (): ResultClasses =>
     Object.fromEntries(
@@ -57,6 +61,6 @@ export function registerObjectTypes(app: AppIdempotency, modules: ModulesContain
 }
 
 /** Adds the `@ObjectType()` classes to `own`, so that a replayed result keeps its getters and its serializer rules. */
-export function objectTypesOf(app: AppIdempotency, own: ResultClasses | undefined): ResultClasses {
+export function objectTypesOf(app: WithObjectTypes, own: ResultClasses | undefined): ResultClasses {
   return { ...own, ...app.objectTypes?.() };
 }

@@ -2,13 +2,12 @@
 // and the async context have none.
 
 import type { LockService } from '../../locks/index.js';
-import type { DecoratedMethod } from '../methods/method-source.js';
 import { currentExecutionContext } from './request-context.js';
 
 /** Checks only the first call of a method in each route, because a request has many properties. */
 export function checkRequestTransaction(
   decorator: '@Locked' | '@Idempotent',
-  method: DecoratedMethod,
+  method: { readonly label: string; checkedHandlers?: WeakSet<object> },
   locks: LockService,
 ): void {
   const context = currentExecutionContext();
