@@ -104,7 +104,12 @@ describe("a test's own mock of LockService", () => {
   const withLock = async () => 'mocked';
   const asItself = (mock: object) => Object.assign(mock, { self: mock });
   const MOCKS: Record<string, () => object> = {
-    'a plain object': () => asItself({ withLock, fences: {}, untracked: { check: () => undefined } }),
+    'a plain object': () =>
+      asItself({
+        withLock,
+        fences: {},
+        runtime: { transactions: { untracked: { check: () => undefined } } },
+      }),
     'a createMock() that is its own self': () => asItself(createMock({ withLock })),
     'a createMock() with a stub below self': () => {
       const mock = createMock();
