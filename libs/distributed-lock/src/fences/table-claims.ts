@@ -34,8 +34,6 @@ export interface ClaimWrite {
   readonly ttlMs: number;
   /** The `expiresAtMs` of the claims that were read. One that has been renewed since then stays. */
   readonly replaced: readonly number[];
-  /** Never set. Remove it together with its last reader, sql/fence/claim-rows.ts. */
-  readonly signatures: readonly { subject: string; namespace: string; hasTables: boolean }[];
 }
 
 /** Each method sends one statement, and settles within seconds. */
@@ -190,7 +188,7 @@ export class TableClaims {
     if (isJustRenewed) return 'done';
     const replaced = stored.map(({ expiresAtMs }) => expiresAtMs);
     try {
-      await store.write({ names, ttlMs: CLAIM_MS, replaced, signatures: [] });
+      await store.write({ names, ttlMs: CLAIM_MS, replaced });
     } catch {
       return 'done'; // The next renewal tries again.
     }

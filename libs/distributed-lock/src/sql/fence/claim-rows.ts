@@ -37,18 +37,15 @@ export class ClaimRows implements ClaimStore {
     });
   }
 
-  write({ names, ttlMs, replaced, signatures }: ClaimWrite): Promise<unknown> {
+  write({ names, ttlMs, replaced }: ClaimWrite): Promise<unknown> {
     const { dialect } = this.database;
     const key = quoteName(dialect, 'key');
-    const row = (subject: string, token: string | number, name: string): string =>
-      `(${textLiteral(dialect, subjectKey(subject))}, '${NO_STORE}', ${token}, ${textLiteral(dialect, name)})`;
+    const row = ([subject, name]: [string, string]): string =>
+      `(${textLiteral(dialect, subjectKey(subject))}, '${NO_STORE}', -(${NOW_MS[dialect]} + ${ttlMs}), ${textLiteral(dialect, name)})`;
     // Sorted, so that replicas lock the rows in the same order.
-    const rows = [
-      ...[...names].map(([subject, name]) => row(subject, `-(${NOW_MS[dialect]} + ${ttlMs})`, name)),
-      ...signatures.map(({ subject, hasTables, namespace }) => row(subject, Number(hasTables), namespace)),
-    ].sort();
-    // A signature has the token 0 or 1.
-    const isReplaced = `token IN (${[0, 1, ...replaced.map((expiry) => -expiry)].join(', ')})`;
+    const rows = [...names].map(row).sort();
+    // The list must not be empty, and no claim has the token 0.
+    const isReplaced = `token IN (${[0, ...replaced.map((expiry) => -expiry)].join(', ')})`;
     const set = (column: string): string =>
       `${column} = IF(owner_id = VALUES(owner_id) OR ${isReplaced}, VALUES(${column}), ${column})`;
     const insert = `(${key}, store_id, token, owner_id) VALUES ${rows.join(', ')}`;
