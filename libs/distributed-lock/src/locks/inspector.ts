@@ -257,9 +257,7 @@ async function stillHeld(
   const found = await Promise.all(
     snapshot.map(({ qualifiedKey, permits }) => {
       const name = `${permits} ${qualifiedKey}`;
-      const lookup = lookups.get(name) ?? lookAtKey(store, qualifiedKey, permits, timeoutMs);
-      lookups.set(name, lookup);
-      return lookup;
+      return lookups.getOrInsertComputed(name, () => lookAtKey(store, qualifiedKey, permits, timeoutMs));
     }),
   );
   return snapshot.flatMap((lock, i) => {

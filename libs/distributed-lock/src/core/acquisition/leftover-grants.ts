@@ -120,8 +120,7 @@ export class LeftoverGrants {
   }
 
   #add(leftover: Leftover): void {
-    const known = this.#keys.get(leftover.qualifiedKey) ?? { all: new Set(), version: 0 };
-    this.#keys.set(leftover.qualifiedKey, known);
+    const known = this.#keys.getOrInsert(leftover.qualifiedKey, { all: new Set(), version: 0 });
     known.all.add(leftover);
     known.version = this.#events += 1;
     if (this.#all.add(leftover).size > MAX_LEFTOVERS)

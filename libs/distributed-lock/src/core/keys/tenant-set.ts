@@ -28,7 +28,7 @@ export class TenantSet<Member> {
     const name = nameOf(tenant);
     this.#tenants.set(member, name);
     if (name === undefined) this.#shared.add(member);
-    else this.#byTenant.set(name, (this.#byTenant.get(name) ?? new Set<Member>()).add(member));
+    else this.#byTenant.getOrInsert(name, new Set()).add(member);
   }
 
   delete(member: Member): void {

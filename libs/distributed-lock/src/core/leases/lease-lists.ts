@@ -15,9 +15,7 @@ export function oncePerList<Lease extends Keyed, T extends object>(
   const cache = new WeakMap<readonly Lease[], T>();
   return (leases) => {
     if (leases.length < MANY_KEYS) return derive(leases);
-    const derived = cache.get(leases) ?? derive(leases);
-    cache.set(leases, derived);
-    return derived;
+    return cache.getOrInsertComputed(leases, derive);
   };
 }
 

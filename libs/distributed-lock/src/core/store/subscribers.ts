@@ -37,8 +37,7 @@ export class Waiters {
   watch(name: string, wake: Wake): KeyWatch {
     const { listener } = this;
     const waiter: Wake = (message) => wake(message); // a function of its own, since the same `wake` may wait twice
-    const waiters = this.#waiting.get(name) ?? new Set();
-    this.#waiting.set(name, waiters.add(waiter));
+    const waiters = this.#waiting.getOrInsertComputed(name, () => new Set()).add(waiter);
     if (waiters.size === 1) listener.begin?.(name);
     if (listener.hears(name)) queueMicrotask(() => waiters.has(waiter) && waiter()); // the key may have become free before
     return {

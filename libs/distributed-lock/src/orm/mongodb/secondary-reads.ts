@@ -37,7 +37,7 @@ function assignToClients(): void {
   for (const entry of withoutClient) {
     const client = entry.connection.getClient();
     if (!client) continue;
-    ofClients.set(client, (ofClients.get(client) ?? new Set<string>()).add(entry.mistake));
+    ofClients.getOrInsert(client, new Set()).add(entry.mistake);
     withoutClient.delete(entry);
   }
 }

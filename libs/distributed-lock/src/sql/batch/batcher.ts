@@ -94,10 +94,10 @@ export class Batcher {
   #queueOf(sender: BatchSender, operation: Operation): BatchQueue<Pending> {
     const lane = operation.isRenewal ? operation : sender.laneOf(operation);
     const size = operation.isRenewal ? RENEWALS_PER_BATCH : BATCH_SIZE;
-    let queue = this.#queues.get(lane);
-    if (!queue)
-      this.#queues.set(lane, (queue = new BatchQueue(this.pool, (batch) => this.#send(sender, batch), size)));
-    return queue;
+    return this.#queues.getOrInsertComputed(
+      lane,
+      () => new BatchQueue(this.pool, (batch) => this.#send(sender, batch), size),
+    );
   }
 
   async #send(sender: BatchSender, batch: readonly Pending[]): Promise<void> {

@@ -70,8 +70,7 @@ export class PostgresBatches implements BatchSender {
   async send(session: OwnSession, calls: readonly (readonly Change[])[]): Promise<readonly ChangeResults[]> {
     const groups = this.#group(calls);
     const shape = groups.map(({ path }) => path).join();
-    let sql = this.#statements.get(shape);
-    if (!sql) this.#statements.set(shape, (sql = statementOf(groups)));
+    const sql = this.#statements.getOrInsertComputed(shape, () => statementOf(groups));
     const parameters = groups.map(({ items }) => JSON.stringify(items.sort(byKey)));
     const [response] = (await queryPrepared(session, sql, parameters)) as [Record<string, BatchRow[] | null>];
     this.#keepsPlans = session.keepsPlans !== false;
@@ -89,8 +88,7 @@ export class PostgresBatches implements BatchSender {
       let previous: Group | undefined;
       for (const [position, change] of changes.entries()) {
         const operation = change.operation as PostgresOperation;
-        if (!this.#ids.has(operation)) this.#ids.set(operation, this.#ids.size);
-        const path = `${previous?.path ?? ''}/${this.#ids.get(operation)}`;
+        const path = `${previous?.path ?? ''}/${this.#ids.getOrInsert(operation, this.#ids.size)}`;
         let group = groups.get(path);
         if (!group) groups.set(path, (group = { path, position, operation, previous, items: [] }));
         group.items.push({ n, ...change.item });

@@ -103,8 +103,7 @@ const backgroundLimits = new WeakMap<SqlDatabase, SessionLimit>();
 
 /** A connection for one run of a periodic task, which closes it. The sessions that earlier runs have dropped still count. */
 export function backgroundConnection(database: SqlDatabase): OwnConnections {
-  const limit = backgroundLimits.get(database) ?? new SessionLimit(database.dialect, 1);
-  backgroundLimits.set(database, limit);
+  const limit = backgroundLimits.getOrInsertComputed(database, () => new SessionLimit(database.dialect, 1));
   return new OwnConnections(database, 1, limit);
 }
 

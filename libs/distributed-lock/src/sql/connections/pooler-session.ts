@@ -17,9 +17,7 @@ const tags = new WeakMap<ServerConnection, string>();
 
 /** Each statement of the connection has this in a comment, which shows the backend that runs it. */
 export function tagOf(connection: ServerConnection): string {
-  let tag = tags.get(connection);
-  if (tag === undefined) tags.set(connection, (tag = newOwnerId().slice(0, 16)));
-  return tag;
+  return tags.getOrInsertComputed(connection, () => newOwnerId().slice(0, 16));
 }
 
 export class PoolerSession implements OwnSession {

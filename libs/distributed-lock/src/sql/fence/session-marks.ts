@@ -134,7 +134,5 @@ const hashes = new WeakMap<Owner, string>();
 
 /** Hashes the lock key together with the store's name, because tokens of two stores cannot be compared. */
 function hashOf(owner: Owner): string {
-  let hash = hashes.get(owner);
-  if (!hash) hashes.set(owner, (hash = sha256(`${owner.store}\n${owner.qualifiedKey}`)));
-  return hash;
+  return hashes.getOrInsertComputed(owner, ({ store, qualifiedKey }) => sha256(`${store}\n${qualifiedKey}`));
 }

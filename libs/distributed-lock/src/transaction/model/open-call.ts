@@ -44,8 +44,8 @@ export class OpenCall {
   /** If the call has certainly written, a rollback frees the record. If it only may have, `onCrash` decides. */
   join(transaction: Transaction, isCertain: boolean): void {
     const outer = (this.#outer ??= new Map<Transaction, Participant>());
-    const participant = outer.get(transaction) ?? transaction.end.join(this.begunAt, 'unknown');
-    outer.set(transaction, participant);
-    participant.noteWrite(isCertain);
+    outer
+      .getOrInsertComputed(transaction, ({ end }) => end.join(this.begunAt, 'unknown'))
+      .noteWrite(isCertain);
   }
 }

@@ -189,9 +189,7 @@ export class RetainedLocks {
   }
 
   #waitersFor(name: string): Set<AbortController> {
-    const queue = this.#waiting.get(name) ?? new Set();
-    this.#waiting.set(name, queue);
-    return queue;
+    return this.#waiting.getOrInsertComputed(name, () => new Set());
   }
 }
 

@@ -254,7 +254,7 @@ export class Transaction {
    */
   retain(lease: Lease, fencedAt: number): void {
     const { hold } = lease;
-    if (!this.freshSince.has(hold)) this.freshSince.set(hold, Math.max(fencedAt, hold.resumption?.at ?? 0));
+    this.freshSince.getOrInsert(hold, Math.max(fencedAt, hold.resumption?.at ?? 0));
     this.retained.add(lease);
     hold.resumption?.unconfirmed.delete(this.end.locks);
     this.end.locks.retain(hold);

@@ -60,10 +60,7 @@ function dataSourceWith(entity: EntityTarget<ObjectLiteral>, caller: string): Da
   const search = (): DataSource => onlyDataSource(caller, (dataSource) => dataSource.hasMetadata(entity));
   if (typeof entity === 'string') return search();
   const guarded = guardedDataSources();
-  const chosen = choices.get(guarded) ?? new WeakMap<object, DataSource>();
-  const dataSource = chosen.get(entity) ?? search();
-  choices.set(guarded, chosen.set(entity, dataSource));
-  return dataSource;
+  return choices.getOrInsertComputed(guarded, () => new WeakMap()).getOrInsertComputed(entity, search);
 }
 
 function isRepository<E extends ObjectLiteral>(rows: RowsOf<E>): rows is Repository<E> {

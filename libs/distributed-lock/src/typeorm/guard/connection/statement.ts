@@ -34,6 +34,8 @@ export class Statement {
   leases: readonly Lease[] = [];
   /** True if its caller has asked for a structured result, as each query builder does. Only for messages. */
   isStructured = false;
+  /** What was reported of it: the loss of a lease, or a rollback by the server. */
+  reported: Set<object> | undefined;
   #isUnfenced: boolean | undefined;
   #hasTurn = false;
   /** Set once the statement is watched, or waits to be. */

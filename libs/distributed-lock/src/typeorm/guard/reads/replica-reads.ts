@@ -23,7 +23,7 @@ export class ReplicaReads {
   constructor(dataSource: DataSource, entities: readonly FencedEntity[], tenant: string | undefined) {
     for (const entity of entities) {
       const layout = layoutOf(entity);
-      if (!layoutNumbers.has(layout)) layoutNumbers.set(layout, layoutNumbers.size);
+      layoutNumbers.getOrInsert(layout, layoutNumbers.size);
       watchAccessors(entity.metadata);
     }
     const idOf = (entity: FencedEntity, row: object): string | undefined => replicaIdOf(entity, row, tenant);
