@@ -31,7 +31,7 @@ const SPECS = {
   ],
   'test:matrix': [
     'test/(?:nest|hooks)/',
-    'test/guarantees/(?:deploys|messages)/',
+    'test/guarantees/(?:operations/deploys|idempotency/messages)/',
     'test/orm/kysely-statements',
     'test/stores/(?:mongodb/|mysql/conformance|redis/own-client|sql/drivers)',
   ],

@@ -95,7 +95,7 @@ describeWithServers(['postgres', 'redis'], 'the recipes for @Transactional()', (
         await blocker.query(`SELECT 1 FROM account WHERE id = ${id} FOR UPDATE`);
         const stale = accounts.deposit(id, 100).catch((error: unknown) => error);
         await untilSessionsWait('postgres', bank.admin, 1);
-        for (const lease of app.get(LockService).leases) lease.lose('expired');
+        for (const lease of app.get(LockService).runtime.leases) lease.lose('expired');
         await blocker.rollbackTransaction();
         expect(await stale).toMatchObject({ code: 'LEASE_LOST' });
       } finally {

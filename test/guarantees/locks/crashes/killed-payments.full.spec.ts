@@ -90,7 +90,7 @@ function writeReadmeApplication(): string {
   mkdirSync(join(REPOSITORY, '.cache'), { recursive: true });
   const folder = mkdtempSync(join(REPOSITORY, '.cache/readme-shop-'));
   opened.atEnd(async () => rmSync(folder, { recursive: true }));
-  const main = `import { serveReadme } from '../../test/guarantees/crashes/readme-shop.js';
+  const main = `import { serveReadme } from '../../test/guarantees/locks/crashes/readme-shop.js';
     ${LOANS}
     serveReadme({ Loan, Instalment, LoansService });`;
   writeFileSync(join(folder, 'main.ts'), main);

@@ -28,7 +28,7 @@ const INVOICE_MODEL = `model Invoice {
   @@map("invoice")
 }`;
 
-const CRASH = `import { payAndCrash } from '../../test/guarantees/tenants/policy-replica.js';
+const CRASH = `import { payAndCrash } from '../../test/guarantees/locks/tenants/policy-replica.js';
   import * as manual from './manual.js';
   await payAndCrash(manual);`;
 

@@ -9,7 +9,7 @@ const MAIN = `
   import 'reflect-metadata';
   import { Body, Controller, Headers, Param, ParseIntPipe, Post } from '@nestjs/common';
   ${IMPORTS}
-  import { serve } from '../../test/guarantees/readme/replica-process.js';
+  import { serve } from '../../test/guarantees/manual/readme/replica-process.js';
   import { Instalment, Loan, LoansService } from './loans.js';
 
   @Controller()

@@ -61,7 +61,7 @@ export interface LockDetails extends LockRow {
   readonly others: number;
 }
 
-interface ShownStaleWrite extends StaleWrite {
+export interface ShownStaleWrite extends StaleWrite {
   /** True if an operator had force-released the writer's lock. */
   readonly wasReleased: boolean;
   /** The time from that release, or else from the successor's acquisition, to the write. Null if it is unknown. */
