@@ -22,7 +22,6 @@ import {
   FENCED_TRANSACTIONS,
   fenceTableSql,
   OldReadCheck,
-  type PoolLoad,
   type ProtectedData,
   StaleSessions,
 } from '../sql/fence/index.js';
@@ -36,7 +35,6 @@ import {
 import { keyDigests } from '../sql/write-trigger/index.js';
 import { TenantKeys } from '../fences/index.js';
 import type { Nesting } from './nesting.js';
-import { PoolMeter } from './pool-meter.js';
 import { inspectTriggers } from './required-triggers.js';
 import { identify, type TableIdentity } from './same-database.js';
 import type { PinExpression } from './session-protocols.js';
@@ -63,7 +61,6 @@ interface AdapterFenceOptions {
 export class AdapterFence extends DatabaseFence {
   readonly staleSessions: StaleSessions;
   readonly sessions: SessionWatch;
-  readonly poolMeter: PoolMeter;
   readonly tracker: TransactionTracker;
   readonly #tenantKeys: TenantKeys;
   readonly #oldReads: OldReadCheck;
@@ -75,10 +72,7 @@ export class AdapterFence extends DatabaseFence {
     const staleSessions = new StaleSessions(database, limits, locks.events);
     const tenantKeys = new TenantKeys(locks, tenant);
     const entities = templates.map((template) => ({ name: FENCED_TRANSACTIONS, template }));
-    const poolMeter = new PoolMeter();
-    const poolLoad = (): PoolLoad | undefined => poolMeter.load;
-    super({ ...options, poolLoad, entities, tenantKeys, staleSessions, creator: CREATOR, onAcquire: true });
-    this.poolMeter = poolMeter;
+    super({ ...options, entities, tenantKeys, staleSessions, creator: CREATOR, onAcquire: true });
     this.staleSessions = staleSessions;
     this.sessions = new SessionWatch(locks.events);
     this.tracker = {

@@ -48,27 +48,24 @@ export function beginningWith(
   const client = connection as PgClient;
   const pipelines = directClients.get(client);
   if (!pipelines || !query.prepared) return undefined;
-  const { promise: begun, resolve: confirm } = Promise.withResolvers<void>();
   const first: PipelinedStatement = { sql: begin };
   const sendBoth = async (second: PipelinedStatement, isPrepared: boolean): Promise<AdapterResult> => {
     try {
-      const result = await send(client, pipelines, [first, second], isPrepared);
-      confirm();
-      return result;
+      return await send(client, pipelines, [first, second], isPrepared);
     } catch (error) {
       if (!first.result) failedBegins.add(error as Error);
       throw error;
     }
   };
-  let isHeld = true;
+  let isDeferred = true;
   const afterBegin =
     (later: AdapterQuery, isPrepared: boolean): AdapterQuery =>
     (sql, parameters) => {
-      if (!isHeld) return later(sql, parameters);
-      isHeld = false;
+      if (!isDeferred) return later(sql, parameters);
+      isDeferred = false;
       return sendBoth({ sql, parameters }, isPrepared);
     };
-  return Object.assign(afterBegin(query, false), { prepared: afterBegin(query.prepared, true), begun });
+  return Object.assign(afterBegin(query, false), { prepared: afterBegin(query.prepared, true) });
 }
 
 /** Resolves with the result of the last statement. */

@@ -85,13 +85,13 @@ export class InnerWork<T extends Transaction, Entity = string> {
   }
 
   /**
-   * Step 2: makes the records of those calls wait for `transaction`. A plain SELECT ties nothing: the call's effect is
-   * elsewhere.
+   * Step 2. Each backend calls it for each statement in a transaction. It makes the records of those calls wait for
+   * `transaction`. A plain SELECT ties nothing: the call's effect is elsewhere.
    *
    * @param mayRepeat true if the application has said that the write may happen more than once
    * @throws {LockInsideTransactionError} a transactional call writes. Its own COMMIT cannot wait for this transaction
    */
-  tieRecords(transaction: T, effect: Effect, mayRepeat = false): void {
+  noteStatement(transaction: T, effect: Effect, mayRepeat = false): void {
     const calls = effect === 'read' ? [] : this.callsInside(transaction);
     const [innermost] = calls;
     if (!innermost) return;

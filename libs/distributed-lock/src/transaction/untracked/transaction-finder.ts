@@ -1,4 +1,4 @@
-// The port through which `UntrackedTransactions` finds the transactions of database libraries. transaction/handles/
+// The port through which `UntrackedTransactions` finds the transactions of database libraries. handles.ts
 // implements it, and the main entry point connects the two.
 
 /** A transaction that no fence is known to track. It is open, or may be. */

@@ -32,7 +32,7 @@ export class IdempotentWrites {
 
   constructor(
     private readonly transactions: Transactions,
-    private readonly inner: Pick<InnerWork<Transaction>, 'tieRecords'>,
+    private readonly inner: Pick<InnerWork<Transaction>, 'noteStatement'>,
   ) {}
 
   /**
@@ -41,9 +41,9 @@ export class IdempotentWrites {
    */
   requireInside(statement: Statement): void {
     const { runner, sql, transaction } = statement;
+    if (transaction) this.inner.noteStatement(transaction, statement.classified.effect, statement.isUnfenced);
     // A fast path for the common case, in which no idempotent call is involved with this statement or its connection.
     if (!this.transactions.hasContext && !statement.connection.lastIdempotent) return;
-    if (transaction) this.inner.tieRecords(transaction, statement.classified.effect, statement.isUnfenced);
     noteWrite(() => tableToReport(statement));
     const place = this.transactions.placeOf(runner);
     if (place !== 'inside') this.#warnOfRead(statement);
