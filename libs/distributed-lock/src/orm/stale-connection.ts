@@ -1,7 +1,7 @@
 // Closes the connection of a transaction that ends while its work may still run. `AdapterTransactions` calls it.
 //
 // No guard can know every way from `tx` to the driver. If the connection went back to its pool, a statement that takes
-// such a way would autocommit, or join the transaction of another caller. See ADR 62.
+// such a way would autocommit, or join the transaction of another caller. See ADR 37.
 
 import { promiseOf } from '../core/index.js';
 import { cut, type ServerConnection, type SqlSession } from '../sql/index.js';

@@ -1,5 +1,5 @@
 // Closes a connection of the application to MySQL or MariaDB if the BEGIN of an idempotent call gets no response. The call
-// would otherwise renew its record for ever. The TypeORM guard and the adapters use it. See ADR 60.
+// would otherwise renew its record for ever. The TypeORM guard and the adapters use it. See ADR 37.
 
 import { AsyncContext, onResponseTimeout } from '../core/index.js';
 import { cut, type ServerConnection } from './connections/server-connection.js';

@@ -1,5 +1,5 @@
 // Finds the fenced transactions whose work has used the root client instead of `tx`. The adapters feed it
-// from the hooks of their libraries. The async context is the only evidence, so it may only warn. See ADR 48.
+// from the hooks of their libraries. The async context is the only evidence, so it may only warn. See ADR 37.
 
 import { contextChain } from '../../core/index.js';
 import { classify, type Dialect } from '../../sql/index.js';

@@ -1,5 +1,5 @@
 // Sends the opening statement of a fenced transaction as a prepared statement, and with BEGIN, on a client of `pg`. The
-// adapters share it. See ADR 33.
+// adapters share it. See ADR 37.
 
 import { isCustomized } from '../../core/index.js';
 import {

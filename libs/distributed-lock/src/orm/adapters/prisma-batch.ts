@@ -1,5 +1,5 @@
 // Runs `tx.$transaction([…])` inside a fenced transaction: in order, and whole or not at all. `PrismaRequests` creates
-// one instance for each batch. See ADR 33.
+// one instance for each batch. See ADR 37.
 //
 // An operation includes its query extensions, which may send any number of statements, and may wait for anything. So
 // nothing waits for a batch unless the batch itself waits only for the database:

@@ -1,5 +1,5 @@
 // Gives a batch its fenced Prisma transaction to itself. Otherwise a rollback to the batch's savepoint would also undo
-// the writes beside it. `PrismaRequests` creates one queue for each transaction. See ADR 33.
+// the writes beside it. `PrismaRequests` creates one queue for each transaction. See ADR 37.
 
 export type Send = () => Promise<unknown>;
 
