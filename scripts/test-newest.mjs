@@ -24,7 +24,7 @@ import {
   testedVersions,
 } from './tested-versions.mjs';
 
-/** Jest's patterns for each npm script. CONTRIBUTING.md describes this selection. */
+/** Jest's patterns for each npm script. test/README.md describes this selection. */
 const SPECS = {
   test: [
     '^(?!(?:.*/)?(?:src/(?:core|locks|jobs/scheduling)|simulation|test/(?:architecture|benchmark|mistakes))/)',

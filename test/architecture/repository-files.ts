@@ -25,7 +25,9 @@ export const documents: readonly string[] = [
   'bench/README.md',
   'libs/distributed-lock/README.md',
   'libs/distributed-lock/HOOKS.md',
+  'scripts/README.md',
   'simulation/README.md',
+  'test/README.md',
   ...readdirSync(join(REPOSITORY, 'apps')).map((app) => `apps/${app}/README.md`),
   ...pathsBelow('docs').filter((path) => path.endsWith('.md')),
 ].filter((path) => existsSync(join(REPOSITORY, path)));
