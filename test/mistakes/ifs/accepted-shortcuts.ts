@@ -96,8 +96,6 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
   'typeorm/guard/transactions/idempotent-writes.ts': {
     'if (!this.transactions.hasContext && !statement.connection.lastIdempotent)':
       'It saves checks that find nothing without an idempotent call.',
-    'if (!transaction || calls.length === 0)':
-      'It saves a scan of the async context. Without a call, there is no record to tie.',
   },
   'typeorm/guard/transactions/pool-waits.ts': {
     'if (!this.transactions.hasContext)': 'It saves a search that finds no transaction without a context.',

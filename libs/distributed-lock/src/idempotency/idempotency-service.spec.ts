@@ -1,7 +1,8 @@
 import { gate, ManualClock, outcomeOf, settled } from '../../test/lock-bench.js';
 import { LockTimeoutError } from '../core/index.js';
 import { memoryIdempotencyStore } from '../stores/memory/index.js';
-import { IdempotencyService, type IdempotencyServiceOptions } from './idempotency-service.js';
+import { IdempotencyService } from './idempotency-service.js';
+import type { IdempotencyServiceOptions } from './service-options.js';
 import { type IdempotencyEvent } from './outcomes/idempotency-events.js';
 import { type Attempt } from './options/idempotency-options.js';
 import { type IdempotencyStore } from './store/idempotency-store.js';

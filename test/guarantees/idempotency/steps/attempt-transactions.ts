@@ -276,8 +276,8 @@ export function attemptTransactionRules(open: () => Promise<Books>): void {
     const { run, charge, book, balance, locks, key } = await setUp();
     const pay = async (attempt: Attempt) => {
       await charge(attempt);
-      const [{ hold, qualifiedKey, ownerId }] = locks.runtime.runtime.leases as [
-        LockService['leases'][number],
+      const [{ hold, qualifiedKey, ownerId }] = locks.runtime.leases as [
+        LockService['runtime']['leases'][number],
       ];
       await hold.lockStore.release({ key: qualifiedKey, ownerId, keepForMs: 0 }, 5_000);
       const successor = new LockService({ stores: { default: hold.lockStore } });

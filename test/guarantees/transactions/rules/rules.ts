@@ -4,7 +4,7 @@ import type { Attempt, IdempotencyService, Lease, LockService } from 'nestjs-dis
 
 import { gate } from '../../../orm/bank.js';
 
-type Work = (tx: any) => Promise<unknown>;
+type Work = (tx: unknown) => Promise<unknown>;
 
 export interface Replica {
   readonly locks: LockService;
@@ -15,9 +15,9 @@ export interface Replica {
   outer?(isolation: 'READ COMMITTED' | 'REPEATABLE READ', work: Work): Promise<unknown>;
   /** A second transaction beside the enclosing one. */
   independent?(work: Work): Promise<unknown>;
-  read(tx: any, id: any): Promise<unknown>;
+  read(tx: unknown, id: unknown): Promise<unknown>;
   /** Sends no token, so that only the rules of the transaction protect the row. */
-  deposit(tx: any, id: any, amount: number): Promise<unknown>;
+  deposit(tx: unknown, id: unknown, amount: number): Promise<unknown>;
 }
 
 export interface Backend {
@@ -122,7 +122,8 @@ export function sharedRules(backend: Backend): void {
       const { locks, calls, key, deposit, asStaleOwner, balance } = await setUp();
       const pay = () => calls.runOnce(key, options, inCall(deposit));
       expect([await asStaleOwner(key, pay), await balance()]).toEqual(['FENCED_OUT', 0]);
-      for (const _retry of [1, 2]) await locks.withLock(key, pay);
+      await locks.withLock(key, pay);
+      await locks.withLock(key, pay);
       expect(await balance()).toBe(1);
     });
 

@@ -1,7 +1,8 @@
 import { ManualClock } from '../../../test/lock-bench.js';
 import { after, connectionRefused } from '../../../test/scripted-store.js';
 import { memoryIdempotencyStore } from '../../stores/memory/index.js';
-import { IdempotencyService, type IdempotencyServiceOptions } from '../idempotency-service.js';
+import { IdempotencyService } from '../idempotency-service.js';
+import type { IdempotencyServiceOptions } from '../service-options.js';
 import type { Attempt } from '../options/idempotency-options.js';
 import { SentResponseStore, UnstoredResult } from './results.js';
 

@@ -68,7 +68,7 @@ export class LockHealthIndicator {
   ): Promise<HealthIndicatorResult<Name>> {
     const { store, timeoutMs } = readSettings('LockHealthIndicator', options, RULES);
     const indicator = indicatorOf(this.indicators, name);
-    this.locks.runtime.storeNamed(store).kind; // throws for an unknown store name
+    this.locks.runtime.storeNamed(store); // throws for an unknown store name
     const [storeProbe, fenceProbe] = await Promise.allSettled([
       withinTime(this.locks.clock, timeoutMs, () => this.locks.probe(store)),
       withinTime(this.locks.clock, timeoutMs, () => this.locks.fences.probe(timeoutMs)),
