@@ -45,7 +45,7 @@ export function adapterBackend(kind: DatabaseKind, library: Library): Backend {
   };
 }
 
-export function typeOrmBackend(kind: DatabaseKind): Backend {
+export function typeOrmBackend(kind: DatabaseKind, mode?: 'observe'): Backend {
   const bank = new Bank(kind, driver);
   const store = memoryStore();
   const connect = (synchronize = false) =>
@@ -69,7 +69,7 @@ export function typeOrmBackend(kind: DatabaseKind): Backend {
         namespace: 'bank',
         defaults: { ttlMs: 120_000 },
       });
-      guardDataSource(dataSource, locks);
+      guardDataSource(dataSource, locks, { mode });
       const calls = new IdempotencyService({
         store: typeormIdempotencyStore({ dataSource }),
         locks,

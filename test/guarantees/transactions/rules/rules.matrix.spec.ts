@@ -14,6 +14,26 @@ describeOnDatabases(['postgres', 'mariadb'], 'TypeORM', (_start, _dialect, kind)
   sharedRules(typeOrmBackend(kind)),
 );
 
+describeOnDatabases(['postgres'], 'TypeORM in observing mode', (_start, _dialect, kind) => {
+  const backend = typeOrmBackend(kind, 'observe');
+
+  it('lets a transactional call commit under an outer lock that a successor has taken', async () => {
+    const [{ locks, calls, deposit }, next] = [await backend.replica(), await backend.replica()];
+    const { id, key, balance } = await backend.account();
+    const stale = locks.withLock(key, async (lease) => {
+      await backend.expire(lease);
+      await next.locks.withLock(key, () => next.fenced((tx) => next.deposit(tx, id, 10)));
+      await calls.runOnce(
+        key,
+        { transactional: true },
+        async ({ manager }) => void (await deposit(manager, id, 1)),
+      );
+    });
+    await expect(stale).rejects.toMatchObject({ code: 'LEASE_LOST' });
+    expect(await balance()).toBe(11);
+  });
+});
+
 describeOnDatabases(['postgres', 'mariadb'], 'The adapter of the driver', (_start, _dialect, kind) =>
   sharedRules(adapterBackend(kind, driver)),
 );
