@@ -4,20 +4,20 @@
 import type { ApplicationConfig, ModulesContainer } from '@nestjs/core';
 
 import type { Mistake, Warning } from '../core/index.js';
-import type { AuditedCall } from './audit.js';
 import {
-  type DecoratedMethod,
   type AppIdempotency,
-  IdempotentRoutes,
+  type DecoratedMethod,
+  decoratedRouters,
   type IdempotentMethod,
+  type IdempotentRoutes,
   isIdempotent,
   unknownMetadata,
   unstorableParameters,
-  decoratedRouters,
 } from '../nest/index.js';
-import { missedPlaceholdersOf } from './likely-mistakes.js';
-import { sharedRecords, routesWithoutCaller, sharedBetweenVersions } from './shared-records.js';
+import type { AuditedCall } from './audit.js';
 import { handlersWithoutKey, misroutedStoppedMessages } from './dropped-messages.js';
+import { missedPlaceholdersOf } from './likely-mistakes.js';
+import { routesWithoutCaller, sharedBetweenVersions, sharedRecords } from './shared-records.js';
 
 export interface CheckedApplication {
   readonly methods: readonly DecoratedMethod[];

@@ -1,4 +1,4 @@
-// Warns of settings that are valid but probably not what was meant. module.ts and checks.ts call it at boot, in
+// Warns of settings that are valid but probably not what was meant. module.ts and decorated-methods.ts call it at boot, in
 // production too.
 
 import { type KeyTemplate, warn } from '../core/index.js';

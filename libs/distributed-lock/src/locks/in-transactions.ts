@@ -1,6 +1,6 @@
 // What an open transaction means for taking a lock. `LockService` calls it.
 
-import { type LockRequest, type StoreLocks, type Hold, lockModeOf } from '../core/index.js';
+import { type Hold, lockModeOf, type LockRequest, type StoreLocks } from '../core/index.js';
 import type { OpenTransactions } from '../transaction/index.js';
 import type { WithLockOptions } from './service-options.js';
 

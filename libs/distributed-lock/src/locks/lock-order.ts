@@ -1,6 +1,6 @@
 // Orders the keys of a call that has several, and the calls of one key. `LockService` calls it.
 
-import { type LockRequest, LockKeyInvalidError, type KeyInput, requireKeyCount } from '../core/index.js';
+import { type KeyInput, LockKeyInvalidError, type LockRequest, requireKeyCount } from '../core/index.js';
 
 /**
  * One request for each distinct key, sorted. All callers acquire keys in the same order, so they cannot deadlock.

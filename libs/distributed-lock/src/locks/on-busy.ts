@@ -1,18 +1,18 @@
 // The option `onBusy`: what a call returns if its lock stays busy. `withLock()` and `@Locked` both use it.
 
 import {
-  LockConfigInvalidError,
-  hasCode,
-  type LockTimeoutError,
-  type LockEventHub,
-  labelledKey,
-  type KeysInput,
   copyOf,
+  hasCode,
+  type KeysInput,
+  labelledKey,
+  LockConfigInvalidError,
+  type LockEventHub,
+  type LockTimeoutError,
 } from '../core/index.js';
 import {
-  WITH_LOCK_RULES,
   type AnyWithLockOptions,
   type LockedWork,
+  WITH_LOCK_RULES,
   type WithLockOptions,
 } from './service-options.js';
 

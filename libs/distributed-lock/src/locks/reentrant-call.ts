@@ -1,10 +1,10 @@
 // Runs a call under the lease that its caller has passed. `LockService` calls it.
 
 import {
-  type LockRequest,
-  turnTookTooLong,
   type ChainWarnings,
   type Lease,
+  type LockRequest,
+  turnTookTooLong,
   whyEnded,
 } from '../core/index.js';
 import { keepWithSecondKeys } from './second-keys.js';

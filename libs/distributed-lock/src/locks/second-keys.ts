@@ -2,14 +2,14 @@
 // key. `LockService` calls it. See docs/adr/0069-a-second-key.md.
 
 import {
-  type LockRequest,
-  type Fences,
   contextLeases,
+  type Fences,
+  type KeySpace,
   type Lease,
   leasesOn,
-  type KeySpace,
-  requireKey,
+  type LockRequest,
   renderingsOf,
+  requireKey,
 } from '../core/index.js';
 
 const NONE: LockRequest['secondKeys'] = [];

@@ -1,17 +1,17 @@
 // The options of `LockService` and of its methods, with their validation rules.
 
 import {
+  type Clock,
   type CommandFlags,
   type ForcedRelease,
-  type LockLocation,
-  type LockEventHub,
   type KeySpaceOptions,
   type Lease,
   LOCK_DEFAULT_RULES,
   LOCK_RULES,
   type LockDefaults,
+  type LockEventHub,
+  type LockLocation,
   type LockOptions,
-  type Clock,
   type LockStore,
   type OptionRules,
   readOptions,

@@ -1,5 +1,5 @@
 // Connects the library to Nest's lifecycle hooks. `DistributedLockModule` registers the provider and the modules here.
-// They start the library's parts at boot, and call the steps of shutdown.ts.
+// They start the library's parts at boot, and call the steps of shutdown-steps.ts.
 
 import {
   Inject,

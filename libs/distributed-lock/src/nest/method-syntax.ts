@@ -1,5 +1,5 @@
-// Looks up decorated methods and reads their syntax trees, for the other checks in this folder and for
-// jobs/schedules.ts.
+// Looks up decorated methods and reads their syntax trees, for the checks, the shutdown and
+// jobs/nest/schedules.ts.
 
 import type { AnyNode, ArrowFunctionExpression, CallExpression, Expression, Super } from 'acorn';
 

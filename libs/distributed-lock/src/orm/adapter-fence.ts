@@ -3,7 +3,6 @@
 
 import {
   isLive,
-  receivedTokens,
   type KeyTemplate,
   type Lease,
   matchKey,
@@ -11,11 +10,12 @@ import {
   mistakeText,
   raise,
   raiseOnce,
+  receivedTokens,
   rejectMistakes,
   unavailableDatabase,
 } from '../core/index.js';
+import { TenantKeys } from '../fences/index.js';
 import type { LockService } from '../locks/index.js';
-import { type TransactionTracker, type PinnedToken, SessionWatch } from '../transaction/index.js';
 import {
   DatabaseFence,
   FENCE_TABLE,
@@ -33,7 +33,7 @@ import {
   type SqlSession,
 } from '../sql/index.js';
 import { keyDigests } from '../sql/write-trigger/index.js';
-import { TenantKeys } from '../fences/index.js';
+import { type PinnedToken, SessionWatch, type TransactionTracker } from '../transaction/index.js';
 import type { Nesting } from './nesting.js';
 import { inspectTriggers } from './required-triggers.js';
 import { identify, type TableIdentity } from './same-database.js';

@@ -1,11 +1,11 @@
 // The open transactions of all databases of one application. `LockService` and `IdempotencyService` ask it. Each fence
 // whose database has transactions adds a `TransactionTracker`.
 
-import { contextChain, type Tenant, TenantSet, type Lease, type TransactionsPort } from '../core/index.js';
-import { AmbientTransactions } from './untracked/ambient-transactions.js';
+import { contextChain, type Lease, type Tenant, TenantSet, type TransactionsPort } from '../core/index.js';
 import { OpenCall } from './model/open-call.js';
-import type { OuterTransaction } from './model/transaction-end.js';
 import type { ResumeRules, RunInContext } from './model/retained-locks.js';
+import type { OuterTransaction } from './model/transaction-end.js';
+import { AmbientTransactions } from './untracked/ambient-transactions.js';
 import { UntrackedTransactions } from './untracked/untracked-transactions.js';
 
 /** Tracks the transactions of one database. */

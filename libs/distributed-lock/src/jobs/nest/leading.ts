@@ -1,5 +1,5 @@
 // Defines the `@Leading` decorator, which applications put on the method that a leader runs. It only records the
-// method: boot/campaigns.ts starts the election.
+// method: campaigns.ts starts the election.
 
 import 'reflect-metadata';
 

@@ -1,8 +1,8 @@
 // Decides which ticks may run again, and which of them need an operator's confirmation.
 
 import { LockConfigInvalidError, needsConfirmation } from '../../core/index.js';
-import type { DetailedState } from './tick-state.js';
 import type { Tick } from './tick.js';
+import type { DetailedState } from './tick-state.js';
 
 const unrepeatable = new WeakSet<object>();
 

@@ -1,7 +1,7 @@
 // Runs the body of a job under the job's own lock, and tells its tick whether it ran to its end. `@Locked` and
 // `oncePerTick()` find it in the async context. See docs/adr/0045-repairing-a-failed-tick.md.
 
-import { type ScheduledBody, type Lease, isLive } from '../../core/index.js';
+import { isLive, type Lease, type ScheduledBody } from '../../core/index.js';
 
 const runningBodies = new Set<Lease>();
 

@@ -2,19 +2,19 @@
 // command line call it. See docs/adr/0051-pausing-a-job.md.
 
 import {
-  type LockLocation,
+  DEFAULT_STORE,
   hasCode,
   isLockError,
   LockConfigInvalidError,
-  StoreUnavailableError,
-  DEFAULT_STORE,
-  sha256,
-  withinTime,
-  notesOf,
-  updateNote,
+  type LockLocation,
   type Notes,
+  notesOf,
+  sha256,
+  StoreUnavailableError,
+  updateNote,
   warn,
   warnOnce,
+  withinTime,
 } from '../../core/index.js';
 import type { LockService } from '../../locks/index.js';
 import type { Pause, TickPauses } from './tick.js';

@@ -5,21 +5,21 @@
 // callbacks, one of which could be missed.
 
 import {
-  runOutside,
-  type Lease,
-  labelledKey,
-  DEFAULT_STORE,
-  LOCK_RULES,
-  type LockOptions,
   backoffMs,
-  jittered,
   type BackoffPolicy,
-  type Timer,
+  DEFAULT_STORE,
+  jittered,
+  labelledKey,
+  type Lease,
+  LOCK_RULES,
   LockConfigInvalidError,
   type LockEventDetails,
+  type LockOptions,
   numberRules,
   type OptionRules,
   pause,
+  runOutside,
+  type Timer,
   Wait,
 } from '../../core/index.js';
 import type { LockService } from '../../locks/index.js';

@@ -1,12 +1,12 @@
 // Reads the past ticks of a job: which were missed, and how the others ended. `Job` (jobs/nest/job.ts) calls it at
 // boot, and for `ScheduledJobs.list()`. The proofs are in docs/adr/0023-scheduled-ticks-and-leader-terms.md.
 
-import type { LockService } from '../../locks/index.js';
 import { Wait } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
+import type { Tick } from './tick.js';
 import { TickMarkers } from './tick-markers.js';
 import { reportTick } from './tick-reports.js';
-import { publicState, type DetailedState, type TickState } from './tick-state.js';
-import type { Tick } from './tick.js';
+import { type DetailedState, publicState, type TickState } from './tick-state.js';
 import { MAX_PASSED } from './ticks.js';
 
 /**

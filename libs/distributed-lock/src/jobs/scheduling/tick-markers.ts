@@ -2,36 +2,36 @@
 // they mean.
 
 import {
+  commandTimeoutMs,
+  DEFAULT_STORE,
+  isLockError,
   labelledKey,
   type LabelledKey,
-  isLockError,
   LockConfigInvalidError,
-  StoreUnavailableError,
-  DEFAULT_STORE,
-  newOwnerId,
-  commandTimeoutMs,
-  withinTime,
   type LockStore,
+  newOwnerId,
+  StoreUnavailableError,
+  withinTime,
 } from '../../core/index.js';
 import type { LockService } from '../../locks/index.js';
+import type { Pause, Tick } from './tick.js';
 import {
   COMPLETION,
-  derive,
-  GLANCE,
-  HAS_RETENTION_PROOF,
-  LACKS_RESULT,
-  STATE,
-  WAS_STARTED,
   type Completion,
   type DecisionTable,
+  derive,
   type DetailedState,
   type Fact,
   type Facts,
+  GLANCE,
   type Glance,
+  HAS_RETENTION_PROOF,
+  LACKS_RESULT,
+  STATE,
   type TickMarker,
   type TickResult,
+  WAS_STARTED,
 } from './tick-state.js';
-import type { Pause, Tick } from './tick.js';
 
 type StoredTickMarker = TickMarker | 'former done';
 type TickMarkerWrite = readonly [marker: StoredTickMarker, lifetimeMs: number];

@@ -1,9 +1,9 @@
 // Emits the events of ticks that were missed, interrupted or shared. `ScheduledJobs` logs them.
 
-import { hasCode, StoreUnavailableError, type LockEventDetails, DEFAULT_STORE } from '../../core/index.js';
+import { DEFAULT_STORE, hasCode, type LockEventDetails, StoreUnavailableError } from '../../core/index.js';
 import type { LockService } from '../../locks/index.js';
-import { TickMarkers } from './tick-markers.js';
 import type { Tick } from './tick.js';
+import { TickMarkers } from './tick-markers.js';
 
 type MissReason = Extract<LockEventDetails, { type: 'tick-missed' }>['reason'];
 

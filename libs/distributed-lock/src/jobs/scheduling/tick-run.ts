@@ -1,27 +1,27 @@
 // Runs one tick on this replica, from the wait for its lock to its stored result. ticks.ts calls it.
 
 import {
-  type TickRecords,
   assertNotEnded,
-  type Lease,
-  isLive,
   Backoff,
   type BackoffPolicy,
   didNotRun,
   endedTooEarly,
   hasCode,
+  isLive,
+  type Lease,
   LockConfigInvalidError,
   pause,
+  type TickRecords,
   Wait,
   warn,
 } from '../../core/index.js';
 import type { LockService } from '../../locks/index.js';
 import { requireRepeatable } from './confirmation.js';
 import { JobBody } from './job-body.js';
+import type { EndedRun, Pause, Tick } from './tick.js';
 import { LATE_SHARE, TickMarkers } from './tick-markers.js';
 import { abandon, reportMissed, reportTick, successNotStored } from './tick-reports.js';
 import { publicState } from './tick-state.js';
-import type { EndedRun, Pause, Tick } from './tick.js';
 
 /** A tick whose locks this replica holds. It is passed to the tick's work, which needs it to make several tries. */
 export interface HeldTick {

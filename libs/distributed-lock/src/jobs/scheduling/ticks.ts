@@ -4,12 +4,12 @@
 // Every replica has the same schedule. The tick's lock admits one of them, and the others stand by to take over.
 // Markers record that the tick is due, and that it is done. See docs/adr/0023-scheduled-ticks-and-leader-terms.md.
 
-import type { LockService } from '../../locks/index.js';
 import { pause } from '../../core/index.js';
+import type { LockService } from '../../locks/index.js';
+import type { Tick } from './tick.js';
 import { TickMarkers } from './tick-markers.js';
 import { abandon, reportMissed } from './tick-reports.js';
 import { TickRun, type Work } from './tick-run.js';
-import type { Tick } from './tick.js';
 
 export { isTick } from '../../core/index.js';
 export type { Tick } from './tick.js';

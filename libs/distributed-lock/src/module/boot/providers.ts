@@ -5,82 +5,82 @@ import { Inject, Injectable, type OnApplicationBootstrap, type OnModuleInit } fr
 import { ApplicationConfig, ExternalContextCreator, ModulesContainer } from '@nestjs/core';
 
 import {
-  mistakesOf,
-  mistakeText,
-  rejectMistakes,
-  contextWasKept,
-  DEFAULT_STORE,
-  isContextKept,
-  warn,
-  raise,
-  warningText,
-  type Warning,
-} from '../../core/index.js';
-import { LockService } from '../../locks/index.js';
-import { knownClassesOf } from '../../idempotency/index.js';
-import {
-  auditOf,
   type AuditedCall,
   type AuditedMethod,
-  type LockAudit,
+  auditOf,
+  bootMistakes,
+  bootWarnings,
+  callsGuardDataSource,
+  type CheckedApplication,
   checkHomeObject,
   checkTransactional,
-  requireSamePermits,
   dataSourcesOf,
   hasScopedDataSource,
   isConnected,
-  rememberDataSources,
   LateClasses,
-  rejectNestedCalls,
-  queuedFunctions,
-  callsGuardDataSource,
-  unguardedEntitiesIn,
+  type LockAudit,
   missingGuard,
-  bootMistakes,
-  bootWarnings,
-  type CheckedApplication,
+  queuedFunctions,
+  rejectNestedCalls,
+  rememberDataSources,
+  requireSamePermits,
+  unguardedEntitiesIn,
 } from '../../checks/index.js';
 import {
-  httpExceptionClasses,
-  isIdempotent,
-  type IdempotentMethod,
-  isUnderTest,
-  providersOf,
-  type NestProvider,
-  changeScheduled,
-  findScheduled,
-  classPrototypeOf,
-  prototypeOf,
-  unlessItThrows,
-  IdempotentRoutes,
-  hasAttempt,
-  startRecovery,
-  isLocked,
-  type LockedMethod,
-  bindLocks,
-  idempotencyOf,
-  CONFIGURED,
-  chainOf,
-  isOwn,
-  type DecoratedMethod,
-  decoratedMethodsOf,
-  isSharedByAllCallers,
-  wrapFieldResolvers,
-  registerObjectTypes,
-  wrapHandlers,
-} from '../../nest/index.js';
-import { assignStoredNames } from './stored-names.js';
+  contextWasKept,
+  DEFAULT_STORE,
+  isContextKept,
+  mistakesOf,
+  mistakeText,
+  raise,
+  rejectMistakes,
+  warn,
+  type Warning,
+  warningText,
+} from '../../core/index.js';
+import { knownClassesOf } from '../../idempotency/index.js';
 import {
-  watchFixedKeys,
+  Campaigns,
   oncePerTick,
   requireSchedules,
-  Campaigns,
   unarmedJobs,
+  watchFixedKeys,
 } from '../../jobs/nest/index.js';
+import { LockService } from '../../locks/index.js';
+import {
+  bindLocks,
+  chainOf,
+  changeScheduled,
+  classPrototypeOf,
+  CONFIGURED,
+  type DecoratedMethod,
+  decoratedMethodsOf,
+  findScheduled,
+  hasAttempt,
+  httpExceptionClasses,
+  idempotencyOf,
+  type IdempotentMethod,
+  IdempotentRoutes,
+  isIdempotent,
+  isLocked,
+  isOwn,
+  isSharedByAllCallers,
+  isUnderTest,
+  type LockedMethod,
+  type NestProvider,
+  prototypeOf,
+  providersOf,
+  registerObjectTypes,
+  startRecovery,
+  unlessItThrows,
+  wrapFieldResolvers,
+  wrapHandlers,
+} from '../../nest/index.js';
 import { AutomaticGuard } from './automatic-guard.js';
 import { ormContextsOf } from './orm-contexts.js';
-import { transactionLibrariesOf } from './transaction-libraries.js';
 import { borrowTransactions } from './record-transactions.js';
+import { assignStoredNames } from './stored-names.js';
+import { transactionLibrariesOf } from './transaction-libraries.js';
 
 type ClassLike = { readonly name: string; readonly prototype: unknown };
 type Factory = (...dependencies: unknown[]) => unknown;

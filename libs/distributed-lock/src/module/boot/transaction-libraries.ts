@@ -6,9 +6,9 @@ import { resolve } from 'node:path';
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import type { AmbientSource } from '../../transaction/index.js';
 import { dataSourcesOf, hasGuard } from '../../checks/index.js';
-import { providersOf, prototypeOf, unlessItThrows } from '../../nest/index.js';
+import { prototypeOf, providersOf, unlessItThrows } from '../../nest/index.js';
+import type { AmbientSource } from '../../transaction/index.js';
 
 interface TransactionHost {
   readonly tx: object;

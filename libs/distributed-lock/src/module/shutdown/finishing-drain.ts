@@ -1,5 +1,5 @@
 // The option `finishOnShutdown`: a drain that admits new calls, because they may belong to work that the process has
-// accepted. shutdown.ts installs it. docs/adr/0026-one-life-cycle.md gives the reasons for its rules.
+// accepted. shutdown-steps.ts installs it. docs/adr/0026-one-life-cycle.md gives the reasons for its rules.
 
 import { once } from 'node:events';
 import type { Server } from 'node:http';

@@ -1,5 +1,5 @@
 // Stops the workers of `@nestjs/bullmq`, `@nestjs/bull` and `@golevelup/nestjs-rabbitmq` when the application shuts
-// down, and lets their jobs finish. shutdown.ts calls it. Most of them stop only in `onApplicationShutdown`, so
+// down, and lets their jobs finish. shutdown-steps.ts calls it. Most of them stop only in `onApplicationShutdown`, so
 // they would fetch and fail jobs during the drain.
 //
 // A job that fails is left to its queue, because only the application knows whether it may run again. It goes back if the

@@ -1,4 +1,4 @@
-// Finds the application's hooks that Nest calls before the drain, and puts the `HookBarrier` before each. shutdown.ts
+// Finds the application's hooks that Nest calls before the drain, and puts the `HookBarrier` before each. shutdown-steps.ts
 // does that when a shutdown begins.
 
 import type { ModulesContainer } from '@nestjs/core';

@@ -1,4 +1,4 @@
-// Defines the hidden argument that marks a call as a tick of a schedule. jobs/schedules.ts creates it, and invoke.ts
+// Defines the hidden argument that marks a call as a tick of a schedule. jobs/nest/schedules.ts creates it, and invoke.ts
 // removes it.
 
 import { randomUUID } from 'node:crypto';

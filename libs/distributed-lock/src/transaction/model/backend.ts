@@ -2,10 +2,10 @@
 // and so does `Nesting` for the adapters and MongoDB.
 
 import type { Hazard } from './errors.js';
+import type { PinnedToken } from './pinned-token.js';
 import type { RunInContext } from './retained-locks.js';
 import type { Rules } from './rules.js';
 import type { Transaction } from './transaction.js';
-import type { PinnedToken } from './pinned-token.js';
 
 /** A statement that breaks a rule. */
 export interface Breach<Entity = string> extends Hazard {

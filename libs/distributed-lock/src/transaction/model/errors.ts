@@ -2,11 +2,11 @@
 // adapters use them.
 
 import {
-  LockConfigInvalidError,
+  isError,
   KEEP_CONTEXT_ADVICE,
+  LockConfigInvalidError,
   LockInsideTransactionError,
   rootCauseMessage,
-  isError,
 } from '../../core/index.js';
 import { driverCode } from './driver-code.js';
 import type { PinnedToken } from './pinned-token.js';

@@ -8,22 +8,22 @@
 //
 // Before COMMIT, it checks the retained locks. ADR 37 gives the reasons.
 
+import {
+  commandTimeoutMs,
+  type Hold,
+  type Lease,
+  OutsideTransactionError,
+  warn,
+  WarnOnce,
+  withinTime,
+} from '../../core/index.js';
 import type { Backend, Breach } from './backend.js';
+import { type Hazard, RELEASED_EARLY, unsafeWrite, writeInOlderTransaction } from './errors.js';
 import type { OpenCall } from './open-call.js';
+import { isProvisional } from './retained-locks.js';
 import type { Use } from './rules.js';
 import type { Effect } from './statement.js';
 import type { Transaction } from './transaction.js';
-import { type Hazard, writeInOlderTransaction, unsafeWrite, RELEASED_EARLY } from './errors.js';
-import {
-  WarnOnce,
-  Lease,
-  warn,
-  Hold,
-  OutsideTransactionError,
-  withinTime,
-  commandTimeoutMs,
-} from '../../core/index.js';
-import { isProvisional } from './retained-locks.js';
 
 const NOT_CONFIRMED = 'bypasses the transaction of currentManager, whose lock its call has resumed';
 const UNCOMMITTED =

@@ -1,9 +1,9 @@
-// Ties the record of an idempotent call to the older transactions that it writes in. The fences of TypeORM and of the
-// adapters use it.
+// Ties the record of an idempotent call to the older transactions that it writes in. `OpenTransactions` creates one for
+// each call, and `InnerWork` reports its statements.
 
-import { nextSequenceNumber, contextChain } from '../../core/index.js';
-import type { OuterTransaction, Participant, TransactionOutcome } from './transaction-end.js';
+import { contextChain, nextSequenceNumber } from '../../core/index.js';
 import type { Transaction } from './transaction.js';
+import type { OuterTransaction, Participant, TransactionOutcome } from './transaction-end.js';
 
 /** A running idempotent call, as a part of the async context. */
 export class OpenCall {

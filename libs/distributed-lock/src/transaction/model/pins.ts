@@ -1,16 +1,16 @@
 // Chooses the locks and received tokens that a transaction pins, and watches the locks while it runs.
 
-import type { PinnedToken } from './pinned-token.js';
 import {
-  Lease,
-  contextLeases,
-  requireToken,
   assertNotEnded,
-  isLive,
+  contextLeases,
   currentExecution,
+  isLive,
+  Lease,
+  requireToken,
 } from '../../core/index.js';
+import type { PinnedToken } from './pinned-token.js';
 import type { Rules } from './rules.js';
-import { Transaction } from './transaction.js';
+import type { Transaction } from './transaction.js';
 
 interface TokensFence {
   concerns(lease: Lease): boolean;

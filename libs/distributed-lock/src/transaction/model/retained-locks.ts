@@ -9,11 +9,11 @@
 //
 // Otherwise it waits like any other caller, and is woken if the lock becomes resumable.
 import {
+  type Clock,
   type Hold,
   isLive,
-  type Clock,
-  nextSequenceNumber,
   type LockRequest,
+  nextSequenceNumber,
   RESUMABLE,
   type TimeoutAdvice,
 } from '../../core/index.js';

@@ -6,10 +6,10 @@
 //                 └→ rolling-back   → rolled-back
 
 import { type Hold, type Lease, markOutcomeUnknown, nextSequenceNumber } from '../../core/index.js';
-import { type TransactionOutcome, TransactionEnd } from './transaction-end.js';
 import { isCommitRejection, isQueryTimeout, isServerRejection, type SessionEndedError } from './errors.js';
+import type { RetainedLocks } from './retained-locks.js';
 import type { Statement } from './statement.js';
-import { RetainedLocks } from './retained-locks.js';
+import { TransactionEnd, type TransactionOutcome } from './transaction-end.js';
 
 const ABANDONED = Symbol('abandoned');
 

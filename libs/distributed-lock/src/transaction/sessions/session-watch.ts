@@ -3,11 +3,11 @@
 
 import type { EventEmitter } from 'node:events';
 
-import { isLive, type Fences, type Lease, type LockEventHub } from '../../core/index.js';
+import { type Fences, isLive, type Lease, type LockEventHub } from '../../core/index.js';
 import { driverCode } from '../model/driver-code.js';
 import { SessionEndedError } from '../model/errors.js';
-import { closeCursorsWithSession } from './pg-cursors.js';
 import type { Transaction } from '../model/transaction.js';
+import { closeCursorsWithSession } from './pg-cursors.js';
 
 /** A client of `pg`, or a connection of `mysql2`. */
 export interface WatchedConnection extends EventEmitter {

@@ -1,5 +1,5 @@
 // Reports a lock or an idempotent call that ends inside a transaction that no fence tracks, or rejects it before it starts.
-// `Hold` and `Fences` call it.
+// `OpenTransactions` owns it.
 
 import { LockInsideTransactionError, warn } from '../../core/index.js';
 

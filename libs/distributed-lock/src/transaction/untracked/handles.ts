@@ -3,9 +3,9 @@
 
 import { types } from 'node:util';
 
-import type { FoundTransaction } from './transaction-finder.js';
 import { globalSlot } from '../../core/index.js';
 import { isObject, own, type TransactionLibrary, transactionOf } from './recognize.js';
+import type { FoundTransaction } from './transaction-finder.js';
 
 const tracked = (globalSlot<WeakSet<object>>('trackedTransactions').value ??= new WeakSet());
 

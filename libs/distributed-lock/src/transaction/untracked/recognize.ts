@@ -1,4 +1,4 @@
-// Recognizes the transaction objects of database libraries, for untracked.ts. It imports and patches no library: it
+// Recognizes the transaction objects of database libraries, for handles.ts. It imports and patches no library: it
 // knows only member names.
 
 import { types } from 'node:util';

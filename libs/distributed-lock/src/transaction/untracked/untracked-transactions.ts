@@ -1,16 +1,16 @@
 // Reports or rejects a locked or idempotent call inside a transaction of an ORM that no fence tracks. The decorators,
 // `withLock()` and `runOnce()` call it. `AmbientTransactions` has the stricter rule for nestjs-cls and typeorm-transactional.
 
-import { collectTransactions, type FoundTransaction } from './transaction-finder.js';
 import {
   LockInsideTransactionError,
   raise,
+  type Warning,
   warningOf,
   warningText,
-  type Warning,
   WarnOnce,
 } from '../../core/index.js';
 import type { AmbientTransactions } from './ambient-transactions.js';
+import { collectTransactions, type FoundTransaction } from './transaction-finder.js';
 
 type Api = '@Locked' | 'withLock()' | '@Idempotent' | 'runOnce()';
 

@@ -4,9 +4,9 @@
 import type { DataSource, EntityManager, QueryRunner } from 'typeorm';
 
 import { maxIdleMs, runPinned } from '../../sql/fence/index.js';
-import { requireLevel, type TransactionTokens, neededLeases, isRunning } from '../../transaction/index.js';
 import type { Pipelines, SqlSession } from '../../sql/index.js';
 import type { Claim } from '../../stores/sql/idempotency-table/index.js';
+import { isRunning, neededLeases, requireLevel, type TransactionTokens } from '../../transaction/index.js';
 import type { DataSourceFence } from './fence/data-source-fence.js';
 import type { IdleLimits } from './transactions/idle-transactions.js';
 import type { Isolation, Transactions } from './transactions/transactions.js';

@@ -4,12 +4,13 @@
 import type { DataSource, EntityManager } from 'typeorm';
 
 import {
-  readOptions,
-  type OptionRules,
   type Lease,
   LockConfigInvalidError,
+  type OptionRules,
+  readOptions,
   requireLeaseForFence,
 } from '../../core/index.js';
+import { withOuterLocksLast } from '../../transaction/index.js';
 import { dataSourceOf, isDeclaredReadOnly } from '../database/index.js';
 import {
   type DataSourceGuard,
@@ -18,7 +19,6 @@ import {
   type Isolation,
   pinnedTransaction,
 } from '../guard/index.js';
-import { withOuterLocksLast } from '../../transaction/index.js';
 
 const PASS_LEASES = 'To use another lock than the innermost one, pass its lease: { leases: [lease] }';
 

@@ -1,16 +1,16 @@
 // The backend of one DataSource: finds its transactions for the shared rules, and passes their verdicts to the guard's policy.
 
 import { LockConfigInvalidError } from '../../../core/index.js';
-import type { Transaction, Transactions } from '../transactions/transactions.js';
 import { type Dialect, snapshotProbe } from '../../../sql/index.js';
 import {
   type Backend,
-  TRANSACTION_RULES,
   type Breach,
   type RunInContext,
+  TRANSACTION_RULES,
 } from '../../../transaction/index.js';
-import type { Violation } from '../policy/guard-policy.js';
 import { driverQuery } from '../connection/driver-query.js';
+import type { Violation } from '../policy/guard-policy.js';
+import type { Transaction, Transactions } from '../transactions/transactions.js';
 
 export const PASS_MANAGER =
   'pass its manager: as an argument of the locked method, or as withLock(key, { transaction: manager }, …)';

@@ -1,13 +1,13 @@
 // Keeps all writes of a transactional idempotent call in its transaction, so that they commit once or not at all.
 // `RunnerGuard` calls it for each statement.
 
-import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, WarnOnce, warn } from '../../../core/index.js';
+import { KEEP_CONTEXT_ADVICE, OutsideTransactionError, warn, WarnOnce } from '../../../core/index.js';
 import { noteWrite } from '../../../idempotency/index.js';
 import { FENCE_TABLE } from '../../../sql/fence/index.js';
+import type { InnerWork } from '../../../transaction/index.js';
 import { currentPersistCall } from '../calls/call-context.js';
 import type { Statement } from '../connection/statement.js';
 import type { Transaction, Transactions } from './transactions.js';
-import { InnerWork } from '../../../transaction/index.js';
 
 /** Limits the log and the memory of an application that makes up table names. */
 const MOST_WARNINGS = 300;

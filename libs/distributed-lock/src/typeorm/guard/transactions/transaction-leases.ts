@@ -10,12 +10,12 @@ import {
   type StaleSessions,
 } from '../../../sql/fence/index.js';
 import type { ClassifiedSql, Dialect } from '../../../sql/index.js';
+import { interrupts, TRANSACTION_RULES } from '../../../transaction/index.js';
 import { dataSourceOf } from '../../database/index.js';
 import { driverQuery } from '../connection/driver-query.js';
 import { representativesOf } from '../policy/multi-key-writes.js';
 import type { IdleLimits } from './idle-transactions.js';
 import type { Transaction } from './transactions.js';
-import { interrupts, TRANSACTION_RULES } from '../../../transaction/index.js';
 
 export class TransactionLeases {
   #configuredName: string | undefined;
