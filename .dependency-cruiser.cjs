@@ -84,10 +84,10 @@ module.exports = {
       comment: 'So it also runs in the simulated world, which has a platform of its own.',
       severity: 'error',
       from: {
-        path: `${SRC}/(core|locks|idempotency|jobs/scheduling|stores/memory)/`,
+        path: `${SRC}/(core|transaction|locks|idempotency|jobs/scheduling|stores/memory)/`,
         pathNot: [SPEC, `${SRC}/core/runtime/platform\\.ts$`],
       },
-      to: { dependencyTypes: ['core'] },
+      to: { dependencyTypes: ['core'], dependencyTypesNot: ['type-only'] },
     },
     {
       name: 'the-http-client-stands-on-the-core',

@@ -38,6 +38,5 @@ export { OpenTransactions, type TransactionTracker } from './open-transactions.j
 export { isPgPool, tolerateEndedSessions } from './sessions/pg-pools.js';
 export { SessionWatch, type WatchedConnection } from './sessions/session-watch.js';
 export { type AmbientSource, AmbientTransactions } from './untracked/ambient-transactions.js';
-export { collectUntracked, markTracked } from './untracked/handles.js';
-export { useTransactionFinder } from './untracked/transaction-finder.js';
+export { markTracked } from './untracked/handles.js';
 export type { UntrackedCall } from './untracked/untracked-transactions.js';

@@ -2,6 +2,7 @@ import { driver } from '../../../orm/libraries.js';
 import { LAYERS, openBank } from '../../../stores/mongodb/bank.js';
 import { describeOnDatabases } from '../../../support/databases.js';
 import { Opened } from '../../../support/opened.js';
+import { elsewhere } from '../../../support/owners.js';
 import {
   describeWithServers,
   type MongoReplicaSet,
@@ -22,7 +23,7 @@ describeOnDatabases(['postgres'], 'TypeORM in observing mode', (_start, _dialect
     const { id, key, balance } = await backend.account();
     const stale = locks.withLock(key, async (lease) => {
       await backend.expire(lease);
-      await next.locks.withLock(key, () => next.fenced((tx) => next.deposit(tx, id, 10)));
+      await elsewhere(() => next.locks.withLock(key, () => next.fenced((tx) => next.deposit(tx, id, 10))));
       await calls.runOnce(
         key,
         { transactional: true },

@@ -1,11 +1,8 @@
-// Finds the transactions in an argument that no fence tracks. It is the core's `TransactionFinder`. The guard and the
-// adapters mark their own transactions here.
+// Finds the transactions in an argument that no fence tracks. The guard and the adapters mark
+// their own transactions here.
 
-import { types } from 'node:util';
-
-import { globalSlot } from '../../core/index.js';
-import { isObject, own, type TransactionLibrary, transactionOf } from './recognize.js';
-import type { FoundTransaction } from './transaction-finder.js';
+import { globalSlot, types } from '../../core/index.js';
+import { type FoundTransaction, isObject, own, type TransactionLibrary, transactionOf } from './recognize.js';
 
 const tracked = (globalSlot<WeakSet<object>>('trackedTransactions').value ??= new WeakSet());
 

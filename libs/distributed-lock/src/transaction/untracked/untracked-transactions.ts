@@ -10,7 +10,8 @@ import {
   WarnOnce,
 } from '../../core/index.js';
 import type { AmbientTransactions } from './ambient-transactions.js';
-import { collectTransactions, type FoundTransaction } from './transaction-finder.js';
+import { collectUntracked } from './handles.js';
+import type { FoundTransaction } from './recognize.js';
 
 type Api = '@Locked' | 'withLock()' | '@Idempotent' | 'runOnce()';
 
@@ -79,8 +80,8 @@ export class UntrackedTransactions {
 
   #find(args: readonly unknown[]): readonly FoundTransaction[] {
     const found: FoundTransaction[] = [];
-    for (const value of args) collectTransactions(value, found);
-    for (const current of this.sources) collectTransactions(current(), found);
+    for (const value of args) collectUntracked(value, found);
+    for (const current of this.sources) collectUntracked(current(), found);
     if (found.length === 0) return found;
     return found.filter((one) => !(one.hidesRoot && this.isInTracked()));
   }
