@@ -35,6 +35,8 @@ export const CONTENDERS = {
   subscription: ({ redis }) => withSubscriptions(locked(redis, renew, 'subscription:<id>')),
   no_locks: ({ redis }) => withoutLocks(redis),
   pending_row: ({ redis }) => locked(redis, payWithPendingRow),
+  ungathered_update: (urls) => withoutGathering(CONTENDERS.update(urls)),
+  ungathered_pending_row: (urls) => withoutGathering(CONTENDERS.pending_row(urls)),
   steps: (urls) => withSteps(urls, Array.from({ length: OTHER_MODULES }, otherModule)),
 
   routes({ redis }) {
@@ -55,6 +57,15 @@ export const CONTENDERS = {
     };
   },
 };
+
+/** The guard delays a raise only while requests wait for the pool, so this hides them. @param {Contender} contender @returns {Contender} */
+function withoutGathering(contender) {
+  const handlerOf = (app) => {
+    Object.defineProperty(app.get(DataSource).driver.master, 'waitingCount', { value: 0 });
+    return contender.routes.pay.handlerOf(app);
+  };
+  return { ...contender, routes: { pay: { handlerOf } } };
+}
 
 /** @param {object} instance @param {string} name @returns {import('./work.mjs').Handler} */
 function methodOf(instance, name) {

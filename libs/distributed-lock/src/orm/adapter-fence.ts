@@ -22,6 +22,7 @@ import {
   FENCED_TRANSACTIONS,
   fenceTableSql,
   OldReadCheck,
+  type PoolLoad,
   type ProtectedData,
   StaleSessions,
 } from '../sql/fence/index.js';
@@ -35,6 +36,7 @@ import {
 import { keyDigests } from '../sql/write-trigger/index.js';
 import { type PinnedToken, SessionWatch, type TransactionTracker } from '../transaction/index.js';
 import type { Nesting } from './nesting.js';
+import { PoolMeter } from './pool-meter.js';
 import { inspectTriggers } from './required-triggers.js';
 import { identify, type TableIdentity } from './same-database.js';
 import type { PinExpression } from './session-protocols.js';
@@ -61,6 +63,7 @@ interface AdapterFenceOptions {
 export class AdapterFence extends DatabaseFence {
   readonly staleSessions: StaleSessions;
   readonly sessions: SessionWatch;
+  readonly poolMeter: PoolMeter;
   readonly tracker: TransactionTracker;
   readonly #tenantKeys: TenantKeys;
   readonly #oldReads: OldReadCheck;
@@ -72,7 +75,10 @@ export class AdapterFence extends DatabaseFence {
     const staleSessions = new StaleSessions(database, limits, locks.events);
     const tenantKeys = new TenantKeys(locks, tenant);
     const entities = templates.map((template) => ({ name: FENCED_TRANSACTIONS, template }));
-    super({ ...options, entities, tenantKeys, staleSessions, creator: CREATOR, onAcquire: true });
+    const poolMeter = new PoolMeter();
+    const poolLoad = (): PoolLoad | undefined => poolMeter.load;
+    super({ ...options, poolLoad, entities, tenantKeys, staleSessions, creator: CREATOR, onAcquire: true });
+    this.poolMeter = poolMeter;
     this.staleSessions = staleSessions;
     this.sessions = new SessionWatch(locks.events);
     this.tracker = {

@@ -47,7 +47,7 @@ export async function acquireAll<Request extends HoldOptions>(
   acquire: (request: Request) => Promise<Hold>,
   batchesInto: (holds: Hold[]) => ((batch: readonly Request[]) => Promise<void>) | undefined,
 ): Promise<readonly Hold[]> {
-  const shared = { earlierOutages: { ms: 0 } };
+  const shared = { isOneOfSeveral: requests.length > 1, earlierOutages: { ms: 0 } };
   for (let outageMsBefore = 0; ; outageMsBefore = shared.earlierOutages.ms) {
     const holds: Hold[] = [];
     try {

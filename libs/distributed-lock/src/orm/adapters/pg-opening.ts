@@ -48,10 +48,13 @@ export function beginningWith(
   const client = connection as PgClient;
   const pipelines = directClients.get(client);
   if (!pipelines || !query.prepared) return undefined;
+  const { promise: begun, resolve: confirm } = Promise.withResolvers<void>();
   const first: PipelinedStatement = { sql: begin };
   const sendBoth = async (second: PipelinedStatement, isPrepared: boolean): Promise<AdapterResult> => {
     try {
-      return await send(client, pipelines, [first, second], isPrepared);
+      const result = await send(client, pipelines, [first, second], isPrepared);
+      confirm();
+      return result;
     } catch (error) {
       if (!first.result) failedBegins.add(error as Error);
       throw error;
@@ -65,7 +68,7 @@ export function beginningWith(
       isDeferred = false;
       return sendBoth({ sql, parameters }, isPrepared);
     };
-  return Object.assign(afterBegin(query, false), { prepared: afterBegin(query.prepared, true) });
+  return Object.assign(afterBegin(query, false), { prepared: afterBegin(query.prepared, true), begun });
 }
 
 /** Resolves with the result of the last statement. */

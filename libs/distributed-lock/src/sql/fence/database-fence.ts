@@ -16,6 +16,7 @@ import {
   type TokenCheck,
   NumberRule,
   RESET_ADVICE,
+  type WaitLimit,
 } from '../../core/index.js';
 import type { LockService } from '../../locks/index.js';
 import type { FenceRow, PinnedToken } from '../../transaction/index.js';
@@ -35,6 +36,7 @@ import { evictHolder } from './eviction.js';
 import { FenceRaises } from './fence-raises.js';
 import { FenceRows } from './fence-rows.js';
 import { fenceTable, fenceTableSql } from './fence-table.js';
+import type { ReadPoolLoad } from './raise-gathering.js';
 import { STALE_GRACE_MS, type StaleSessions } from './stale-sessions.js';
 import { TokenAcceptance } from './token-acceptance.js';
 
@@ -78,6 +80,8 @@ interface DatabaseFenceOptions<Entity> {
   readonly tenantKeys: TenantKeys;
   readonly staleSessions: StaleSessions;
   readonly poolSize: number | undefined;
+  /** Reads the load of the application's connection pool, whereas `poolSize` is the size of the fence's own pool. */
+  readonly poolLoad: ReadPoolLoad;
   /** The background purge of old fence rows stops once this returns false. */
   readonly isOpen: () => boolean;
   /** Text for error messages that tells the user how to create the fence table in a migration. */
@@ -116,7 +120,7 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
     this.database = options.database;
     this.own = new OwnConnections(this.database, FENCE_POOL_SIZE_RULE.resolve(options.poolSize));
     this.rows = new FenceRows(this.database, options.isOpen);
-    this.#raises = new FenceRaises(this.database, this.own, this.rows);
+    this.#raises = new FenceRaises(this.database, this.own, this.rows, options.poolLoad);
     this.raisesAtOnce = this.#raises.atOnce;
     this.#acceptance = new TokenAcceptance(this.database.dialect, this.rows);
     this.claims = new TableClaims({
@@ -147,6 +151,10 @@ export abstract class DatabaseFence<Entity extends ProtectedData = ProtectedData
   beforeClaim(lock: Pick<Lease, 'key' | 'qualifiedKey' | 'store'>, claim: LockClaim): void {
     if (this.#options.onAcquire && this.#raises.isReachedBy(lock.store) && this.concerns(lock))
       this.#raises.attachTo(claim, lock.store);
+  }
+
+  gather(lease: Lease, limitOf: () => WaitLimit): Promise<void> | undefined {
+    return this.#options.onAcquire ? this.#raises.gather(lease, limitOf) : undefined;
   }
 
   /** `Fences` calls it only for a lease that {@link concerns} this database. */

@@ -1,7 +1,7 @@
 // Raises fences in batches, for `DatabaseFence`. If the lease table is in the same PostgreSQL database, the statement
 // that grants a lease also raises its fence.
 
-import { type LockClaim, type Lease, runOutside } from '../../core/index.js';
+import { type LockClaim, type Lease, runOutside, type WaitLimit } from '../../core/index.js';
 import {
   type BatchCall,
   Batcher,
@@ -17,6 +17,7 @@ import { countdown } from '../connections/transient.js';
 import type { Floor } from './fence-purge.js';
 import type { FenceRows } from './fence-rows.js';
 import { type BatchedRaise, fenceTable, mysqlRaises, postgresRaises } from './fence-table.js';
+import { RaiseGathering, type ReadPoolLoad } from './raise-gathering.js';
 
 /**
  * What is known of a lock store that may share the fence's database. If it does, the statement that grants a lease can
@@ -51,6 +52,7 @@ export class FenceRaises {
   readonly atOnce: number;
   readonly #table: string;
   readonly #batcher: Batcher;
+  readonly #gathering: RaiseGathering;
   readonly #raise: Operation | undefined;
   readonly #raiseAfterGrant: Operation | undefined;
   /**
@@ -67,7 +69,9 @@ export class FenceRaises {
     database: SqlDatabase,
     private readonly own: OwnConnections,
     private readonly rows: FenceRows,
+    poolLoad: ReadPoolLoad,
   ) {
+    this.#gathering = new RaiseGathering(poolLoad);
     this.#table = fenceTable(database);
     this.#batcher = new Batcher(database.dialect, own);
     this.atOnce = this.#batcher.callsAtOnce;
@@ -102,6 +106,14 @@ export class FenceRaises {
         if (row?.['ok']) this.#raisedWithGrant.set(ownerId, key);
       },
     });
+  }
+
+  /**
+   * Delays a raise while the application's pool is saturated, so that several raises share one statement: see {@link
+   * RaiseGathering.join}. There is no delay if the statement that granted the lease has already raised the fence.
+   */
+  gather({ ownerId }: Lease, limitOf: () => WaitLimit): Promise<void> | undefined {
+    return this.#raisedWithGrant.has(ownerId) ? undefined : this.#gathering.join(limitOf);
   }
 
   /**

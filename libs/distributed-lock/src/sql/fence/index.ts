@@ -12,6 +12,7 @@ export { IDLE_LIMIT_RULE, idleLimitFor, maxIdleMs, runPinned, USUAL_IDLE_LIMIT_M
 export { OldReadCheck } from './old-read-check.js';
 export { oldReadRisks, type RiskSearch } from './old-read-risks.js';
 export { passRows } from './pass-rows.js';
+export type { PoolLoad } from './raise-gathering.js';
 export {
   advisoryMarks,
   KEYS_IN_NAME,
