@@ -83,8 +83,9 @@ export function typeOrmBackend(kind: DatabaseKind, mode?: 'observe'): Backend {
         fenced: (work) => fencedTransaction(work),
         outer: (isolation, work) => dataSource.transaction(isolation, work),
         independent: (work) => dataSource.transaction(work),
-        read: (manager: EntityManager, id) => manager.query(`SELECT balance FROM account WHERE id = ${id}`),
-        deposit: (manager: EntityManager, id, amount) =>
+        read: (manager: EntityManager, id: number) =>
+          manager.query(`SELECT balance FROM account WHERE id = ${id}`),
+        deposit: (manager: EntityManager, id: number, amount) =>
           manager.query(`UPDATE account SET balance = balance + ${amount} WHERE id = ${id}`),
       };
     },
