@@ -10,7 +10,7 @@ import type { Browser } from 'playwright-core';
 
 import { buildApplication, REPOSITORY } from '../../scripts/prepare.mjs';
 import { databases } from '../support/databases.js';
-import { eventually } from '../support/eventually.js';
+import { eventually, until } from '../support/eventually.js';
 import { Opened } from '../support/opened.js';
 import { startBrowser } from '../support/servers/browser.js';
 import { describeWithServers, startRedis } from '../support/servers/index.js';
@@ -301,7 +301,13 @@ describeWithServers(['chromium'], "the README's reminder, whose replica was kill
       await victim.kill();
       const next = new Replica({ ...settings, SANDBOX_DELAY_MS: '0' });
       opened.atEnd(() => next.kill());
-      expect((await next.request(invoice, '/reminders')).body.code).toBe('IDEMPOTENCY_OUTCOME_UNKNOWN');
+      // The replica may boot before the victim's lease has ended.
+      let code: string | undefined;
+      await until('the lease has ended', async () => {
+        ({ code } = (await next.request(invoice, '/reminders')).body);
+        return code !== 'IDEMPOTENCY_IN_PROGRESS';
+      });
+      expect(code).toBe('IDEMPOTENCY_OUTCOME_UNKNOWN');
 
       browser ??= await startBrowser();
       const page = await browser.newPage({ httpCredentials: { username: 'operator', password: 'secret' } });
