@@ -88,7 +88,7 @@ it.each([
   'sql/text/dialect.ts',
   'sql/fence/statement-cancellation.ts',
   'typeorm/guard/hooks/row-identity.ts',
-  'typeorm/guard/resume/resumed-calls.ts',
+  'typeorm/guard/resume/outer-transactions.ts',
   'typeorm/guard/writes/builder-guards.ts',
   'typeorm/guard/writes/write-access.ts',
 ])('the work of the patterns in %s grows linearly with the SQL', async (file) => {
