@@ -92,6 +92,7 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
 
   /** Ends the boot, checks the guards, and starts the recovery of unfinished calls. */
   afterBootstrap(): void {
+    this.#workers.adoptOwnWorkers();
     this.locks.runtime.bootWait.end();
     this.unguarded.requireGuards();
     this.#pauseRecovery(!this.campaigns.isEnabled);

@@ -33,6 +33,9 @@ import { gate, holdDrain } from './draining.js';
 /** From 12.0.2 on, `@nestjs/bullmq` closes its workers in `onModuleDestroy`. */
 const NEST_CLOSES_WORKERS = testedVersions('@nestjs/bullmq').at(-1) !== '12.0.0';
 
+/** For a test that advances its clock by half of the grace period. */
+const HALF_OVER = { shutdownGraceMs: 400_000, defaults: { ttlMs: 3_600_000 } };
+
 const opened = new Opened();
 let app: INestApplication;
 let locks: LockService;
@@ -105,6 +108,24 @@ async function post(id: string): Promise<{ status: Promise<number> }> {
 }
 
 describe('a shutdown hook', () => {
+  it('tells a running call to stop only when it has waited for half of the grace period', async () => {
+    const clock = new ManualClock();
+    await boot({ providers: [database()] }, { ...HALF_OVER, clock });
+    const begun = Promise.withResolvers<AbortSignal>();
+    const loop = locks.withLock('export', () => {
+      begun.resolve(locks.shutdownSignal);
+      return once(locks.shutdownSignal, 'abort').then(note('saved'));
+    });
+    const signal = await begun.promise;
+    void close();
+    await once(outsideJobs, 'abort');
+    await clock.advance(HALF_OVER.shutdownGraceMs / 2 - 1_000);
+    expect(signal.aborted).toBe(false);
+    await clock.advance(1_000);
+    await Promise.all([loop, closed]);
+    expect(log).toEqual(['saved', 'closed']);
+  });
+
   it.each([
     ['onModuleDestroy', true],
     ['onModuleDestroy', false],
@@ -362,7 +383,7 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
         @Bull.Process()
         async process({ data: { id } }: { data: { id: number } }) {
           await this.locks.withLock('from', note(`debited ${id}`));
-          if (id === 1) await until('the shutdown has begun', () => this.locks.shutdownSignal.aborted);
+          if (id === 1) await until('the shutdown has begun', () => outsideJobs.aborted);
           else this.locks.shutdownSignal.throwIfAborted();
           await sleep(150);
           await this.locks.withLock('to', note(`credited ${id}`));
@@ -413,19 +434,22 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
     'tells a job with %i attempts to stop only if it runs again, when a hook awaits it',
     async (attempts, counts) => {
       const [name, connection] = [`exports-${(queues += 1)}`, { url: redis.url }];
+      const clock = new ManualClock();
       @Processor(name)
       class Exports extends WorkerHost {
         async process() {
           const signal = locks.shutdownSignal;
           await locks.withLock('export', note('began'));
           await once(outsideJobs, 'abort');
+          await clock.advance(HALF_OVER.shutdownGraceMs / 2);
           signal.throwIfAborted();
           locks.shutdownSignal.throwIfAborted();
         }
       }
       if (!NEST_CLOSES_WORKERS)
         Object.assign(Exports.prototype, { onModuleDestroy: () => app.get(Exports).worker.close() });
-      await boot({ imports: [BullModule.registerQueue({ name, connection })], providers: [Exports] });
+      const imports = [BullModule.registerQueue({ name, connection })];
+      await boot({ imports, providers: [Exports] }, { ...HALF_OVER, clock });
       await app.get(getQueueToken(name)).getJobCounts();
       const queue = new Queue(name, { connection });
       opened.atEnd(() => queue.close());
@@ -435,6 +459,30 @@ describeWithServers(['redis'], 'a queue while a hook waits', () => {
       expect(await queue.getJobCounts('completed', 'failed', 'waiting')).toEqual(counts);
     },
   );
+
+  it('lets the backlog of a plain Worker wait, also if a bootstrap hook has created it', async () => {
+    const [name, connection] = [`payouts-${(queues += 1)}`, { url: redis.url }];
+    const clock = new ManualClock();
+    const [first, ends] = [gate(), [] as string[]];
+    const work = (job: Job) => locks.withLock('account', () => (log.push(job.id!), first.opened));
+    const host = {
+      worker: undefined as Worker | undefined,
+      onApplicationBootstrap() {
+        host.worker = new Worker(name, work, { connection, concurrency: 2 });
+        for (const end of ['completed', 'failed'] as const) host.worker.on(end, () => ends.push(end));
+      },
+      onModuleDestroy: () => host.worker?.close(),
+    };
+    await boot({ providers: [hooks(host)] }, { clock });
+    const queue = new Queue(name, { connection });
+    opened.atEnd(() => queue.close());
+    await queue.addBulk([1, 2].map(() => ({ name: 'payout', data: {} })));
+    await until('the second job waits', () => locks.overview().waiting.length > 0);
+    await clock.advance(20_000);
+    first.open();
+    await until('both jobs have ended', () => ends.length === 2);
+    expect(ends).toEqual(['completed', 'completed']);
+  });
 
   describe.each([
     ['a field', 'onModuleDestroy', (worker: Worker) => worker],

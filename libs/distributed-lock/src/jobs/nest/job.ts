@@ -443,7 +443,8 @@ export class Job {
       const tick = { ...given, recoverHere };
       return definition.queues ? this.#queue.run(locks, tick, work) : runOncePerTick(locks, tick, work);
     });
-    if (needsRecovery && !locks.shutdownSignal.aborted) await this.#run(planned, args, 'recovery', cronTime);
+    if (needsRecovery && !locks.runtime.lifecycle.stopping.aborted)
+      await this.#run(planned, args, 'recovery', cronTime);
   }
 
   /**

@@ -95,7 +95,7 @@ export class QueueWorkers {
     for (const worker of bullMqWorkersOf(modules))
       if (!this.#stops.has(worker) && !this.#unhooked.has(worker))
         this.#noteMissing(worker, '@nestjs/bullmq', '_worker');
-    this.#adoptOwnWorkers();
+    this.adoptOwnWorkers();
     this.#isChecked = true;
     const missing = new Map([...this.#unhooked.values()].map((warning) => [warning.message, warning]));
     rejectMistakes([...missing.values()]);
@@ -111,7 +111,7 @@ export class QueueWorkers {
    * because the hook that closes them is waiting too.
    */
   pause(): void {
-    this.#adoptOwnWorkers();
+    this.adoptOwnWorkers();
     this.#graceOver = this.lifecycle.graceOver;
     this.#isPausing = true;
     for (const [worker, pause] of this.#pauses) {
@@ -151,12 +151,13 @@ export class QueueWorkers {
   }
 
   /** The application still closes its own workers. The jobs that they fetch from now on count as accepted work. */
-  #adoptOwnWorkers(): void {
+  adoptOwnWorkers(): void {
     for (const { worker, host } of this.#modules ? heldBullMqWorkersOf(this.#modules) : []) {
       if (this.#pauses.has(worker) || !worker.processFn) continue;
       wrapMethod(worker, 'processFn', (_, run, ...args) => {
-        const mustFinish = closesWorkerEarly(host) && isLastAttempt(args[0] as RunningJob);
-        return this.lifecycle.runFetched(() => run(...args), false, mustFinish);
+        const [job] = args as [RunningJob];
+        const mustFinish = closesWorkerEarly(host) && isLastAttempt(job);
+        return this.lifecycle.runFetched(() => run(...args), mayWaitLong(job), mustFinish);
       });
       this.#makePausable(worker);
     }
