@@ -19,7 +19,13 @@ import { type ClientProxy, ClientProxyFactory, MessagePattern, Transport } from 
 import { Test } from '@nestjs/testing';
 import { Queue, Worker, type Job } from 'bullmq';
 import BullQueue from 'bull';
-import { DistributedLockModule, Locked, LockService, memoryStore } from 'nestjs-distributed-lock';
+import {
+  DistributedLockModule,
+  Locked,
+  LockService,
+  memoryStore,
+  ScheduledJobs,
+} from 'nestjs-distributed-lock';
 import { ManualClock } from 'nestjs-distributed-lock/testing';
 import { concatMap, Subject, tap } from 'rxjs';
 
@@ -108,6 +114,35 @@ async function post(id: string): Promise<{ status: Promise<number> }> {
 }
 
 describe('a shutdown hook', () => {
+  it('does not tell a job to stop that gets its lock while the hook waits', async () => {
+    const clock = new ManualClock();
+    await boot({ providers: [database()] }, { ...HALF_OVER, clock });
+    const first = await locks.acquire('account');
+    const work = async () => {
+      await clock.advance(HALF_OVER.shutdownGraceMs / 2);
+      return locks.shutdownSignal.aborted;
+    };
+    const job = locks.runtime.lifecycle.runFetched(() => locks.withLock('account', work));
+    void close();
+    await once(outsideJobs, 'abort');
+    await first.release();
+    expect(await job).toBe(false);
+  });
+
+  it('lets a scheduled job finish that throws at shutdownSignal', async () => {
+    await boot({ providers: [database()] });
+    const work = async () => {
+      log.push('began');
+      await once(outsideJobs, 'abort');
+      locks.shutdownSignal.throwIfAborted();
+      log.push('finished');
+    };
+    const tick = app.get(ScheduledJobs).oncePerTick('report', work, { everyMs: 3_600_000 })();
+    await until('the tick has begun', () => log.length > 0);
+    await Promise.all([close(), tick]);
+    expect(log).toEqual(['began', 'finished', 'closed']);
+  });
+
   it('tells a running call to stop only when it has waited for half of the grace period', async () => {
     const clock = new ManualClock();
     await boot({ providers: [database()] }, { ...HALF_OVER, clock });

@@ -9,7 +9,7 @@ import type { Wait } from '../runtime/wait.js';
 export class Period {
   /** Ends scheduled work and loops. It aborts with `closing` at the latest. */
   readonly stopping = new AbortController();
-  /** Ends running calls, requests and queue jobs that read `shutdownSignal`. It aborts with `closing` at the latest. */
+  /** Ends the running work that reads `shutdownSignal`. It aborts with `closing` at the latest. */
   readonly overdue = new AbortController();
   readonly closing = new AbortController();
   readonly halfOver = new AbortController();

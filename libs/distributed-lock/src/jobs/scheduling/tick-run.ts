@@ -486,7 +486,8 @@ export class TickRun {
   /** Node's own functions wrap the reason of a signal in an `AbortError`. */
   #isAbortByShutdown(error: unknown): boolean {
     const { cause } = Object(error) as Error;
-    return [this.#closing, this.locks.runtime.lifecycle.closing, this.locks.shutdownSignal].some(
+    const { closing, signalsOfWork } = this.locks.runtime.lifecycle;
+    return [this.#closing, closing, ...signalsOfWork].some(
       ({ aborted, reason }) => aborted && (error === reason || cause === reason),
     );
   }
