@@ -119,8 +119,9 @@ export class LockService {
    * Aborts when the grace period of a shutdown begins, and stays aborted. While your shutdown hooks wait for running calls,
    * a request, job or call gets a signal that aborts later, so read it in the work, and do not keep it in a field.
    *
-   * In the loop of a scheduled job, call its `throwIfAborted()` outside any `try`. The tick then stays open for another
-   * replica. If the job catches that error, its tick fails. A job that only reads `aborted` and returns counts as done.
+   * In the loop of a scheduled job, call its `throwIfAborted()` outside any `try`. The tick is then interrupted: it fails,
+   * or with `onCrash: 'rerun'` stays open for another replica. If the job catches that error, its tick always fails.
+   * A job that only reads `aborted` and returns counts as done.
    */
   get shutdownSignal(): AbortSignal {
     return this.runtime.lifecycle.signalOfWork;
