@@ -96,7 +96,7 @@ export class HookBarrier {
     const untilHalfMs = Math.max(0, leftMs - graceMs / 2);
     const timeUp = new AbortController();
     const timers = [realClock, this.clock].flatMap((clock) => [
-      clock.schedule(untilHalfMs, () => this.lifecycle.endFirstHalf()),
+      clock.schedule(untilHalfMs, () => this.lifecycle.endFirstHalfOfHookWait()),
       clock.schedule(leftMs, () => timeUp.abort()),
     ]);
     // A running call may await a queued job, or a deferred call outside its async context. Work that starts in the first half can still finish.
