@@ -18,9 +18,9 @@ import { Standby } from './standby.js';
 describeOnDatabases(['postgres', 'mariadb', 'mysql'], 'A write after an old read', testForms);
 describeBehindPgBouncer('A write after an old read', testForms);
 
-it('lists in the limits exactly the forms that lose an update in silence', () => {
-  const limits = readFileSync(join(REPOSITORY, 'docs/reference/limits.md'), 'utf8');
-  const [list] = /(?:^- .*\n)+/m.exec(limits.split('\n## Old reads\n')[1]!)!;
+it('lists in the manual exactly the forms that lose an update in silence', () => {
+  const page = readFileSync(join(REPOSITORY, 'docs/reference/clusters.md'), 'utf8');
+  const [list] = /(?:^- .*\n)+/m.exec(page.split('\n## Old reads\n')[1]!)!;
 
   expect(list.match(/(?<=^- ).*/gm)).toEqual(Object.keys(UNSEEN));
 });

@@ -221,7 +221,7 @@ export const CORRECT: Record<string, Form> = {
 const findOrCreate = async ({ manager, id, old }: Scene) =>
   (await old(() => manager.findOneBy(Account, { id }))) ?? manager.create(Account, { id, paid: 0 });
 
-/** These lose an update in silence. Each key is an item of the list in docs/reference/limits.md. */
+/** These lose an update in silence. Each key is an item of the list in docs/reference/clusters.md. */
 export const UNSEEN: Record<string, Record<string, Form>> = {
   'The owner has already written the row, even with `increment()`. The row then has its own token.': {
     'two reads and writes': {
