@@ -20,7 +20,7 @@ const BESIDE = 'writes in a branch beside one that has thrown';
 const INSIDE = 'takes its lock inside the transaction';
 const DECLINING = 'writes in a branch after a business error';
 
-/** docs/fencing/transactions.md lists these cells too. The adapter without a guard stands for any code that has the real connection. */
+/** docs/adr/0037 lists these cells too. The adapter without a guard stands for any code that has the real connection. */
 const OPEN: Readonly<Record<string, readonly string[]>> = {
   'TypeORM: connect(), query()': [BESIDE, INSIDE, DECLINING],
   'an adapter without a guard: query()': [INSIDE, DECLINING],
@@ -282,7 +282,7 @@ function describeReader(scene: () => Scene, reader: Reader, terminatesSessions: 
     expect(JSON.parse(fenced.seen).length).toBeGreaterThanOrEqual(5);
   });
 
-  // Where no session can be terminated, a waiting reader keeps its row locks: see docs/fencing/transactions.md.
+  // Where no session can be terminated, a waiting reader keeps its row locks: see docs/adr/0037.
   const waiting = terminatesSessions ? ['and the reader waits for the next owner'] : [];
   it.each(['before the first row', 'between two rows', ...waiting])(
     'commits nothing and frees everything if the lock is lost %s',
