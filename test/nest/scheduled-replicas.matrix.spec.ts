@@ -1,4 +1,4 @@
-import { Injectable, Logger, type Provider } from '@nestjs/common';
+import { Logger, type Provider } from '@nestjs/common';
 import { Cron, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
 import { Test, type TestingModule } from '@nestjs/testing';
 import { CronJob } from 'cron';
@@ -292,45 +292,6 @@ describe('a job that calls a locked method', () => {
     const onTick = jobs.oncePerTick('b', () => runs.push('b'), { everyMs: MINUTE });
     await Promise.all([onTick(), onTick(), advance(1_000)]);
     expect(runs).toEqual(['b']);
-  });
-
-  it('gets a warning if that is all that a dynamic job does', async () => {
-    const app = await replica(Writer);
-    const writer = app.get(Writer);
-    const callbacks = {
-      delegates: () => writer.write(1),
-      bound: writer.write.bind(writer, 1),
-      doesLocalWork: () => writer.write(runs.pop()),
-      once: app.get(ScheduledJobs).oncePerTick('once', () => writer.write(1)),
-    };
-    for (const [name, callback] of Object.entries(callbacks))
-      app.get(SchedulerRegistry).addCronJob(name, new CronJob(EACH_MINUTE, callback, null, true));
-    await advance(2_000);
-    expect(log).toEqual(
-      Array(2).fill(expect.stringMatching(/^\[JOB_NOT_LOCKED\].*Writer\.write.*ScheduledJobs\.oncePerTick/)),
-    );
-  });
-
-  it('gets a warning if that is all that a bare @Cron does', async () => {
-    @Injectable()
-    class Bare {
-      readonly cache = new Map();
-      constructor(readonly writer: Writer) {}
-
-      @Cron(EACH_MINUTE)
-      async delegates() {
-        await this.writer.write(1);
-      }
-
-      @Cron(EACH_MINUTE)
-      async doesLocalWork() {
-        await this.writer.write(this.cache.clear());
-      }
-    }
-    await replica(Bare, Writer);
-    expect(log).toEqual([
-      expect.stringContaining('[JOB_NOT_LOCKED] Bare.delegates is scheduled and only calls Writer.write'),
-    ]);
   });
 });
 

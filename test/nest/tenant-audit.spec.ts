@@ -1,10 +1,9 @@
-// What the boot's audit says about the locks of tenants.
+// What the audit says about the locks of tenants.
 import { Module } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { DistributedLockModule, Locked, LockService } from 'nestjs-distributed-lock';
 import { FencedDatabase, pgAdapter } from 'nestjs-distributed-lock/orm';
 import { createLockTablesSql } from 'nestjs-distributed-lock/sql';
-import { FencedBy } from 'nestjs-distributed-lock/typeorm';
 import pg from 'pg';
 
 import { describeOnDatabases, type TestDatabase } from '../support/databases.js';
@@ -16,9 +15,7 @@ interface Program {
   readonly fence?: { readonly keys: string[]; readonly tenant?: string };
 }
 
-const rows = { insert: async (row: unknown) => row };
 const OF_ACME = { keys: ['ledger', 'entry:<id>'], tenant: 'acme' };
-FencedBy('order:<id>')(class Order {});
 
 describeOnDatabases(['postgres'], 'The audit of an application with tenants', (start) => {
   let database: TestDatabase;
@@ -31,11 +28,11 @@ describeOnDatabases(['postgres'], 'The audit of an application with tenants', (s
   });
   afterAll(() => pool.end().then(() => database.stop()));
 
-  async function warningsOf({ key, tenant, fence }: Program): Promise<string[]> {
+  async function isGuarded({ key, tenant, fence }: Program): Promise<boolean> {
     class Books {
       @Locked(key, { tenant })
       async book(id: number) {
-        await rows.insert({ id });
+        return id;
       }
     }
     const useFactory = (locks: LockService) =>
@@ -53,23 +50,18 @@ describeOnDatabases(['postgres'], 'The audit of an application with tenants', (s
       providers: [Books, { provide: 'database', inject: [LockService], useFactory }],
     })
     class Root {}
-    const codes: string[] = [];
-    const warn = (message: string) => codes.push(...(/\w+(?=\] Books\.book)/.exec(message) ?? []));
-    const app = await NestFactory.createApplicationContext(Root, {
-      logger: { log: () => undefined, warn, error: warn },
-      abortOnError: false,
-    });
+    const app = await NestFactory.createApplicationContext(Root, { logger: false, abortOnError: false });
+    const [{ guards }] = app.get(Symbol.for('nestjs-distributed-lock/audit')).audit;
     await app.close();
-    return codes;
+    return guards.length > 0;
   }
 
   it.each<[string, Program]>([
     ["a key that a tenant's database fences", { key: 'entry:<id>', fence: OF_ACME }],
     ['one lock for each tenant', { key: 'ledger', fence: OF_ACME }],
     ['a key that the shared database fences', { key: 'entry:<id>', fence: { keys: ['entry:<id>'] } }],
-    ['a fenced entity whose DataSource opens later', { key: 'order:<id>' }],
-  ])('accepts %s', async (_, program) => {
-    expect(await warningsOf(program)).toEqual([]);
+  ])('finds the guard of %s', async (_, program) => {
+    expect(await isGuarded(program)).toBe(true);
   });
 
   it.each<[string, Program]>([
@@ -78,13 +70,7 @@ describeOnDatabases(['postgres'], 'The audit of an application with tenants', (s
     ["a tenant's database lacks the key", { key: 'note:<id>', fence: OF_ACME }],
     ['the lock has no tenant', { key: 'entry:<id>', tenant: null, fence: OF_ACME }],
     ['the lock has another tenant', { key: 'entry:<id>', tenant: 'globex', fence: OF_ACME }],
-  ])('reports an unfenced method if %s', async (_, program) => {
-    expect(await warningsOf(program)).toEqual(['METHOD_UNFENCED']);
-  });
-
-  it.each([null, 'acme'])('reports one lock for all calls if its tenant is always %s', async (tenant) => {
-    expect(await warningsOf({ key: 'ledger', tenant, fence: { keys: ['ledger'] } })).toEqual([
-      'ONE_LOCK_FOR_ALL',
-    ]);
+  ])('finds no guard if %s', async (_, program) => {
+    expect(await isGuarded(program)).toBe(false);
   });
 });

@@ -2,7 +2,6 @@ import { Injectable, type OnModuleInit, type Provider } from '@nestjs/common';
 import { Test } from '@nestjs/testing';
 import {
   DistributedLockModule,
-  Locked,
   LockEvents,
   lockKey,
   LockService,
@@ -19,11 +18,6 @@ class Alerts implements OnModuleInit {
   onModuleInit() {
     this.events.subscribe((event) => event.type === 'warning' && this.warnings.push(event));
   }
-}
-
-class Reports {
-  @Locked('report:<0>', { ttlMs: 600 })
-  async write(_id: string) {}
 }
 
 /** Provokes `KEY_WRITTEN_BY_HAND`. */
@@ -60,12 +54,13 @@ describe('a warning', () => {
   });
 
   it('of the boot reaches the logger and a later subscriber, but not the process', async () => {
-    const { app, lines, events } = await boot([Reports]);
+    const useFactory = (locks: LockService) => lockByHand(locks, 'boot');
+    const { app, lines, events } = await boot([{ provide: 'seed', inject: [LockService], useFactory }]);
     await app.close();
 
-    expect(events).toEqual([expect.objectContaining({ code: 'TTL_TOO_SHORT', level: 'warn' })]);
+    expect(events).toEqual([expect.objectContaining({ code: 'KEY_WRITTEN_BY_HAND', level: 'warn' })]);
     const [{ message, fix }] = events as [ApplicationEvent & { message: string; fix: string }];
-    expect(lines).toEqual([`[TTL_TOO_SHORT] ${message} ${fix}`]);
+    expect(lines).toEqual([`[KEY_WRITTEN_BY_HAND] ${message} ${fix}`]);
     expect(processWarnings).not.toHaveBeenCalled();
   });
 

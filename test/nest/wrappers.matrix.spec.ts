@@ -78,8 +78,7 @@ beforeEach(() => {
   log = [];
   for (const level of ['warn', 'error'] as const)
     jest.spyOn(Logger.prototype, level).mockImplementation((...[text]: unknown[]) => {
-      // Ignore these two warnings. The audit logs them for these small methods with or without a wrapper.
-      if (!String(text).includes('ONE_LOCK_FOR_ALL')) log.push(String(text));
+      log.push(String(text));
     });
 });
 
@@ -310,9 +309,9 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
     await expect(boot(Unfilled)).rejects.toThrow('nothing would fill it');
   });
 
-  // If another decorator wraps `@Locked`, the boot only warns about the deadlock instead of failing. That wrapper may
+  // If another decorator wraps `@Locked`, the boot accepts the method. That wrapper may
   // defer the inner call, which would avoid the deadlock.
-  it('the boot reports a method that waits for itself', async () => {
+  it('the boot rejects a method that is proven to wait for itself', async () => {
     class Deadlock {
       @Above
       @Locked('invoice:<id>')
@@ -333,8 +332,7 @@ describe.each(PLACEMENTS)('with %s', (_, placement) => {
       ({ message }) => [message],
     );
     const report = [expect.stringMatching(/Deadlock\.settle holds.*wait for itself.*Pass the lease on/)];
-    const warnings = log.filter((line) => line.includes('NESTED_CALL_WAITS'));
-    expect([rejections, warnings]).toEqual(placement.above ? [[], report] : [report, []]);
+    expect(rejections).toEqual(placement.above ? [] : report);
   });
 });
 

@@ -8,11 +8,6 @@ import { removeDatabaseFolder } from '../test/database-folder.js';
 import { AppModule } from './app.module.js';
 import { locksConfig } from './config/locks.config.js';
 
-interface Audited {
-  readonly method: string;
-  readonly warnings: readonly string[];
-}
-
 describe('AppModule', () => {
   const folder = mkdtempSync(join(tmpdir(), 'billing-'));
   const DATABASE_URL = `sqlite:${join(folder, 'billing.db')}`;
@@ -24,25 +19,6 @@ describe('AppModule', () => {
     jest.replaceProperty(process, 'env', { DATABASE_URL, ...environment });
     return NestFactory.create(AppModule, { logger: false, abortOnError: false });
   }
-
-  it('has no locked method of which the audit warns', async () => {
-    const app = await bootWith({});
-    try {
-      // What `npx nestjs-distributed-lock audit` prints.
-      const { audit } = app.get<{ audit: readonly Audited[] }>(Symbol.for('nestjs-distributed-lock/audit'));
-      expect(Object.fromEntries(audit.map(({ method, warnings }) => [method, warnings]))).toEqual({
-        'BillingService.settle': [],
-        'InvoicesService.create': [],
-        'InvoicesService.void': [],
-        'RefundsService.refund': [],
-        'StatementsService.snapshot': [],
-        'TransfersService.transfer': [],
-        'NightlyReport.write': [],
-      });
-    } finally {
-      await app.close();
-    }
-  });
 
   it.each([
     [{}, { namespace: 'billing' }],

@@ -148,10 +148,7 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
     expect(await post()).toMatchObject({ status: 201, text: '{"settled":"1"}' });
     expect(await post()).toMatchObject({ status: 201, text: '{"settled":"1"}' });
     expect(settled()).toBe(1);
-    expect(logged).toEqual({
-      errors: [],
-      warnings: [expect.stringMatching(/^\[BUSY_LOCK_IN_ROUTE\] Routes\.idempotent .*onlyDelegates: true/)],
-    });
+    expect(logged).toEqual({ errors: [], warnings: [] });
   });
 
   it('lists no call on the dashboard after a concurrent duplicate got 409', async () => {
@@ -168,7 +165,7 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
   it.each([
     { onlyDelegates: true, status: 423 },
     { onlyDelegates: false, status: 503 },
-  ])('responds with $status and no warning under onlyDelegates: $onlyDelegates', async (row) => {
+  ])('responds with $status under onlyDelegates: $onlyDelegates', async (row) => {
     const release = await start({ onlyDelegates: row.onlyDelegates });
     expect(await post()).toMatchObject({
       status: row.status,
@@ -195,7 +192,6 @@ describe.each(['Express', 'Fastify'] as const)('a busy lock inside an idempotent
     expect({ status, retryAfter: headers['retry-after'] }).toEqual({ status: 503, retryAfter: undefined });
     expect(text).toContain('The outcome of this request is unknown');
     expect(logged.errors).toContainEqual(expect.stringMatching(/^\[LOCK_TIMEOUT\]/));
-    expect(logged.warnings.join()).not.toContain('BUSY_LOCK_IN_ROUTE');
   }
 
   it.each<[string, IdempotentOptions, Work]>([

@@ -5,8 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 
 import type { Provider } from '@nestjs/common';
-import { Interval } from '@nestjs/schedule';
-import { Locked, type DistributedLockOptions } from 'nestjs-distributed-lock';
+import type { DistributedLockOptions } from 'nestjs-distributed-lock';
 
 import { REPOSITORY } from '../../architecture/repository-files.js';
 import { locate } from '../../support/servers/binaries.mjs';
@@ -226,15 +225,6 @@ const CASES: [string, string[], () => Promise<unknown>][] = [
   ],
 ];
 
-function interval(everyMs: number) {
-  class Reports {
-    @Interval(everyMs)
-    @Locked(`every ${everyMs}`)
-    async write() {}
-  }
-  return Reports;
-}
-
 describeWithServers(['prometheus'], 'A job', () => {
   useJobCluster();
   beforeEach(() => {
@@ -260,8 +250,6 @@ describeWithServers(['prometheus'], 'A job', () => {
   }, 240_000);
 
   it.each([
-    ['JOB_INTERVAL_LONG', () => boot(interval(6 * HOUR))],
-    ['JOB_INTERVAL_LONG', () => boot(interval(7 * 24 * HOUR))],
     ['JOB_RUNS_ON_INIT', () => boot(report(MONTHLY, { cron: { runOnInit: true } }))],
     [
       'PACKAGE_UNSUPPORTED',

@@ -75,7 +75,7 @@ it('ScheduledJobs accepts the name in RUN_FAILED on each day, if the key is cycl
   }
 });
 
-it('warns of the jobs that seem to expect their planned time in vain, and passes it once the advice is applied', async () => {
+it('passes the planned time only to a parameter whose recorded type is Date', async () => {
   const got: Record<string, unknown> = {};
   class Jobs {
     async bare(plannedAt: Date) {
@@ -86,12 +86,6 @@ it('warns of the jobs that seem to expect their planned time in vain, and passes
     }
     async options(options?: object) {
       got['options'] = options;
-    }
-
-    @Daily()
-    @Locked('inferred')
-    async inferred(day = new Date()) {
-      await Promise.resolve(day);
     }
 
     @Daily()
@@ -119,9 +113,5 @@ it('warns of the jobs that seem to expect their planned time in vain, and passes
   }
   await cluster.boot(Jobs);
   await advance(MINUTE);
-  expect(cluster.logged('JOB_DATE_NOT_PASSED').map((line) => /Jobs\.(\w+)/.exec(line)?.[1])).toEqual([
-    'bare',
-    'inferred',
-  ]);
   expect(got).toEqual({ bare: undefined, options: undefined, advised: TICK, annotated: TICK, flag: false });
 });

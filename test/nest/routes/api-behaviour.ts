@@ -127,7 +127,6 @@ export function describeApi(api: () => Replica<Commands>): void {
         for (const route of UNPROTECTED) await send(url, route, { key, user: 'ann' });
       }
       expect(await warned('CLIENT_KEY_IGNORED')).toEqual(['Site.login', 'Site.upload', 'Site.events']);
-      expect(await warned('LOCKED_ROUTE_NOT_IDEMPOTENT')).toEqual([]);
     });
 
     it('leaves earlier and later applications of the process alone', async () => {

@@ -6,7 +6,7 @@ import { DistributedLockModule, memoryStore } from 'nestjs-distributed-lock';
 
 import { warn as raise } from '../../../libs/distributed-lock/test/core-internals.js';
 
-raise('TTL_TOO_SHORT', { place: 'a store factory', option: 'ttlMs', value: 30, meant: 30_000 });
+raise('MONGODB_DATABASE_UNNAMED', { server: 'localhost' });
 
 const setup = process.argv[2];
 const warn = (message: string) => console.log(JSON.stringify({ message }));

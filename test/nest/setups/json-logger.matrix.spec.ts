@@ -1,13 +1,13 @@
 import { spawnSync } from 'node:child_process';
 import { join } from 'node:path';
 
-const CODES = ['TTL_TOO_SHORT', 'STORE_IN_MEMORY'];
+const CODES = ['MONGODB_DATABASE_UNNAMED', 'STORE_IN_MEMORY'];
 
 it.each([
   ['create()', { json: CODES, plain: [] }],
   ['bufferLogs', { json: CODES, plain: [] }],
   ['useLogger()', { json: CODES, plain: CODES }], // Nest prints its own first lines in plain text, too
-  ['no application', { json: [], plain: ['TTL_TOO_SHORT'] }],
+  ['no application', { json: [], plain: ['MONGODB_DATABASE_UNNAMED'] }],
 ])('with %s, the warnings of the boot are printed as %j', (setup, printed) => {
   const scripts = ['../../support/processes/run-typescript.mjs', 'json-logger-process.ts'].map((path) =>
     join(import.meta.dirname, path),

@@ -16,7 +16,7 @@ import {
 } from '../nest/index.js';
 import type { AuditedCall } from './audit.js';
 import { handlersWithoutKey, misroutedStoppedMessages } from './dropped-messages.js';
-import { missedPlaceholdersOf } from './likely-mistakes.js';
+import { missedPlaceholdersOf } from './missed-placeholders.js';
 import { routesWithoutCaller, sharedBetweenVersions, sharedRecords } from './shared-records.js';
 
 export interface CheckedApplication {

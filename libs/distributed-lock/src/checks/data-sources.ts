@@ -35,14 +35,6 @@ export function rememberDataSources(modules: ModulesContainer): () => NamedSourc
   };
 }
 
-/** True if a DataSource is created for each request, under a token of `@nestjs/typeorm`. The boot cannot inspect it. */
-export function hasScopedDataSource(modules: ModulesContainer): boolean {
-  return providersOf(modules).some((provider) => {
-    const name: unknown = typeof provider.token === 'function' ? provider.token.name : provider.token;
-    return typeof name === 'string' && name.endsWith('DataSource') && !provider.isDependencyTreeStatic();
-  });
-}
-
 /** A provider has no instance while its factory runs. */
 function mayBeDataSource(provider: NestProvider): boolean {
   return provider.instance === null ? provider.isDependencyTreeStatic() : isDataSource(provider.instance);

@@ -1,9 +1,8 @@
 // Validates decorated methods at boot, and prepares their handlers for Nest. `DecoratedProviders` calls it for each
 // prototype and class.
 
-import { DEFAULT_STORE, LockConfigInvalidError, warn } from '../core/index.js';
+import { DEFAULT_STORE, LockConfigInvalidError } from '../core/index.js';
 import type { LockService } from '../locks/index.js';
-import { warnOfMethod } from './likely-mistakes.js';
 import {
   sendsOwnResponse,
   isHttpHandler,
@@ -41,15 +40,8 @@ export function checkHomeObject(homeObject: object, locks: LockService): void {
   const methods = decoratedMethodsOf(homeObject);
   moveTokenHeaders(homeObject);
   for (const method of methods) checkMethod(method, locks);
-  for (const method of methods) warnOfMethod(method);
-  for (const outermost of lastByName(methods)) warnIfReplaced(outermost);
   checkFilledParameters(homeObject, methods);
   provideRequestContext(homeObject);
-}
-
-/** The outermost decorator of each method. */
-function lastByName<M extends DecoratedMethod>(methods: readonly M[]): Iterable<M> {
-  return new Map(methods.map((method) => [method.name, method])).values();
 }
 
 function checkMethod(method: DecoratedMethod, locks: LockService): void {
@@ -176,17 +168,4 @@ function checkFilledParameters(homeObject: object, methods: readonly DecoratedMe
       );
     }
   }
-}
-
-/**
- * Matches the source of a wrapper, such as a tracing decorator, that calls the original method. A proxy shows no
- * source.
- */
-const FORWARDS = /\.(?:apply|call|bind)\(|\[native code\]/;
-
-/** Warns if another decorator has replaced the method with a function that does not seem to call it. */
-function warnIfReplaced({ homeObject, name, wrapper, label, decorator }: DecoratedMethod): void {
-  const present: unknown = Object.getOwnPropertyDescriptor(homeObject, name)?.value;
-  if (present === wrapper || (typeof present === 'function' && FORWARDS.test(String(present)))) return;
-  warn('METHOD_REPLACED', { method: label, decorator });
 }

@@ -13,7 +13,7 @@ import {
   isIdempotent,
   type IdempotentMethod,
 } from '../nest/index.js';
-import { missedPlaceholdersOf, warnOfMethod } from './likely-mistakes.js';
+import { missedPlaceholdersOf } from './missed-placeholders.js';
 import { sharedBusinessKeys } from './shared-records.js';
 
 /**
@@ -36,10 +36,7 @@ export class LateClasses {
     onInjection(locks, (instance) => {
       const prototype = Object.getPrototypeOf(instance) as object;
       if (this.#known.has(prototype)) return;
-      for (const homeObject of chainOf(prototype).filter((one) => !this.#known.has(one))) {
-        for (const method of decoratedMethodsOf(homeObject)) warnOfMethod(method);
-        this.check(homeObject);
-      }
+      for (const homeObject of chainOf(prototype)) this.check(homeObject);
     });
   }
 

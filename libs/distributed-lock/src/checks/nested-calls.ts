@@ -3,7 +3,7 @@
 
 import type { AnyNode, CallExpression } from 'acorn';
 
-import { DEFAULT_STORE, LockConfigInvalidError, renderKey, warn } from '../core/index.js';
+import { DEFAULT_STORE, LockConfigInvalidError, renderKey } from '../core/index.js';
 import {
   isLocked,
   type LockedMethod,
@@ -36,8 +36,8 @@ import {
  * }
  * ```
  *
- * It rejects only proven cases, and warns if another library's decorator is above one of the two methods. Any other case
- * shows at run time, when the inner call waits for the lock.
+ * It rejects only proven cases. Another library's decorator above one of the two methods may defer or skip the call, so
+ * that is no proof. Any other case shows at run time, when the inner call waits for the lock.
  *
  * @param target the prototype of an instantiated class, or the class itself for its static methods. Do not pass a base
  * class, because a subclass may have overridden a method that the base class calls
@@ -50,8 +50,7 @@ export function rejectNestedCalls(target: object): void {
     for (const call of caller ? ownCalls(caller) : []) {
       const start: unknown = call.on === 'this' ? target : Object.getPrototypeOf(call.caller.homeObject);
       const callee = innermostLock(methodInUse(start, call.name));
-      if (callee && !passesLease(call, callee) && isSameKey(call, callee) && isAwaited(call))
-        reportSelfDeadlock(call, callee);
+      if (callee && waitsForItself(call, callee)) throw selfDeadlock(call, callee);
       // The parent's method called through `super` runs on the same object, so add it to the methods that this loop
       // checks.
       if (call.on === 'super') methods.add(callee);
@@ -74,6 +73,11 @@ interface OwnCall {
   readonly node: CallExpression;
   readonly on: 'this' | 'super';
   readonly name: string;
+}
+
+function waitsForItself(call: OwnCall, callee: LockedMethod): boolean {
+  if (isWrapped(call.caller) || isWrapped(callee)) return false;
+  return !passesLease(call, callee) && isSameKey(call, callee) && isAwaited(call);
 }
 
 function ownCalls(caller: LockedMethod): readonly OwnCall[] {
@@ -221,7 +225,7 @@ function valueOfArgument({ node, source }: OwnCall, index: number, path: readonl
   return placeholder(parameter, [...rest, ...path]);
 }
 
-function reportSelfDeadlock(call: OwnCall, callee: LockedMethod): void {
+function selfDeadlock(call: OwnCall, callee: LockedMethod): LockConfigInvalidError {
   const { caller } = call;
   const method = `${call.on}.${call.name}`;
   const given = call.node.arguments.map(textOf);
@@ -241,7 +245,5 @@ function reportSelfDeadlock(call: OwnCall, callee: LockedMethod): void {
   const advice =
     `Pass the lease on: ${method}(${withLease.join(', ')}).` +
     (labels && ` Add the parameter "@CurrentLease() lease?: Lease" to ${labels}.`);
-  if (!isWrapped(caller) && !isWrapped(callee)) throw new LockConfigInvalidError(`${problem} ${advice}`);
-  const doubt = 'That is so unless the other decorator on one of these methods defers or skips the call.';
-  warn('NESTED_CALL_WAITS', { key: keys, advice: `${problem} ${doubt} ${advice}` });
+  return new LockConfigInvalidError(`${problem} ${advice}`);
 }

@@ -11,7 +11,6 @@ import {
 } from '../core/index.js';
 import { isTick } from '../jobs/scheduling/index.js';
 import type { LockService } from '../locks/index.js';
-import { SHORTEST_LIKELY_TTL_MS } from '../checks/index.js';
 
 type Loss = Extract<LockEvent, { type: 'lease-lost' }>;
 
@@ -30,6 +29,8 @@ const WHY: Partial<Record<Loss['reason'], string>> = {
 
 const MAX_LOST = 1_000;
 
+/** Below this, a duration was probably meant as seconds. */
+const SHORTEST_LIKELY_TTL_MS = 1_000;
 const TOO_SHORT =
   'Its ttlMs was too short for a renewal. The unit is milliseconds: for 30 seconds, write ttlMs: 30000.';
 

@@ -16,7 +16,7 @@ import { jobsInScriptProvider } from './boot/jobs-in-script.js';
 import { hasIdempotentClass } from './boot/idempotent-classes.js';
 import { AutomaticGuard } from './boot/automatic-guard.js';
 import { PERSISTENCE, RequiredPersistence } from './boot/persistence.js';
-import { warnOfDefaults, UnguardedEntities, StaleUpdates } from '../checks/index.js';
+import { UnguardedEntities, StaleUpdates } from '../checks/index.js';
 import { DecoratedProviders } from './boot/providers.js';
 import {
   AUDIT,
@@ -129,7 +129,6 @@ function registration(
         ) => {
           requireOneRegistration(modules);
           rejectModuleOverride(loader);
-          warnOfDefaults(given);
           const locks = await openLocks(
             given,
             () => Boolean(idempotentRoutes) || hasIdempotentClass(modules),

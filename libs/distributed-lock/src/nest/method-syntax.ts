@@ -1,5 +1,4 @@
-// Looks up decorated methods and reads their syntax trees, for the checks, the shutdown and
-// jobs/nest/schedules.ts.
+// Looks up decorated methods and reads their syntax trees, for the checks and the shutdown.
 
 import type { AnyNode, ArrowFunctionExpression, CallExpression, Expression, Super } from 'acorn';
 
@@ -13,22 +12,6 @@ import {
   type MethodSource,
 } from './methods/method-source.js';
 import { decoratedMethodsOf } from './methods/wrap-method.js';
-
-/** The methods of a TypeORM repository that write. */
-export const REPOSITORY_WRITES = new Set([
-  'save',
-  'insert',
-  'update',
-  'upsert',
-  'remove',
-  'delete',
-  'softDelete',
-  'softRemove',
-  'restore',
-  'recover',
-  'increment',
-  'decrement',
-]);
 
 /**
  * The decorated methods of `start` and its prototype chain, without overridden ones. Each has one entry per decorator.

@@ -10,22 +10,6 @@ export const IDEMPOTENCY_WARNINGS = {
       'result. Later hooks did not run, and a retry runs none.',
     fix: 'Handle the error in the hook.',
   },
-  // The arguments are so large that hashing them blocks the event loop
-  ARGUMENTS_TOO_LARGE: {
-    message: ({ limit }: Values<'limit'>) =>
-      `Idempotent arguments have more than ${limit} characters as JSON. Hashing them blocks the event loop, and delays renewals.`,
-    fix: 'Select what identifies the call with the option fingerprint.',
-  },
-  // A route found a lock busy after it had started, and responded with 503
-  BUSY_LOCK_IN_ROUTE: {
-    message: ({ method }: Values<'method'>) =>
-      `${method} met a busy lock after it had started, so it responded with 503 and Retry-After. A retry with the same key ` +
-      'runs it again from the start.',
-    fix:
-      'If it only reads and calls locked or idempotent methods, one after another, set @Idempotent({ onlyDelegates: true }): a busy lock then ' +
-      'gives 423, unless another of those calls has started. If it has effects of its own, set onlyDelegates: false. ' +
-      'Add required: false if clients may omit the key.',
-  },
   // A request's credentials name no user, so a retry with a new cookie or token is rejected
   CALLER_UNIDENTIFIED: {
     message: ({ method }: Values<'method'>) =>

@@ -7,12 +7,6 @@ const sessionName = (pid: string | number, noun = 'session'): string =>
   pid ? `${noun} ${pid}` : `a ${noun}`;
 
 export const LOCK_WARNINGS = {
-  // A locked method calls `fetch()` without a timeout, and could hold its lock for an hour
-  FETCH_WITHOUT_TIMEOUT: {
-    message: ({ method }: Values<'method'>) =>
-      `${method}: it calls fetch() without a timeout, so one unresponsive server keeps the lock for an hour.`,
-    fix: 'Write fetch(url, { signal: AbortSignal.timeout(10_000) }). lease.signal alone sets no timeout.',
-  },
   // A key has an id that its column rewrites, such as `042` or a UUID without dashes
   KEY_REWRITTEN: {
     message: ({ key, column, stored }: Values<'key' | 'column' | 'stored'>) =>
@@ -30,12 +24,6 @@ export const LOCK_WARNINGS = {
     fix: ({ template, names }: Values<'template' | 'names'>) =>
       `Use lockKey('${template}')({ ${names} }). If you do mean another lock, give it a template of its own.`,
   },
-  // A locked route lacks `@Idempotent()`, so a retry runs it again
-  LOCKED_ROUTE_NOT_IDEMPOTENT: {
-    message: ({ method }: Values<'method'>) =>
-      `${method}: a client that got no response retries its request, and the lock lets the second one in after the first.`,
-    fix: 'Add @Idempotent().',
-  },
   // An operator has released a lock by force
   LOCK_FORCE_RELEASED: {
     message: ({ key, holder, reason }: Values<'key' | 'holder' | 'reason'>) =>
@@ -49,34 +37,10 @@ export const LOCK_WARNINGS = {
       'stopped.',
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
   },
-  // A locked method writes, and nothing would reject its stale writes
-  METHOD_UNFENCED: {
-    message: ({ method }: Values<'method'>) =>
-      `${method}: it writes, and nothing rejects its stale writes after its lock is lost.`,
-    fix: ({ template, isPerTenant }: Values<'template'> & { readonly isPerTenant: boolean }) =>
-      `With TypeORM, put @FencedBy('${template}') on the entity, with the name of its column in place of "column". Otherwise list ` +
-      `'${template}' in the keys of your fenced database, and write in db.transaction().` +
-      (isPerTenant ? " Ignore this if each tenant's database opens after the boot, and lists that key." : ''),
-  },
   // A call asks for a lock that its own caller seems to hold
   NESTED_CALL_WAITS: {
     message: ({ key }: Values<'key'>) => `"${key}" may have to wait.`,
     fix: ({ advice }: Values<'advice'>) => `${advice}`,
-  },
-  // A key has no placeholder, so all calls of the method wait for each other
-  ONE_LOCK_FOR_ALL: {
-    message: ({ method, key }: Values<'method' | 'key'>) =>
-      `${method}: all calls wait for each other, because the key "${key}" is the same for all of them.`,
-    fix: ({ key }: Values<'key'>) =>
-      `Put into the key what the call is about: '${key}:<id>'. Keep the key if the calls share data, such as the next document number.`,
-  },
-  // An in-process queue may run your function with another call's lock
-  QUEUE_LOSES_CONTEXT: {
-    message: ({ method, add, use }: Values<'method' | 'add' | 'use'>) =>
-      `${method} hands a function to ${add}(), and the function ${use}. A queue may start it in the context of another call, ` +
-      'and then it works with the lock of that call.',
-    fix: ({ alternative }: Values<'alternative'>) =>
-      `Write keepContext(…) around the queue where it is made${alternative}.`,
   },
   // The database has ended a session whose transaction was idle under a lock
   SESSION_IDLE: {

@@ -11,26 +11,6 @@ export const SCHEDULING_WARNINGS = {
     fix: 'Let each decorator return the result of original.apply(this, args).',
     level: 'error',
   },
-  // A job seems to expect its planned time, and does not get it
-  JOB_DATE_NOT_PASSED: {
-    message: ({ method, parameter }: Values<'method' | 'parameter'>) =>
-      `${method} does not get the planned time in "${parameter}", because the compiler has not recorded that type as Date.`,
-    fix:
-      'Annotate the parameter with ": Date". If your compiler emits no decorator metadata, as tsx and esbuild do not, add ' +
-      "@Reflect.metadata('design:paramtypes', [Date]) to the method.",
-  },
-  // An interval is an hour or more, so frequent deploys keep it from running
-  JOB_INTERVAL_LONG: {
-    message: ({ name }: Values<'name'>) =>
-      `"${name}" has an interval of an hour or more. Each boot restarts its timer, so it never runs if you deploy more often, and no alert fires.`,
-    fix: "Use a cron expression, such as @Cron('0 */6 * * *'), with catchUpMs.",
-  },
-  // A scheduled method or a dynamic job only calls a locked method, so each replica runs it in turn
-  JOB_NOT_LOCKED: {
-    message: ({ job, callee }: Values<'job' | 'callee'>) =>
-      `${job} only calls ${callee}, so it runs on every replica, one after another.`,
-    fix: ({ advice }: Values<'advice'>) => `To run it once per tick, ${advice}.`,
-  },
   // This process has paused a job
   JOB_PAUSED: {
     message: ({ name, reason }: Values<'name' | 'reason'>) => `The job "${name}" was paused: ${reason}`,

@@ -35,14 +35,6 @@ export const SETUP_WARNINGS = {
       `${method} belongs to several providers (${providers}), which share its ${effect}.`,
     fix: ({ advice }: Values<'advice'>) => `If they do different work, give each ${advice}.`,
   },
-  // Another decorator has replaced the method. Ours works only if that one calls the original
-  METHOD_REPLACED: {
-    message: ({ method, decorator }: Values<'method' | 'decorator'>) =>
-      `${method} has ${decorator}, and another decorator has replaced the method. If that one does not call the method it ` +
-      `found, ${decorator} does nothing.`,
-    fix: ({ decorator }: Values<'decorator'>) =>
-      `Check that it calls the original method with all arguments. If so, keep the order: a retry or a timeout is safe only above ${decorator}.`,
-  },
   // A metric could not be recorded. Locks are not affected
   METRICS_INCOMPLETE: {
     message: 'Metrics are incomplete; locks are not affected.',
@@ -118,12 +110,5 @@ export const SETUP_WARNINGS = {
     message: ({ reason, waitMs }: Values<'reason' | 'waitMs'>) =>
       `The boot waits up to ${waitMs} ms for a store or database. ${reason}`,
     fix: 'To wait for another time, set bootWaitMs.',
-  },
-  // A TTL is so short that it may have been meant as seconds
-  TTL_TOO_SHORT: {
-    message: ({ place, option, value }: Values<'place' | 'option' | 'value'>) =>
-      `${place}: ${option} is ${value} milliseconds, so a short pause or a slow renewal loses the lease.`,
-    fix: ({ value, option, meant }: Values<'value' | 'option' | 'meant'>) =>
-      `If you meant ${value} seconds, write ${option}: ${meant}.`,
   },
 } satisfies WarningEntries;

@@ -48,12 +48,6 @@ export const STEP_WARNINGS = {
     fix: ({ className }: Values<'className'>) =>
       `Check its code instead, or register it in the options of the method: classes: { ${className}: { type: ${className} } }.`,
   },
-  // A method with `onCrash` has thrown, so a retry will run it again
-  ERROR_FREES_RECORD: {
-    message: ({ label }: Values<'label'>) =>
-      `"${label}" has failed, and a retry will run it again: onCrash applies only to crashes and unanswered HTTP requests. A provider may have acted before the error.`,
-    fix: 'Call the provider in attempt.step(), with onUnknown. See node_modules/nestjs-distributed-lock/docs/payments/steps.md.',
-  },
   // `attempt.transaction()` would fail, because it cannot use its table
   MARKER_TABLE_UNUSABLE: {
     message: ({ why }: Values<'why'>) =>

@@ -187,9 +187,6 @@ describeWithServers(['rabbitmq'], 'a message of RabbitMQ', () => {
     const idempotency = { defaults: { onCrash: 'stop' } } as const;
     const imports = [LockTesting.module({ clock, idempotency, defaults: { ttlMs: 250 } })]; // the pause before a requeue
     const module = await Test.createTestingModule({ imports, controllers }).compile();
-    expect(logged.splice(0)).toEqual([
-      expect.stringMatching(/^\[TTL_TOO_SHORT\].*ttlMs is 250 milliseconds/),
-    ]);
     app = module.createNestMicroservice<MicroserviceOptions>({
       transport: Transport.RMQ,
       options: { ...options, ...(noAck !== undefined && { noAck }) },

@@ -484,14 +484,13 @@ describe('a call', () => {
   });
 
   it.each([['reject' as const], [() => 'rerun' as const]])(
-    'without steps warns when an error frees its record despite onCrash',
+    'without steps frees its record after an error, whatever onCrash says',
     async (onCrash) => {
       const { run } = setUp();
       expect([await told(run(failing(), { onCrash })), await told(run(() => 1, { onCrash }))]).toEqual([
         'connection terminated',
         'ok',
       ]);
-      expect(warnings).toEqual(['ERROR_FREES_RECORD']);
     },
   );
 });

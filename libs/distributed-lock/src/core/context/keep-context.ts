@@ -6,7 +6,6 @@ import { AsyncResource, EventEmitter } from '../runtime/platform.js';
 type Callable = (...args: unknown[]) => unknown;
 
 const proxies = new WeakSet<object>();
-let wasCalled = false;
 
 /**
  * Makes a queue run each function in the async context of the call that added it. So the function sees the
@@ -27,7 +26,7 @@ let wasCalled = false;
  * await queue.add(() => invoices.save(invoice)); // with the lock of the caller
  */
 export function keepContext<T extends object>(limiter: T): T {
-  if (isContextKept(limiter)) return limiter;
+  if (proxies.has(limiter)) return limiter;
   const proxy = new Proxy(limiter, {
     // Getters, setters and methods run on the limiter itself, because the proxy does not have its private fields.
     get(_, name) {
@@ -49,19 +48,12 @@ export function keepContext<T extends object>(limiter: T): T {
     return result === limiter ? proxy : result;
   }
   proxies.add(proxy);
-  wasCalled = true;
   return proxy;
 }
 
 /** Ends the messages whose cause may be a lost async context. */
 export const KEEP_CONTEXT_ADVICE =
   'If a queue started this for another caller, wrap the queue where it is made: keepContext(queue).';
-
-/** Whether {@link keepContext} made this object. */
-export const isContextKept = (object: unknown): boolean => proxies.has(object as object);
-
-/** Whether this process has called {@link keepContext} at all. */
-export const contextWasKept = (): boolean => wasCalled;
 
 /** Maps each bound function to the caller's original. */
 const originals = new WeakMap<Callable, Callable>();

@@ -2,14 +2,7 @@
 
 import type { ModulesContainer } from '@nestjs/core';
 
-import {
-  hasCode,
-  LockConfigInvalidError,
-  systemClock,
-  type LockLocation,
-  warn,
-  warnOnce,
-} from '../../core/index.js';
+import { hasCode, LockConfigInvalidError, systemClock, type LockLocation, warn } from '../../core/index.js';
 import { KnownJobs, type KnownJob, type TickStatus } from '../scheduling/index.js';
 import type { LockService } from '../../locks/index.js';
 import { cronJobsOf, type PlannedRun } from '../../nest/index.js';
@@ -62,13 +55,9 @@ function intervalJobsOf(locks: LockService): Map<string, WeakRef<Job>> {
   return locks.runtime.parts.get('interval jobs', () => new Map<string, WeakRef<Job>>());
 }
 
-const LONG_INTERVAL_MS = 3_600_000;
-
 /** Registers an interval job for `list()` and `repeat()`, replacing one with the same names. It ignores a cron job. */
 export function addIntervalJob(locks: LockService, job: Job): void {
   if (job.definition.everyMs === undefined) return;
-  if (job.definition.everyMs >= LONG_INTERVAL_MS && !locks.runtime.lifecycle.isScript)
-    warnOnce('JOB_INTERVAL_LONG', { name: String(job.definition.names()[0]) });
   const jobs = intervalJobsOf(locks);
   for (const [id, one] of jobs) if (!one.deref()) jobs.delete(id);
   jobs.set(job.definition.names().join('\n'), new WeakRef(job));

@@ -27,7 +27,6 @@ export class JobRecovery {
   constructor(
     private readonly locks: LockService,
     private readonly modules: ModulesContainer,
-    private readonly onJobWithoutTicks: (callback: object) => void,
   ) {}
 
   start(): void {
@@ -55,7 +54,6 @@ export class JobRecovery {
         if (!isStarted(cronJob)) continue;
         this.#visited.add(cronJob.cronTime);
         if (job) searchTicks(this.locks, () => job.recover(cronJob));
-        else this.onJobWithoutTicks(callback);
       }
     });
   }

@@ -24,15 +24,7 @@ import {
 } from '../../core/index.js';
 import { LockService } from '../../locks/index.js';
 import { ON_CRASH_RULE, errorLine } from '../../idempotency/index.js';
-import {
-  AUDIT,
-  withCode,
-  logger,
-  cronJobsOf,
-  onCronJobAdded,
-  CATCH_UP_RULE,
-  type LockedMethod,
-} from '../../nest/index.js';
+import { withCode, logger, cronJobsOf, onCronJobAdded, CATCH_UP_RULE } from '../../nest/index.js';
 import type { CronJob } from './cron-job.js';
 import {
   addIntervalJob,
@@ -43,7 +35,6 @@ import {
 } from './job-list.js';
 import { JobRecovery } from './job-recovery.js';
 import { Job, type JobHistory, type JobTick, type RepeatRequest } from './job.js';
-import { warnOfDynamicJob } from './schedules.js';
 import { requireDistinctNames, SharedNames } from './shared-names.js';
 
 /** Options of {@link ScheduledJobs.oncePerTick}. */
@@ -96,12 +87,9 @@ export class ScheduledJobs {
   constructor(
     @Inject(LockService) private readonly locks: LockService,
     @Inject(ModulesContainer) private readonly modules: ModulesContainer,
-    @Inject(AUDIT) providers: { readonly lockedMethods: readonly LockedMethod[] },
   ) {
     this.locks = locks.self;
-    this.recovery = new JobRecovery(this.locks, modules, (callback) =>
-      warnOfDynamicJob(callback, providers.lockedMethods),
-    );
+    this.recovery = new JobRecovery(this.locks, modules);
     this.sharedNames = new SharedNames(this.locks.clock);
     this.jobs = new JobList(this.locks, modules);
     this.announcer = new JobAnnouncer(this.locks, this.jobs);

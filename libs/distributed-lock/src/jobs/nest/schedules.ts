@@ -1,12 +1,9 @@
-// Makes a `@Locked` method that `@nestjs/schedule` calls run once per tick across all replicas. It also warns of
-// scheduled methods that look protected but are not. providers.ts installs it at boot. For the names of ticks, see
+// Makes a `@Locked` method that `@nestjs/schedule` calls run once per tick across all replicas.
+// providers.ts installs it at boot. For the names of ticks, see
 // docs/adr/0027-stored-identities.md.
 
 import { isLockError, labelledKey, LockConfigInvalidError, warn } from '../../core/index.js';
 import {
-  fieldOf,
-  nodesIn,
-  pathOf,
   withCode,
   copyMetadata,
   logger,
@@ -22,21 +19,17 @@ import {
   type LockedMethod,
   locksFor,
   chainOf,
-  readMethodSource,
   type Method,
   storedNameOf,
   ScheduledCall,
   type PlannedRun,
   decoratedMethodsOf,
-  labelOf,
 } from '../../nest/index.js';
 import { checkFixedKey } from './fixed-keys.js';
 import { Job, type JobIdentity, type JobTick } from './job.js';
 import { addIntervalJob } from './job-list.js';
 import { WrappedRun } from './tick-tries.js';
 import { markArmed } from './unarmed-jobs.js';
-
-const DATE_NAMES = /^(?:(?:planned|scheduled|tick|run)(?:At|Date|Time|For)|planned|date|at|now)$/;
 
 type Place = Pick<LockedMethod, 'homeObject' | 'name' | 'method'>;
 
@@ -65,7 +58,6 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
     return toCallback(target);
   }
   if (!method) {
-    unlessItThrows(() => warnIfOnlyCallsLocked(place, instance));
     const callback = toCallback(target);
     checkFixedKey(place, callback);
     return callback;
@@ -75,7 +67,6 @@ export function oncePerTick({ instance, name, target, toCallback }: ScheduledMet
   const all = locks.runtime.parts.get('declared jobs', (): DeclaredJob[] => []);
   all.push(declared);
   markArmed(instance, name);
-  unlessItThrows(() => warnIfDateIsNotPassed(method));
   const scheduled = toCallback(asOuterCall(target));
   /**
    * True once a decorator above `@Locked` has returned first and called the method later. This suppresses the warning
@@ -224,55 +215,6 @@ function placeOf(instance: object, name: string): Place | undefined {
   return places.find((one) => isLockedAt(one) && sharesSchedule(one, nearest as Place)) ?? nearest;
 }
 
-/**
- * Warns of a scheduled method that only calls locked methods. It looks protected, but every replica runs it, one after
- * another.
- */
-function warnIfOnlyCallsLocked(place: Place, instance: object): void {
-  const source = readMethodSource(place);
-  if (!source || decoratedMethodsOf(place.homeObject, place.name).length > 0) return;
-  const callees = nodesIn(source.body)
-    .map((node) => (node.type === 'CallExpression' && pathOf(node.callee)) || [])
-    .filter((path) => path[0] === 'this' && !/^log(ger)?$/i.test(path[1] ?? ''))
-    .map((path) => {
-      const name = path.at(-1) as string;
-      const homeObject = chainOf(path.slice(1, -1).reduce<unknown>(fieldOf, instance)).find((one) =>
-        Object.hasOwn(one, name),
-      );
-      return homeObject ? decoratedMethodsOf(homeObject, name) : [];
-    });
-  const first = callees[0]?.[0];
-  if (!first || !callees.every((decorators) => decorators.length > 0 && decorators.every(isLocked))) return;
-  warn('JOB_NOT_LOCKED', {
-    job: `${labelOf(place.homeObject, place.name)} is scheduled and`,
-    callee: first.label,
-    advice: 'add @Locked with a key of its own to the scheduled method',
-  });
-}
-
-/** Matches method calls, except for logging, provider lookups and error handling. */
-const METHOD_CALLS = /(?<![lL]ogger|console)\.(?!(?:get|catch)\()([\w$]+)\(/g;
-
-/**
- * Warns if the callback of a job created at run time only calls locked methods: it looks protected, but every replica
- * runs it. The callback's closure cannot be read, so the methods are matched by name.
- */
-export function warnOfDynamicJob(callback: object, locked: readonly LockedMethod[]): void {
-  if (typeof callback !== 'function') return;
-  const calls = [...callback.name.matchAll(/^bound (.+)/g), ...String(callback).matchAll(METHOD_CALLS)];
-  const callees = calls.map(([, called]) =>
-    locked.find(
-      ({ homeObject, name }) => name === called && decoratedMethodsOf(homeObject, name).every(isLocked),
-    ),
-  );
-  if (!callees[0] || callees.includes(undefined)) return;
-  warn('JOB_NOT_LOCKED', {
-    job: 'It seems that a dynamic cron job',
-    callee: callees[0].label,
-    advice: 'create its callback with ScheduledJobs.oncePerTick()',
-  });
-}
-
 /** Puts the planned time into a first parameter of the type `Date`. The scheduler itself passes no useful argument. */
 function withDate(
   method: LockedMethod,
@@ -282,23 +224,6 @@ function withDate(
   const type = firstParameterType(method);
   // Compare by name too, because fake timers may replace the global Date after the class has been loaded.
   return type === Date || type?.name === 'Date' ? [plannedAt, ...args.slice(1)] : args;
-}
-
-/**
- * Warns if a method seems to expect the planned time in vain. A name or a default value is only a guess. Passing a date
- * on a guess would break `run(dryRun = false)`.
- */
-function warnIfDateIsNotPassed(method: LockedMethod): void {
-  if ((firstParameterType(method)?.name ?? 'Object') !== 'Object') return;
-  const { name, pattern } = readMethodSource(method)?.parameters[0] ?? {};
-  if (!name) return;
-  const initial = pattern?.type === 'AssignmentPattern' ? pattern.right : undefined;
-  const expectsDate = initial
-    ? initial.type === 'NewExpression' &&
-      pathOf(initial.callee)?.join() === 'Date' &&
-      initial.arguments.length === 0
-    : DATE_NAMES.test(name);
-  if (expectsDate) warn('JOB_DATE_NOT_PASSED', { method: method.label, parameter: name });
 }
 
 function firstParameterType({ homeObject, name }: LockedMethod): { readonly name?: string } | undefined {

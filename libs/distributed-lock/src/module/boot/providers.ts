@@ -15,29 +15,16 @@ import {
   checkHomeObject,
   checkTransactional,
   dataSourcesOf,
-  hasScopedDataSource,
   isConnected,
   LateClasses,
   type LockAudit,
   missingGuard,
-  queuedFunctions,
   rejectNestedCalls,
   rememberDataSources,
   requireSamePermits,
   unguardedEntitiesIn,
 } from '../../checks/index.js';
-import {
-  contextWasKept,
-  DEFAULT_STORE,
-  isContextKept,
-  mistakesOf,
-  mistakeText,
-  raise,
-  rejectMistakes,
-  warn,
-  type Warning,
-  warningText,
-} from '../../core/index.js';
+import { DEFAULT_STORE, mistakesOf, mistakeText, raise, rejectMistakes, warn } from '../../core/index.js';
 import { knownClassesOf } from '../../idempotency/index.js';
 import {
   Campaigns,
@@ -167,10 +154,6 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     rejectMistakes(bootMistakes(this.#application));
     for (const warning of bootWarnings(this.#application)) raise(warning);
     this.#lateClasses = new LateClasses(this.locks, this.#checked);
-    for (const { instance } of providersOf(this.modules)) this.#warnOfQueues(instance);
-    // Audit warnings are for developers, so they are not logged in production or in tests.
-    if (process.env['NODE_ENV'] !== 'production' && !isUnderTest(this.modules))
-      for (const warning of this.#audit().flatMap(({ warnings }) => warnings)) raise(warning);
   }
 
   /** Runs the checks that need GraphQL schemas, registered jobs and migrated tables. */
@@ -206,10 +189,11 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     return this.#methods.filter(isLocked);
   }
 
-  /** The locked methods of the application, with their audit warnings. */
+  /** The locked methods of the application, with their protections. */
   get audit(): readonly AuditedMethod[] {
     this.automaticGuard.install();
-    return this.#audit().map((method) => ({ ...method, warnings: method.warnings.map(warningText) }));
+    const unguarded = unguardedEntitiesIn(this.modules);
+    return this.lockedMethods.map((method) => auditOf(method, this.locks, unguarded));
   }
 
   /** The idempotent methods and routes of the application. */
@@ -300,30 +284,6 @@ export class DecoratedProviders implements OnModuleInit, OnApplicationBootstrap 
     this.automaticGuard.install();
     const unguarded = unguardedEntitiesIn(this.modules);
     return unguarded.length === 0 || callsGuardDataSource(this.modules) ? [] : [missingGuard(unguarded)];
-  }
-
-  #audit(): readonly AuditedMethod<Warning>[] {
-    const methods = auditOf(
-      this.#checked,
-      this.locks,
-      unguardedEntitiesIn(this.modules),
-      this.routes?.methods,
-    );
-    if (!hasScopedDataSource(this.modules)) return methods;
-    // Its factory may add a guard. If it does not, the first write of a fenced entity is rejected.
-    return methods.map((method) => ({
-      ...method,
-      warnings: method.warnings.filter(({ code }) => code !== 'METHOD_UNFENCED'),
-    }));
-  }
-
-  /**
-   * Warns if a locked or idempotent method passes a function to an in-process queue, which may run it with another
-   * call's lock. It needs the instance, because the queues in its properties exist only after construction.
-   */
-  #warnOfQueues(instance: unknown): void {
-    if (typeof instance !== 'object' || instance === null) return;
-    for (const warning of queuedFunctions(instance, { isContextKept, contextWasKept })) raise(warning);
   }
 
   #visitAll(): void {

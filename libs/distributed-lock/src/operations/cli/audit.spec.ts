@@ -1,90 +1,28 @@
-import { Controller, Get, Module, Param, Post } from '@nestjs/common';
-import { NestFactory } from '@nestjs/core';
+import { Controller, Module } from '@nestjs/common';
 import { Cron } from '@nestjs/schedule';
 
 import { LockService } from '../../locks/index.js';
-import type { Fence, Lease } from '../../core/index.js';
-import { CurrentLease, IdempotencyKey, Idempotent, Locked } from '../../nest/index.js';
+import type { Fence } from '../../core/index.js';
+import { Idempotent, Locked } from '../../nest/index.js';
 import { DistributedLockModule } from '../../module/index.js';
-import type { LockAudit } from '../../checks/index.js';
 import { memoryIdempotencyStore, memoryStore } from '../../stores/memory/index.js';
 import { reportOn, rootModuleIn } from './audit.js';
 
-const keep = async (row: unknown): Promise<unknown> => row;
-const rows = { save: keep, softRemove: keep, restore: keep, recover: keep };
-
-class Careful {
+class Billing {
   @Locked('invoice:<id>')
-  async pay(id: string): Promise<unknown> {
-    return rows.save({ id });
+  async pay(id: string): Promise<string> {
+    return id;
   }
 
   @Idempotent('payment:<id>')
   @Locked('account:<id>')
-  async charge(id: string, @IdempotencyKey() key?: string, @CurrentLease() lease?: Lease): Promise<unknown> {
-    const signal = AbortSignal.any([(lease as Lease).signal, AbortSignal.timeout(10_000)]);
-    await fetch('https://bank.example', { signal, headers: { key: String(key) } });
-    return rows.save({ id });
+  async charge(id: string): Promise<string> {
+    return id;
   }
-
-  @Locked('report')
-  async write(): Promise<void> {}
 
   @Cron('0 * * * *')
   @Locked('mailer')
-  async sendMails(): Promise<unknown> {
-    return rows.save({ id: 1 });
-  }
-}
-
-class Careless {
-  @Locked('invoices')
-  async payOne(id: string): Promise<string> {
-    return id;
-  }
-
-  @Locked('export:<id>')
-  async send(id: string): Promise<void> {
-    await fetch(`https://archive.example/${id}`);
-  }
-
-  @Locked('order:<id>')
-  async save(id: string): Promise<unknown> {
-    return rows.save({ id });
-  }
-}
-
-/** Late writes, too, although they only change when a row was deleted. */
-class Bin {
-  @Locked('order:<id>')
-  async throwAway(id: string): Promise<unknown> {
-    return rows.softRemove({ id });
-  }
-
-  @Locked('order:<id>')
-  async takeBack(id: string): Promise<unknown> {
-    return rows.restore({ id });
-  }
-
-  @Locked('order:<id>')
-  async takeAllBack(id: string): Promise<unknown> {
-    return rows.recover([{ id }]);
-  }
-}
-
-@Controller('orders')
-class Orders {
-  @Post(':id/pay')
-  @Locked('order:<id>')
-  async pay(@Param('id') id: string): Promise<string> {
-    return id;
-  }
-
-  @Get(':id')
-  @Locked('order:<id>')
-  async read(@Param('id') id: string): Promise<string> {
-    return id;
-  }
+  async sendMails(): Promise<void> {}
 }
 
 /** Simulates a database that rejects stale writes to invoices. */
@@ -117,86 +55,30 @@ describe('the audit of an application', () => {
     expect(text).toMatch(/Exports.write: its retry runs again, and repeats .*attempt\.transaction\(\)/);
   });
 
-  it('does not warn about correct methods', async () => {
-    @Module({ imports: [locking()], providers: [Careful, fencing] })
+  it('lists what protects each locked method', async () => {
+    @Module({ imports: [locking()], providers: [Billing, fencing] })
     class Root {}
     const { text, data, isFine } = await reportOn(Root);
-    expect([isFine, text]).toEqual([true, expect.stringContaining('Nothing to warn of.')]);
+    expect(isFine).toBe(true);
+    expect(text).toContain(
+      'invoice:<id>; store default; stale writes to Invoice are rejected; not idempotent',
+    );
+    expect(text).toContain('account:<id>; store default; no guarded table; idempotent');
     expect(data).toMatchObject([
-      {
-        method: 'Careful.pay',
-        keys: ['invoice:<id>'],
-        guards: ['Invoice'],
-        isIdempotent: false,
-        warnings: [],
-      },
-      { method: 'Careful.charge', keys: ['account:<id>'], guards: [], isIdempotent: true, warnings: [] },
-      { method: 'Careful.write', keys: ['report'], warnings: [] },
-      { method: 'Careful.sendMails', keys: ['mailer'], warnings: [] },
+      { method: 'Billing.pay', keys: ['invoice:<id>'], guards: ['Invoice'], isIdempotent: false },
+      { method: 'Billing.charge', keys: ['account:<id>'], guards: [], isIdempotent: true },
+      { method: 'Billing.sendMails', keys: ['mailer'], rerunsTicks: false },
     ]);
-  });
-
-  it('finds each mistake, names the method, and says what to write', async () => {
-    @Module({ imports: [locking()], controllers: [Orders], providers: [Careless] })
-    class Root {}
-    const { text, isFine } = await reportOn(Root);
-    expect(isFine).toBe(false);
-    const warnings = text.split('\n').filter((line) => line.startsWith('- '));
-    expect(warnings.sort()).toEqual([
-      expect.stringMatching(/^- Careless\.payOne: all calls wait .*'invoices:<id>'/),
-      expect.stringMatching(/^- Careless\.save: it writes.*@FencedBy\('order:<column>'\)/),
-      expect.stringMatching(/^- Careless\.send: it calls fetch.*AbortSignal\.timeout/),
-      expect.stringMatching(/^- Orders\.pay: .*@Idempotent\(\)/),
-    ]);
-  });
-
-  it('sees that rows are thrown away and taken back', async () => {
-    @Module({ imports: [locking()], providers: [Bin] })
-    class Root {}
-    const { data } = await reportOn(Root);
-    const warned = (data as LockAudit['audit']).filter(({ warnings }) => /it writes/.test(warnings.join()));
-    expect(warned.map(({ method }) => method)).toEqual(['Bin.throwAway', 'Bin.takeBack', 'Bin.takeAllBack']);
-  });
-
-  it('is in the log of an application that starts while you develop', async () => {
-    @Module({ imports: [locking()], controllers: [Orders], providers: [Careless, fencing] })
-    class Root {}
-    const warned: string[] = [];
-    const logger = { log: () => 0, error: () => 0, warn: (message: string) => void warned.push(message) };
-    const environment = process.env['NODE_ENV'];
-    for (const [name, warnings] of [
-      [
-        'development',
-        [
-          '[FETCH_WITHOUT_TIMEOUT] Careless.send',
-          '[LOCKED_ROUTE_NOT_IDEMPOTENT] Orders.pay',
-          '[METHOD_UNFENCED] Careless.save',
-          '[ONE_LOCK_FOR_ALL] Careless.payOne',
-        ],
-      ],
-      ['production', []],
-    ] as const) {
-      process.env['NODE_ENV'] = name;
-      const app = await NestFactory.createApplicationContext(Root, { logger });
-      await app.close();
-      expect(
-        warned
-          .splice(0)
-          .flatMap((message) => /^\[\w+\] \w+\.\w+/.exec(message) ?? [])
-          .sort(),
-      ).toEqual(warnings);
-    }
-    process.env['NODE_ENV'] = environment;
   });
 });
 
 it('finds the root module among the other exports of its file', () => {
   @Controller()
   class Api {}
-  @Module({ providers: [Careful] })
-  class Billing {}
-  @Module({ imports: [Billing], controllers: [Api] })
+  @Module({ providers: [Billing] })
+  class Invoices {}
+  @Module({ imports: [Invoices], controllers: [Api] })
   class Root {}
-  expect(rootModuleIn({ Api, Billing, Root })).toBe(Root);
-  expect(rootModuleIn({ default: { Api, Root, Billing } })).toBe(Root);
+  expect(rootModuleIn({ Api, Invoices, Root })).toBe(Root);
+  expect(rootModuleIn({ default: { Api, Root, Invoices } })).toBe(Root);
 });

@@ -61,7 +61,6 @@ export async function reportOn(
     const persistence = app.get<RequiredPersistence>(PERSISTENCE, { strict: false });
     const ofServers = [...(await persistence.mistakes()), ...(await report.failedChecks())];
     const rejected = [...new Set([...ofStores, ...mistakes.rejected, ...ofServers])];
-    const warnings = [...applicationWarnings, ...methods.flatMap((method) => method.warnings)];
     const lines = methods.map(({ method, keys, store, guards, isIdempotent, rerunsTicks }) => {
       const protection =
         guards.length > 0 ? `stale writes to ${guards.join(', ')} are rejected` : 'no guarded table';
@@ -70,11 +69,11 @@ export async function reportOn(
       return `${method}\n  ${keys.join(', ') || 'a function makes its key'}; store ${store}; ${protection}; ${isIdempotent ? 'idempotent' : 'not idempotent'}${ticks}`;
     });
     lines.push(...describeCalls(calls));
-    const shown = [...warnings, ...mistakes.advisory];
+    const shown = [...applicationWarnings, ...mistakes.advisory];
     const found = shown.length > 0 ? shown.map((warning) => `- ${warning}`) : ['Nothing to warn of.'];
     const failsBoot = rejected.length > 0;
     const text = [...lines, '', ...found, ...rejected.map((one) => `The boot fails: ${one}`)].join('\n');
-    return { text, data: methods, isFine: warnings.length === 0 && !failsBoot };
+    return { text, data: methods, isFine: applicationWarnings.length === 0 && !failsBoot };
   } finally {
     if (closes) await app.close();
   }
