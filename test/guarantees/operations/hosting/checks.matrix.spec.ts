@@ -180,4 +180,20 @@ describeWithServers(['postgres'], 'default grants to the roles of a data API', (
     for (const table of TABLES) expect(await rowsOf('authenticated', `TABLE ${table}`)).toEqual([]);
     expect(await doctor(host.url)).toEqual(SILENT);
   });
+
+  describe('that are absent, as for a new table on Supabase', () => {
+    beforeEach(() => host.admin.query(`REVOKE ALL ON ${TABLES.join()} FROM anon, authenticated`));
+
+    it('need no REVOKE', async () => {
+      await payAs('billing_app');
+      expect(await doctor(host.url)).toEqual(SILENT);
+    });
+
+    it("are replaced by the reference's GRANT, so that a payment can switch its role", async () => {
+      const sql = codeBelow('docs/reference/hosting-limits.md', 'Transactions that switch their role');
+      for (const table of TABLES) await rowsOf('billing_app', sql.replaceAll('lock_fence', table));
+      await payAs('authenticated');
+      for (const table of TABLES) expect(await rowsOf('authenticated', `TABLE ${table}`)).toEqual([]);
+    });
+  });
 });
