@@ -1,4 +1,4 @@
-// Runs "A serializer on a replay" of docs/reference/limits.md with Nest's schema serializer.
+// Runs "A serializer on a replay" of docs/idempotency/routes.md with Nest's schema serializer.
 import {
   type ArgumentsHost,
   Controller,
@@ -38,7 +38,7 @@ describe.each(['Express', 'Fastify'] as const)('a serializer that throws, on %s'
     { path: '/good', status: 201, caught: 1, reported: 0 },
     { path: '/broken', status: 500, caught: 2, reported: 2 },
   ])('is reported $reported times for $path and its retry', async ({ path, status, ...expected }) => {
-    const { unlessReplayed } = await exportsOf('docs/reference/limits.md');
+    const { unlessReplayed } = await exportsOf('docs/idempotency/routes.md');
     const counts = { caught: 0, reported: 0 };
     const filter = {
       catch(_error: unknown, host: ArgumentsHost) {
