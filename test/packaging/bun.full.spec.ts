@@ -126,7 +126,7 @@ describeWithServers(['postgres', 'redis'], `the guide's application on Bun ${VER
     const folder = createProject();
     const variables = {
       DATABASE_URL: opened.server(await startPostgres()).url,
-      REDIS_URL: opened.server(await startRedis()).url,
+      LOCK_STORE: opened.server(await startRedis()).url, // so that ioredis runs on Bun too
     };
     const one = await startReplica(folder, variables);
     const two = await startReplica(folder, variables);

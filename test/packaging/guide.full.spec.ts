@@ -1,13 +1,7 @@
 import { mkdtempSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import {
-  describeWithServers,
-  startPostgres,
-  startRedis,
-  type PostgresServer,
-  type RedisServer,
-} from '../support/servers/index.js';
+import { describeWithServers, startPostgres, type PostgresServer } from '../support/servers/index.js';
 import { GuideProject } from './guide-project.js';
 import { GIT_URL, packLibrary, type PackedLibrary } from './packed-library.js';
 
@@ -22,27 +16,26 @@ let library: PackedLibrary;
 beforeAll(() => void (library = packLibrary()));
 afterAll(() => library.remove());
 
-describeWithServers(['postgres', 'redis'], 'the guide, in a project from the newest `nest new`', () => {
+describeWithServers(['postgres'], 'the guide, in a project from the newest `nest new`', () => {
   describe('from the tarball', () => testGuide(() => library.tarball));
   describe('from a git URL', () => testGuide(() => GIT_URL));
 });
 
 function testGuide(source: () => string): void {
   let postgres: PostgresServer;
-  let redis: RedisServer;
   let project: GuideProject;
 
   beforeAll(async () => {
-    [postgres, redis] = await Promise.all([startPostgres(), startRedis({ appendOnly: true })]);
+    postgres = await startPostgres();
     const folder = mkdtempSync(join(library.folder, 'guide-'));
     project = new GuideProject('docs/start/guide.md', folder, source(), {
       DATABASE_URL: postgres.url,
       LOCK_NAMESPACE: 'shop-dev',
-      REDIS_URL: redis.url,
+      LOCK_STORE: postgres.url,
     });
   });
   afterEach(() => project.killReplicas());
-  afterAll(() => Promise.all([postgres.stop(), redis.stop()]));
+  afterAll(() => postgres.stop());
 
   // This test must run first, because the guide's commands order product 1 and expect its initial stock.
   it('replays an order to its user, and sends each report once, on two replicas', async () => {
@@ -63,8 +56,8 @@ function testGuide(source: () => string): void {
     expect([...one.lines(WARNING), ...two.lines(WARNING)]).toEqual([]);
   });
 
-  it('passes its four tests, and that of the template', () => {
-    expect(project.shell(['NO_COLOR=1 npm test'])).toMatch(/Tests\s+5 passed/);
+  it('passes its two tests, and that of the template', () => {
+    expect(project.shell(['NO_COLOR=1 npm test'])).toMatch(/Tests\s+3 passed/);
   });
 }
 

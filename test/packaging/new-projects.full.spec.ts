@@ -1,8 +1,8 @@
 import { join } from 'node:path';
 import { stepsOf } from '../architecture/document-code.js';
-import { BOOK, FOR_ROOT, IMPORTS, PAY, VARIABLES } from '../support/readme.js';
+import { BOOK, FOR_ROOT, IMPORTS, ORDER, PAY, VARIABLES } from '../support/readme.js';
 import { describeWithServers, startRedis, type RedisServer } from '../support/servers/index.js';
-import { IDEMPOTENT, SCHEDULED } from './members.js';
+import { SCHEDULED } from './members.js';
 import { installTools, NewProject } from './new-project.js';
 import { GIT_URL, packLibrary, type PackedLibrary } from './packed-library.js';
 
@@ -213,8 +213,8 @@ describe('a new project', () => {
         addMember(
           project,
           'src/app.controller.ts',
-          `import { randomUUID } from 'node:crypto'; import { Idempotent } from 'nestjs-distributed-lock';`,
-          IDEMPOTENT,
+          `import { Idempotent } from 'nestjs-distributed-lock';`,
+          ORDER,
         );
         addToModule(
           project,

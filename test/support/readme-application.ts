@@ -2,9 +2,8 @@
 
 /** The TypeScript files of that application. It needs `DATABASE_URL`, and the variables of the README. */
 export function readmeApplication(readme: string) {
-  const [, pay, loans = ''] = [...readme.matchAll(/^```(?:typescript|ts)\n(.*?)^```$/gms)].map(
-    ([, code]) => code,
-  );
+  const blocks = [...readme.matchAll(/^```(?:typescript|ts)\n(.*?)^```$/gms)].map(([, code]) => code);
+  const [pay, loans = ''] = blocks.slice(-2);
   const added = (pattern: RegExp) => readme.match(pattern)!.join('\n');
   const guard = readme.includes('DistributedLockTypeOrmModule')
     ? 'DistributedLockTypeOrmModule.forRoot(),'

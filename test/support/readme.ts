@@ -6,10 +6,10 @@ import { REPOSITORY } from '../architecture/repository-files.js';
 
 const README = readFileSync(join(REPOSITORY, 'README.md'), 'utf8');
 
-/** The method of the first screen, its route, and the file with the entities and the method that books once. */
-export const [BOOK, PAY, LOANS] = [...README.matchAll(/^```(?:typescript|ts)\n(.*?)^```$/gms)].map(
+/** The first route, the first service method, its route, and the file with the entities and the method that books once. */
+export const [ORDER, BOOK, PAY, LOANS] = [...README.matchAll(/^```(?:typescript|ts)\n(.*?)^```$/gms)].map(
   ([, code]) => code,
-) as [string, string, string];
+) as [string, string, string, string];
 
 /** The lines that the README adds to the top of `app.module.ts`. */
 export const IMPORTS = README.match(/(?<=^\+)import .*/gm)!.join('\n');
