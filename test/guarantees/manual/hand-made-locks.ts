@@ -1,9 +1,9 @@
 // The hand-made locks that docs/start/patterns.md replaces, and the replacements that it gives only as options.
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Injectable, type INestApplicationContext } from '@nestjs/common';
+import { HttpException, Injectable, type INestApplicationContext } from '@nestjs/common';
 import { NestFactory } from '@nestjs/core';
 import { Redis } from 'ioredis';
-import { DistributedLockModule, Locked, LockService } from 'nestjs-distributed-lock';
+import { DistributedLockModule, Idempotent, Locked, LockService } from 'nestjs-distributed-lock';
 import { DataSource } from 'typeorm';
 
 const scriptModule = () => ({
@@ -116,6 +116,22 @@ export class Alerts {
   async work(_id: string) {}
 }
 
+@Injectable()
+export class LoginCodes {
+  @Locked('login-code:<id>', {
+    minHoldMs: 60_000,
+    waitMs: 0,
+    onBusy: () => {
+      throw new HttpException('Try again later', 429);
+    },
+  })
+  async send(id: string) {
+    await this.work(id);
+  }
+
+  async work(_id: string) {}
+}
+
 export class OldEvents {
   constructor(private readonly old: RedisLock) {}
 
@@ -127,6 +143,16 @@ export class OldEvents {
       await this.old.unlock(`event:${id}`);
       throw error;
     }
+  }
+
+  async work(_id: string) {}
+}
+
+@Injectable()
+export class Events {
+  @Idempotent('event:<id>', { retentionMs: 3_600_000, fingerprint: false })
+  async handle(id: string) {
+    await this.work(id);
   }
 
   async work(_id: string) {}
@@ -153,6 +179,28 @@ export class OldRates {
     } finally {
       await this.old.unlock(`fill-rate:${id}`);
     }
+  }
+
+  async work(_id: string) {
+    return '1.08';
+  }
+}
+
+@Injectable()
+export class Rates {
+  constructor(private readonly cache: Redis) {}
+
+  async get(id: string) {
+    return (await this.cache.get(`rate:${id}`)) ?? this.fill(id);
+  }
+
+  @Locked('fill-rate:<id>', { ttlMs: 30_000, waitMs: 60_000 })
+  async fill(id: string) {
+    const cached = await this.cache.get(`rate:${id}`);
+    if (cached !== null) return cached; // the previous owner has filled it
+    const rate = await this.work(id);
+    await this.cache.set(`rate:${id}`, rate, 'EX', 300);
+    return rate;
   }
 
   async work(_id: string) {

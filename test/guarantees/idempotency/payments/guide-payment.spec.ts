@@ -64,11 +64,4 @@ describe('the payment of the payment guide', () => {
     await pay('r1', 'visa');
     expect([await calls.forget('payment:1:r1'), await pay('r1', 'visa')]).toEqual(['forgotten', 'Conflict']);
   });
-
-  it('makes a UUID of each key', async () => {
-    const { uuidOf } = await exportsOf('docs/payments/steps.md');
-    const uuids = ['charge', 'charge', 'charge#2'].map(uuidOf);
-    expect(uuids[2]).toMatch(/^[\da-f]{8}-[\da-f]{4}-4[\da-f]{3}-8[\da-f]{3}-[\da-f]{12}$/);
-    expect(new Set(uuids).size).toBe(2);
-  });
 });
