@@ -122,7 +122,7 @@ const SHORTER_TYPES = /** @type {const} */ ([
 
 const HEAD = `# Options
 
-Your editor shows each option's details. An option that ends in \`Ms\` takes a number of milliseconds. At run time, a string such as \`'5000'\` or \`'30s'\` works too, so you can pass a value of \`ConfigService\`. Its unit is \`ms\`, \`s\`, \`m\`, \`h\` or \`d\`. The types accept only numbers. A flag also takes the strings \`'true'\`, \`'false'\`, \`'1'\` and \`'0'\`. An unknown option or an invalid value throws \`LOCK_CONFIG_INVALID\`.
+Your editor shows each option's details. An option that ends in \`Ms\` takes a \`Duration\`: a number of milliseconds, or a string such as \`'30s'\` or \`'5000'\`. Its unit is \`ms\`, \`s\`, \`m\`, \`h\` or \`d\`. For a setting, write \`config.get<Duration>('LOCK_TTL')\`. A flag also takes the strings \`'true'\`, \`'false'\`, \`'1'\` and \`'0'\`. An unknown option or an invalid value throws \`LOCK_CONFIG_INVALID\`.
 `;
 
 /** @returns {string} the page: a heading for each function, and a paragraph for each of its options */

@@ -80,7 +80,11 @@ export class Customers {
     }
   }
 
-  async #locked(call: Call, key: string, options: LockOptions): Promise<void> {
+  async #locked(
+    call: Call,
+    key: string,
+    options: LockOptions & { readonly waitMs?: number; readonly minHoldMs?: number },
+  ): Promise<void> {
     const { witness, lockServer } = this.around;
     const line = this.#lines.get(key) ?? [];
     this.#lines.set(key, line);

@@ -123,7 +123,7 @@ describeOnDatabases(['postgres', 'mariadb'], 'migrations at boot', (start) => {
   });
 
   it('are named by the error about a missing table', async () => {
-    const { locks } = await storesAt(opened.server(await start()).place, { migrationMs: 0 });
+    const { locks } = await storesAt(opened.server(await start()).place, { migrationMs: '0s' });
     await expect(opened.store(locks).open?.()).rejects.toThrow(
       /\. If your migrations .* store: { url, createTables: true }\. Without TypeORM, .* schema \w+$/,
     );

@@ -271,8 +271,8 @@ export class RejectedOptions {
   @Locked('x', { ttl: 5, waitMs: 1 })
   async unknownOption(): Promise<void> {}
 
-  // @ts-expect-error -- a number of milliseconds
-  @Locked('x', { ttlMs: '5s' })
+  // @ts-expect-error -- there is no such unit
+  @Locked('x', { ttlMs: '5 seconds' })
   async text(): Promise<void> {}
 
   // @ts-expect-error -- the modes of a lock come with another version

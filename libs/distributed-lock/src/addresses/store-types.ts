@@ -3,7 +3,7 @@
 
 import type { ConnectionOptions } from 'node:tls';
 
-import type { Fence, LockStore } from '../core/index.js';
+import type { Duration, Fence, LockStore } from '../core/index.js';
 import type { IdempotencyStore } from '../idempotency/index.js';
 
 /** The result of {@link storesAt}. The caller closes both stores. */
@@ -128,5 +128,5 @@ export interface StoresAtOptions extends StoreUrlOptions {
    * SQL: how long `LockService.open()` waits for a migration that is still creating the tables, before it fails.
    * Default 10 000.
    */
-  readonly migrationMs?: number;
+  readonly migrationMs?: Duration;
 }

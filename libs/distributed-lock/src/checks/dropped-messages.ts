@@ -107,7 +107,7 @@ function endlessRequeues(
       `After a crash, ${method.label} does not run again. ${own ? 'Its message would' : `If ${label} calls it, its message would`} ` +
       `be requeued without end, and block the queue. Give the queue a dead-letter exchange, and ${CONFIRMATION} ` +
       `Then give ${label} this option: errorHandler: (channel, message, error) => ` +
-      "channel.nack(message, false, !hasCode(error, 'IDEMPOTENCY_OUTCOME_UNKNOWN'))." +
+      "channel.reject(message, !hasCode(error, 'IDEMPOTENCY_OUTCOME_UNKNOWN'))." +
       (own ? '' : ' If it calls no such method, give it errorHandler: requeueErrorHandler instead.')
     );
   });

@@ -1,6 +1,8 @@
 // Deletes expired records and commit markers in batches, once or periodically. `IdempotencyService.purge()` and `purgeEvery()` call it.
 
 import {
+  convertOptions,
+  type Duration,
   applyRules,
   hasCode,
   jittered,
@@ -24,7 +26,7 @@ export interface PurgeOptions {
   /** How many records one statement deletes. Default 1 000. */
   readonly batchSize?: number;
   /** The pause between statements, which lets other writers proceed. Default 50. */
-  readonly pauseMs?: number;
+  readonly pauseMs?: Duration;
   /** Stops the purge after the current statement. */
   readonly signal?: AbortSignal;
 }
@@ -72,7 +74,7 @@ export class Purges {
 
   /** Only one process purges at a time. The others do not wait for it. */
   async purge(locks: LockService, options: PurgeOptions): Promise<number> {
-    const { batchSize, pauseMs, signal } = applyRules(options, RULES);
+    const { batchSize, pauseMs, signal } = applyRules(convertOptions(options, RULES), RULES);
     const signals = signal ? [signal, this.closing] : [this.closing];
     try {
       return await locks.withLock(PURGE_KEY, { waitMs: 0, outageWaitMs: 0, tenant: null }, async (lease) => {

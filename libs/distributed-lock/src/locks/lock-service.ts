@@ -2,6 +2,7 @@
 // the acquisition to one `StoreLocks` (../core/acquisition/acquiring.ts) for each store.
 
 import {
+  type InMilliseconds,
   acquireAll,
   type AcquireCommand,
   beginCall,
@@ -60,6 +61,7 @@ import {
   ACQUIRE_RULES,
   type AcquireOptions,
   type AnyWithLockOptions,
+  type CallOptions,
   LOCATION_RULES,
   type LockedWork,
   type LockServiceOptions,
@@ -98,7 +100,7 @@ export class LockService {
   readonly fences: Fences;
   /** @internal */
   readonly runtime: Runtime;
-  #defaults: LockDefaults;
+  #defaults: InMilliseconds<LockDefaults>;
   readonly #warnings: ChainWarnings;
   #closed: Promise<void> | undefined;
 
@@ -258,7 +260,7 @@ export class LockService {
   /** @internal See {@link StoreLocks.acquireAhead}. */
   acquireAhead(
     key: KeyInput,
-    options: LockOptions,
+    options: CallOptions,
     timeoutMs: number,
     command: AcquireCommand,
   ): (() => void) | undefined {
@@ -400,7 +402,7 @@ export class LockService {
     await (this.#closed ??= this.runtime.closeStores());
   }
 
-  #completeDefaults(isOpen: boolean): LockDefaults {
+  #completeDefaults(isOpen: boolean): InMilliseconds<LockDefaults> {
     const {
       ttlMs,
       waitMs,
@@ -411,11 +413,7 @@ export class LockService {
   }
 
   /** Checks key and options, before anything is sent. */
-  #requestFor(
-    keyInput: KeyInput,
-    options: AnyWithLockOptions,
-    releasedBy: HoldOptions['releasedBy'],
-  ): LockRequest {
+  #requestFor(keyInput: KeyInput, options: CallOptions, releasedBy: HoldOptions['releasedBy']): LockRequest {
     const locks = this.runtime.locksOf(options.store);
     const timing = resolveTiming(options, this.#defaults, locks.store);
     const { key, template } = labelledKey(keyInput);
@@ -447,7 +445,7 @@ export class LockService {
     };
   }
 
-  #checkTransaction(key: KeysInput, options: WithLockOptions): UntrackedCall | undefined {
+  #checkTransaction(key: KeysInput, options: CallOptions): UntrackedCall | undefined {
     if (options.lease !== undefined || !mustOutlastTransaction(options)) return undefined;
     const templates = (): string[] => (isList(key) ? key : [key]).map((one) => labelledKey(one).template);
     return this.runtime.transactions.untracked.check('withLock()', [options.transaction], () =>
@@ -455,13 +453,13 @@ export class LockService {
     );
   }
 
-  #contextFor({ transaction }: WithLockOptions): RunInContext | undefined {
+  #contextFor({ transaction }: CallOptions): RunInContext | undefined {
     if (transaction === undefined) return undefined;
     return this.runtime.transactions.contextFor(transaction);
   }
 
   /** Acquires the lock, or resumes it if the caller's transaction retains it. Once this resolves, the work may begin. */
-  #take(request: LockRequest, { transaction }: WithLockOptions): Promise<Hold> {
+  #take(request: LockRequest, { transaction }: CallOptions): Promise<Hold> {
     const locks = this.runtime.locksOf(request.store);
     requireReleaseAfterCommit(this.runtime.transactions, request);
     const advice = this.#warnings.beforeTaking(request, locks.store);
@@ -480,7 +478,7 @@ export class LockService {
 
   async #withLocks<T>(
     requests: readonly LockRequest[],
-    options: WithLockOptions,
+    options: CallOptions,
     work: LockedWork<T>,
   ): Promise<T> {
     const { lease: passed, waitMs } = options;
@@ -497,7 +495,7 @@ export class LockService {
     return runUnderAll([...runs, ...joins], (run, inner) => run(inner), work);
   }
 
-  #takeAll(requests: readonly LockRequest[], options: LockOptions): Promise<readonly Hold[]> {
+  #takeAll(requests: readonly LockRequest[], options: CallOptions): Promise<readonly Hold[]> {
     return acquireAll(
       withSecondKeys(requests),
       (request) => this.#take(request, options),
@@ -507,7 +505,7 @@ export class LockService {
 
   #requestsFor(
     keys: readonly KeyInput[],
-    options: WithLockOptions,
+    options: CallOptions,
     releasedBy: HoldOptions['releasedBy'],
   ): readonly LockRequest[] {
     const isLimited = releasedBy === 'library' && options.lease === undefined;

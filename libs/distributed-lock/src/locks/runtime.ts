@@ -1,6 +1,7 @@
 // The services of one application. `LockService` creates it, and all products reach it through `locks.runtime`.
 
 import {
+  type InMilliseconds,
   BootWait,
   type Clock,
   DEFAULT_STORE,
@@ -50,11 +51,11 @@ export class Runtime {
   /** The namespace for `TableClaims`. It is empty without one, and undefined with `otherNamespaces: 'ignore'`. */
   readonly claimedNamespace: string | undefined;
   /** The defaults that the application has set. */
-  readonly defaults: LockDefaults;
+  readonly defaults: InMilliseconds<LockDefaults>;
   readonly #locks = new Map<string, StoreLocks>();
   readonly #releases: Releases;
 
-  constructor(options: LockServiceOptions) {
+  constructor(options: InMilliseconds<LockServiceOptions>) {
     const events = (this.events = options.events ?? new LockEventHub());
     const clock = (this.clock = options.clock ?? systemClock);
     const releases = (this.#releases = new Releases(clock));

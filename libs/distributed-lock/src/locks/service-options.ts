@@ -1,6 +1,7 @@
 // The options of `LockService` and of its methods, with their validation rules.
 
 import {
+  type InMilliseconds,
   type Clock,
   type CommandFlags,
   type ForcedRelease,
@@ -103,7 +104,12 @@ export const WITH_LOCK_RULES: OptionRules<AnyWithLockOptions> = {
   hasFallback: 'any',
 };
 
+/** The options of one call, converted. */
+export type CallOptions = InMilliseconds<AnyWithLockOptions>;
+
 /** `@Locked` has validated its options once, so its calls do not repeat that. */
-export function readWithLockOptions(written: AnyWithLockOptions): AnyWithLockOptions {
-  return written.hasFallback === undefined ? readOptions('withLock()', written, WITH_LOCK_RULES) : written;
+export function readWithLockOptions(written: AnyWithLockOptions): CallOptions {
+  return written.hasFallback === undefined
+    ? readOptions('withLock()', written, WITH_LOCK_RULES)
+    : (written as CallOptions);
 }

@@ -22,7 +22,7 @@ import { UnguardedEntities } from '../checks/index.js';
 import { logOutages, watchApplications, isUnderTest, idempotencyOf, LockEvents } from '../nest/index.js';
 import { admitDisconnects } from './shutdown/gateway-disconnects.js';
 import { warnOfLostLocks } from './lost-locks.js';
-import { LOCK_OPTIONS, MODULE_RULES, type DistributedLockOptions } from './module-options.js';
+import { LOCK_OPTIONS, MODULE_RULES, type ModuleOptions } from './module-options.js';
 import { QueueWorkers } from './shutdown/queue-workers.js';
 import { Shutdown } from './shutdown-steps.js';
 import { hasOtherListener } from './shutdown/termination-signal.js';
@@ -43,7 +43,7 @@ export class LockLifecycle implements OnModuleInit, OnApplicationBootstrap {
   constructor(
     @Inject(LockService) private readonly locks: LockService,
     @Inject(LockEvents) events: LockEvents,
-    @Inject(LOCK_OPTIONS) private readonly options: DistributedLockOptions,
+    @Inject(LOCK_OPTIONS) private readonly options: ModuleOptions,
     @Inject(ModulesContainer) private readonly modules: ModulesContainer,
     @Inject(Campaigns) private readonly campaigns: Campaigns,
     @Inject(UnguardedEntities) private readonly unguarded: UnguardedEntities,

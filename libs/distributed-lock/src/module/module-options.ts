@@ -4,6 +4,8 @@ import type { InjectionToken, ModuleMetadata, OptionalFactoryDependency, Type } 
 
 import type { StoreUrl } from '../addresses/index.js';
 import {
+  type InMilliseconds,
+  type Duration,
   convertOptions,
   LOCK_DEFAULT_RULES,
   readOptions,
@@ -90,12 +92,12 @@ export interface DistributedLockOptions {
    *
    * After that, the boot fails. A wrong password or certificate, or a missing table, fails at once. Default 30 000.
    */
-  readonly bootWaitMs?: number;
+  readonly bootWaitMs?: Duration;
   /**
    * How long running work may continue at shutdown. Work that takes longer loses its locks, as in a crash, so set this
    * to twice your slowest work. Default 10 000.
    */
-  readonly shutdownGraceMs?: number;
+  readonly shutdownGraceMs?: Duration;
   /**
    * A shutdown also finishes accepted work, such as event listeners. With `false`, it rejects all new calls. Default true.
    *
@@ -257,8 +259,11 @@ export function checkAsyncOptions(given: AsyncLockOptions): void {
   readOptions('DistributedLockModule.forRootAsync()', given, ASYNC_RULES);
 }
 
+/** The module's options, checked and converted. */
+export type ModuleOptions = InMilliseconds<DistributedLockOptions>;
+
 /** @throws {LockConfigInvalidError} names the option and says what to write */
-export function checkOptions(given: DistributedLockOptions = {}): DistributedLockOptions {
+export function checkOptions(given: DistributedLockOptions = {}): ModuleOptions {
   const options = readOptions('DistributedLockModule', given, MODULE_RULES);
   if (options.stores && 'default' in options.stores) {
     throw invalidOption('stores.default has the name of the option store. Write it there, or rename it');
@@ -283,7 +288,7 @@ export function checkOptions(given: DistributedLockOptions = {}): DistributedLoc
 export function checkFactoryOptions(
   made: (DistributedLockOptions & StaticLockOptions) | undefined,
   beside: StaticLockOptions,
-): DistributedLockOptions {
+): ModuleOptions {
   const misplaced = (['idempotentRoutes', 'httpExceptions'] as const).filter(
     (name) => made?.[name] !== undefined && made[name] !== beside[name],
   );

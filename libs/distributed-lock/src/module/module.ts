@@ -50,6 +50,7 @@ import {
   type AsyncLockOptions,
   type DistributedLockOptions,
   type DistributedLockOptionsFactory,
+  type ModuleOptions,
   type StaticLockOptions,
 } from './module-options.js';
 import { openLocks } from './open-stores.js';
@@ -122,11 +123,7 @@ function registration(
       {
         provide: LockService,
         inject: [LOCK_OPTIONS, ModulesContainer, LazyModuleLoader],
-        useFactory: async (
-          given: DistributedLockOptions,
-          modules: ModulesContainer,
-          loader: LazyModuleLoader,
-        ) => {
+        useFactory: async (given: ModuleOptions, modules: ModulesContainer, loader: LazyModuleLoader) => {
           requireOneRegistration(modules);
           rejectModuleOverride(loader);
           const locks = await openLocks(
@@ -172,7 +169,7 @@ function registration(
  * Applies the module options `outerTransaction` and `idempotency.caller` even if a test has replaced the
  * `LockService`.
  */
-function configure({ self: locks }: LockService, options: DistributedLockOptions): true {
+function configure({ self: locks }: LockService, options: ModuleOptions): true {
   if (options.outerTransaction === 'ignore') locks.runtime.transactions.untracked.isIgnored = true;
   const app = idempotencyOf(locks);
   if (app && !hasCaller(app)) Object.assign(app, callerSettings(options.idempotency?.caller));
@@ -190,7 +187,7 @@ function asyncProviders(options: AsyncLockOptions): Provider[] {
     const make = useFactory as (
       ...dependencies: unknown[]
     ) => DistributedLockOptions | Promise<DistributedLockOptions>;
-    const checked = async (_warnings: unknown, ...dependencies: unknown[]): Promise<DistributedLockOptions> =>
+    const checked = async (_warnings: unknown, ...dependencies: unknown[]): Promise<ModuleOptions> =>
       checkFactoryOptions(await make(...dependencies), options);
     return [{ provide: LOCK_OPTIONS, inject: [ApplicationWarnings, ...inject], useFactory: checked }];
   }

@@ -20,7 +20,7 @@ import {
   invalidOption,
   lockServiceOptionsIn,
   MODULE_RULES,
-  type DistributedLockOptions,
+  type ModuleOptions,
   type StoreSource,
 } from './module-options.js';
 
@@ -41,10 +41,7 @@ const NAMESPACE_UNDEFINED =
  *
  * @param needsRecords whether the application has idempotent methods or routes
  */
-export async function openLocks(
-  options: DistributedLockOptions,
-  needsRecords: () => boolean,
-): Promise<LockService> {
+export async function openLocks(options: ModuleOptions, needsRecords: () => boolean): Promise<LockService> {
   const { idempotency } = options;
   const source = configuredSource(options.store);
   const recordSource = configuredSource(idempotency?.store);
@@ -108,10 +105,7 @@ export async function openLocks(
  * because the client of an application that only locks may lack their permissions. It does not replace
  * `idempotency: { store: undefined }` either: an unset variable would silently move the records.
  */
-function recordsFollowLocks(
-  { store, idempotency }: DistributedLockOptions,
-  needsRecords: () => boolean,
-): boolean {
+function recordsFollowLocks({ store, idempotency }: ModuleOptions, needsRecords: () => boolean): boolean {
   if (isUrl(store)) return true;
   return idempotency ? !('store' in idempotency) : needsRecords();
 }

@@ -25,7 +25,7 @@ import {
   MessageConsumers,
 } from '../nest/index.js';
 import { HookBarrier } from './shutdown/hook-barrier.js';
-import { MODULE_RULES, type DistributedLockOptions } from './module-options.js';
+import { MODULE_RULES, type ModuleOptions } from './module-options.js';
 import type { QueueWorkers } from './shutdown/queue-workers.js';
 import { unlessTimersAreFrozen } from './shutdown/real-clock.js';
 import { ShutdownHooks } from './shutdown/shutdown-hooks.js';
@@ -60,7 +60,7 @@ export class Shutdown {
 
   constructor(
     private readonly app: Application,
-    { finishOnShutdown = MODULE_RULES.finishOnShutdown.default, shutdownGraceMs }: DistributedLockOptions,
+    { finishOnShutdown = MODULE_RULES.finishOnShutdown.default, shutdownGraceMs }: ModuleOptions,
   ) {
     const { lifecycle, clock } = app.locks.runtime;
     this.#graceMs = shutdownGraceMs ?? MODULE_RULES.shutdownGraceMs.default;

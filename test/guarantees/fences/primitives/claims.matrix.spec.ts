@@ -46,6 +46,13 @@ describeOnEachDatabase('Claims of rows', (start, dialect) => {
       expect((await countOf()).every((times) => times === 1)).toBe(true);
     });
 
+    it('takes its TTL with a unit', async () => {
+      await add(1);
+      expect(await leaseBatch(jobs(), { ...ready(1), ttlMs: '1h' })).toHaveLength(1);
+      const [{ claim }] = await jobs().find();
+      expect(Math.round((Number(claim.untilMs) - Date.now()) / 60_000)).toBe(60);
+    });
+
     it('takes rows in their order, at most `limit`, and returns their tokens', async () => {
       await add(5);
       const first = await lease(source, LONG_MS, 2);

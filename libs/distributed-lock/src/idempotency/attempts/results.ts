@@ -5,7 +5,12 @@ import type { RunOnceCall } from '../claims/owned-record.js';
 import { resultOmitted } from '../outcomes/idempotency-errors.js';
 import { foreignResult } from '../outcomes/foreign-results.js';
 import { splitOrigin, type CallOrigin } from '../records/call-origin.js';
-import { resolveDefaults, type Attempt, type IdempotencyDefaults } from '../options/idempotency-options.js';
+import {
+  resolveDefaults,
+  type Attempt,
+  type IdempotencyDefaults,
+  type ResolvedDefaults,
+} from '../options/idempotency-options.js';
 import type { ResultEncryption } from '../serialization/encryption.js';
 import type { FinalAnswer, RecordOwner, StoredResult } from '../store/idempotency-store.js';
 import { knownClassesOf } from '../result-classes/known-classes.js';
@@ -180,7 +185,7 @@ export interface ResponseResender {
  * so that a crash in between does not run the work again.
  */
 export class SentResponseStore {
-  readonly #defaults: Required<IdempotencyDefaults>;
+  readonly #defaults: ResolvedDefaults;
 
   constructor(
     private readonly options: {

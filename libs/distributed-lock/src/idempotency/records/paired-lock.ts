@@ -2,6 +2,7 @@
 // `PairedLock` for it, and `Claiming` and `ClaimedWork` send their commands through that.
 
 import {
+  type InMilliseconds,
   isLockKey,
   nextIteration,
   type KeyInput,
@@ -47,7 +48,7 @@ export class PairedLock {
     private readonly stores: PairedStores,
     private readonly locks: LockService,
     readonly key: KeyInput,
-    private readonly options: LockOptions,
+    private readonly options: InMilliseconds<LockOptions>,
   ) {}
 
   /** The text of the key, until the call has sent its first claim. */

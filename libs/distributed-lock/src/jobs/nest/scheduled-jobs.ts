@@ -5,6 +5,7 @@ import { Inject, Injectable } from '@nestjs/common';
 import { ModulesContainer } from '@nestjs/core';
 
 import {
+  type Duration,
   DEFAULT_STORE,
   isError,
   isLockError,
@@ -41,14 +42,14 @@ import { requireDistinctNames, SharedNames } from './shared-names.js';
 export interface ScheduledJobOptions extends Pick<LockOptions, 'store' | 'tenant' | 'ttlMs' | 'maxHoldMs'> {
   /** `'skip'` drops a run while an earlier one is still running. Default: the run waits. */
   readonly onBusy?: 'skip';
-  /** The period in milliseconds, if the callback is for `setInterval()`. Omit it for a `CronJob`. */
-  readonly everyMs?: number;
+  /** The period, if the callback is for `setInterval()`. Omit it for a `CronJob`. */
+  readonly everyMs?: Duration;
   /**
    * At boot, makes up for the latest run that was missed because no replica was up, if that run is at most this old.
    * The maximum is 12 hours. It works only if you start the `CronJob`, and add it to the `SchedulerRegistry`. It cannot
    * be combined with `everyMs`. Default: a missed run is only logged, as `RUN_MISSED`.
    */
-  readonly catchUpMs?: number;
+  readonly catchUpMs?: Duration;
   /**
    * What happens to a run that a crash, a shutdown or a lost lock interrupts. With `'stop'`, its tick has failed, and waits
    * for an operator. With `'rerun'`, a replica runs it again from the start, so it must be safe to repeat. Default `'stop'`.

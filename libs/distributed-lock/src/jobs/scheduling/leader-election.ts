@@ -5,6 +5,8 @@
 // callbacks, one of which could be missed.
 
 import {
+  convertOptions,
+  type Duration,
   backoffMs,
   type BackoffPolicy,
   DEFAULT_STORE,
@@ -34,14 +36,14 @@ import type { LockService } from '../../locks/index.js';
  */
 export type LeaderWork = (lease: Lease) => Promise<unknown>;
 
-/** Options of a leader election. Durations are milliseconds. */
+/** Options of a leader election. */
 export interface LeaderOptions extends Pick<LockOptions, 'ttlMs' | 'store' | 'tenant'> {
   /**
    * How long the work may take to stop after `lease.signal` aborts. After this time, another process may lead even if
    * the work still runs here, so set it above the time that your work needs to stop. After a lost lock, the
    * successor does not wait for it. Default 10 000.
    */
-  readonly graceMs?: number;
+  readonly graceMs?: Duration;
 }
 
 export const LEADER_RULES = {
@@ -110,7 +112,7 @@ export class LeaderElection {
         `This process is a candidate for "${role}" already. Give the second work a role of its own.`,
       );
     }
-    const { graceMs = LEADER_RULES.graceMs.default, ...lock } = options;
+    const { graceMs = LEADER_RULES.graceMs.default, ...lock } = convertOptions(options, LEADER_RULES);
     LEADER_RULES.graceMs.check(graceMs);
     this.locks.checkOptions(lock);
     this.locks.qualify(role, lock.tenant);

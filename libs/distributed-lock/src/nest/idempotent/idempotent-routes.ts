@@ -4,7 +4,12 @@
 import { Module, type DynamicModule } from '@nestjs/common';
 import { InitializeOnPreviewAllowlist, ModulesContainer } from '@nestjs/core';
 
-import { LockConfigInvalidError, readOptions, type OptionRules } from '../../core/index.js';
+import {
+  type InMilliseconds,
+  LockConfigInvalidError,
+  readOptions,
+  type OptionRules,
+} from '../../core/index.js';
 import type { LockService } from '../../locks/index.js';
 import { changesData } from '../framework/nest-common.js';
 import { wrapRoutes, wrapScans } from '../framework/route-patches.js';
@@ -43,7 +48,7 @@ export class IdempotentRoutes {
 
   constructor(
     private readonly modules: ModulesContainer,
-    options: IdempotentOptions,
+    options: InMilliseconds<IdempotentOptions>,
   ) {
     for (const controller of [...modules.values()].flatMap(({ controllers }) => [...controllers.values()])) {
       const prototype = controller.metatype?.prototype as object;

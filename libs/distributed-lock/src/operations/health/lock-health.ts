@@ -5,6 +5,7 @@ import type { HealthIndicatorResult, HealthIndicatorService } from '@nestjs/term
 
 import { LockService } from '../../locks/index.js';
 import {
+  type Duration,
   type OptionRules,
   readSettings,
   STORE_RULE,
@@ -20,7 +21,7 @@ export interface LockHealthOptions {
   /** The name of the store to check. Default `default`. */
   readonly store?: StoreName;
   /** The store is reported as down after this time without a response. Default 1 000. */
-  readonly timeoutMs?: number;
+  readonly timeoutMs?: Duration;
 }
 
 const RULES = {

@@ -3,6 +3,8 @@
 import { randomBytes } from 'node:crypto';
 
 import {
+  type InMilliseconds,
+  type Duration,
   jittered,
   LockConfigInvalidError,
   NativeTokens,
@@ -67,7 +69,7 @@ export interface ConsulStoreOptions {
    * deadline of the last one, even if its session has ended early, as when its agent stops. Default: the lock's TTL, at
    * most 60 000.
    */
-  readonly lockDelayMs?: number;
+  readonly lockDelayMs?: Duration;
   /**
    * The connection limit of this process, at least 2.
    *
@@ -453,7 +455,7 @@ function adviceOn(cause: unknown, keyPrefix: string): string | undefined {
 }
 
 /** @throws {LockConfigInvalidError} the URL or the token is invalid. The message names the fix */
-function settingsOf(options: Settings<ConsulStoreOptions, typeof RULES>): ConsulSettings {
+function settingsOf(options: Settings<InMilliseconds<ConsulStoreOptions>, typeof RULES>): ConsulSettings {
   const { token, tls, keyPrefix, lockDelayMs, maxConnections, tokenOffset } = options;
   if (lockDelayMs !== undefined) RULES.lockDelayMs.check(lockDelayMs);
   if (token !== undefined && !/^[\x21-\x7e]+$/.test(token)) rejectToken();

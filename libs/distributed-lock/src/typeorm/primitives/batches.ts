@@ -10,7 +10,15 @@ import {
   type Repository,
 } from 'typeorm';
 
-import { LeaseLostError, LockConfigInvalidError, newOwnerId, NumberRule } from '../../core/index.js';
+import {
+  convertOptions,
+  type InMilliseconds,
+  type Duration,
+  LeaseLostError,
+  LockConfigInvalidError,
+  newOwnerId,
+  NumberRule,
+} from '../../core/index.js';
 import { NOW_MS } from '../../sql/index.js';
 import { dialectOf, dataSourceOf } from '../database/index.js';
 import {
@@ -118,7 +126,7 @@ export interface LeaseBatchOptions<E extends ObjectLiteral> extends BatchChoice<
    * If a returned job takes longer, call `job.extend()` before the time is up, which reserves its row for another
    * `ttlMs`.
    */
-  readonly ttlMs: number;
+  readonly ttlMs: Duration;
 }
 
 /**
@@ -145,8 +153,9 @@ export interface LeaseBatchOptions<E extends ObjectLiteral> extends BatchChoice<
  */
 export async function leaseBatch<E extends ObjectLiteral>(
   rows: RowsOf<E>,
-  options: LeaseBatchOptions<E>,
+  given: LeaseBatchOptions<E>,
 ): Promise<LeasedRow<E>[]> {
+  const options = convertOptions(given, LEASE_RULES);
   const repository = repositoryOf(rows, options, 'leaseBatch()');
   const { ttlMs, limit } = options;
   const timeoutMs = timeoutOf('leaseBatch()', options, LEASE_RULES);
@@ -173,7 +182,7 @@ class Batch<E extends ObjectLiteral> {
 
   constructor(
     repository: Repository<E>,
-    private readonly options: LeaseBatchOptions<E>,
+    private readonly options: InMilliseconds<LeaseBatchOptions<E>>,
   ) {
     const dialect = dialectOf(dataSourceOf(repository.manager));
     this.#property = claimProperty(repository);

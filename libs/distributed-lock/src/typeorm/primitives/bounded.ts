@@ -4,6 +4,7 @@
 import type { EntityManager, ObjectLiteral, QueryRunner, Repository } from 'typeorm';
 
 import {
+  type Duration,
   readOptions,
   LockConfigInvalidError,
   LockTimeoutError,
@@ -23,7 +24,7 @@ export interface TimeoutOption {
    * MariaDB and MySQL round up to whole seconds, and MySQL waits at least one second. The wait for a pool connection is
    * limited to `timeoutMs` or one second, whichever is longer. Default 5 000.
    */
-  readonly timeoutMs?: number;
+  readonly timeoutMs?: Duration;
 }
 
 const NUMBERS = numberRules({ timeoutMs: { type: 'duration', default: 5_000, atLeast: 0 } });

@@ -3,7 +3,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 
 import type { StoresAt, StoresAtOptions } from '../../../addresses/index.js';
-import { applyRules, hasCode, valueRule } from '../../../core/index.js';
+import { convertOptions, applyRules, hasCode, valueRule } from '../../../core/index.js';
 import { type DatabaseAddress, databaseAt } from '../../../sql/drivers/index.js';
 import { countdown, POOL_SIZE_RULE } from '../../../sql/index.js';
 import { recordTableStore } from '../idempotency-table/index.js';
@@ -22,7 +22,7 @@ const RULES = {
  * do. A SQLite file always gets its tables.
  */
 export function storesInDatabase(place: DatabaseAddress, options: StoresAtOptions = {}): StoresAt {
-  const { createTables, migrationMs, tls, poolSize } = applyRules(options, RULES);
+  const { createTables, migrationMs, tls, poolSize } = applyRules(convertOptions(options, RULES), RULES);
   const database = { ...databaseAt(place, tls), createsTables: createTables || place.kind === 'sqlite' };
   return {
     locks: opensWhenMigrated(lockStoreIn(database, { poolSize }), migrationMs),
