@@ -49,6 +49,11 @@ export const recordedSince = (oldest: Release) => RECORDED_RELEASES.slice(RECORD
 
 export const REPOSITORY = join(import.meta.dirname, '../..');
 const APPLICATION = 'test/compatibility/replica-process.ts';
+const COPIED_WITH_APPLICATION = [
+  'test/support/store-places.ts',
+  'test/support/processes/serve-commands.ts',
+  'test/compatibility/release-options.ts',
+];
 
 /** A test application that runs in a child process, and executes one command at a time. */
 export class Replica<Commands extends Record<string, (...args: never[]) => unknown> = SharedCommands> {
@@ -112,15 +117,21 @@ export function sourcesOf(release: Release) {
   return root;
 }
 
-/** Copies the test application into the folder with a release's sources, so that it runs on that release. */
-function checkOut(release: Release, application: string) {
+/** Makes the sources of a release runnable. Returns their folder, and the file of each entry point in it. */
+export function libraryOf(release: Release) {
   const root = sourcesOf(release);
   const { paths } = JSON.parse(readFileSync(join(root, 'tsconfig.json'), 'utf8')).compilerOptions;
   // The browser code of a release is not checked out. Its dashboard serves its data, and an empty page.
   const assets = join(root, 'libs/distributed-lock/src/dashboard/assets.ts');
   if (existsSync(assets)) writeFileSync(assets, "export const pageAssets = { html: '', css: '', js: '' };");
-  for (const file of [application, 'test/support/store-places.ts', 'test/compatibility/release-options.ts']) {
-    const sourceOf = (name: string) => posix.relative(dirname(file), paths[name][0]);
+  return { root, paths: paths as Record<string, [string]> };
+}
+
+/** Copies the test application into the folder with a release's sources, so that it runs on that release. */
+function checkOut(release: Release, application: string) {
+  const { root, paths } = libraryOf(release);
+  for (const file of [application, ...COPIED_WITH_APPLICATION]) {
+    const sourceOf = (name: string) => posix.relative(dirname(file), paths[name]![0]);
     mkdirSync(dirname(join(root, file)), { recursive: true });
     writeFileSync(
       join(root, file),
