@@ -111,6 +111,18 @@ function webhooks() {
     async chosen(): Promise<object> {
       return this.calls.run((run) => ({ run }));
     }
+
+    @Post('own-form')
+    @Idempotent('event', {
+      sharedKey: true,
+      finalErrors: {
+        describe: (error) => (error as HttpException).getResponse(),
+        revive: (stored: { code: number }) => new HttpException(stored, stored.code),
+      },
+    })
+    async ownForm(): Promise<object> {
+      return this.calls.run((run) => ({ run }));
+    }
   }
   return Webhooks;
 }
@@ -160,6 +172,23 @@ describe.each(['Express', 'Fastify'] as const)('an error under a business key, o
       ]);
     },
   );
+
+  // Two routes with one key stand for the replicas of a deploy that adds or removes `finalErrors`.
+  it.each([
+    ['/own-form', '/default', { code: 402 }],
+    ['/own-form', '/default', { status: 'declined' }],
+    ['/own-form', '/default', { status: 200, response: {} }],
+    ['/own-form', '/default', 'declined'],
+    ['/default', '/own-form', { code: 402 }],
+  ])('that %s has stored is no success on %s, which cannot read %j', async (first, retry, body) => {
+    expect(await statusAfter(new HttpException(body, 402), first)).toBe(402);
+    const { status, text } = await app.send(retry, { key });
+    expect([status >= 400, JSON.parse(text).code, app.calls.count]).toEqual([
+      true,
+      'IDEMPOTENCY_RESULT_OMITTED',
+      1,
+    ]);
+  });
 
   it.each(['/chosen', '/payments/filtered'])(
     'causes no warning with finalErrors or a client key: %s',
