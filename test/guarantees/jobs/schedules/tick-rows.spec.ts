@@ -1,4 +1,4 @@
-// The manual says how many rows a tick leaves in a SQL store: see "Purging" in docs/reference/limits.md.
+// The manual says how many rows a tick leaves in a SQL store: see "Limits" in docs/production/stores.md.
 import { Cron, ScheduleModule, SchedulerRegistry } from '@nestjs/schedule';
 import { Test } from '@nestjs/testing';
 import { CronJob } from 'cron';
