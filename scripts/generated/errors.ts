@@ -19,7 +19,7 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'writes of the call may have committed.',
   FENCED_OUT:
     'A stale write or token was rejected: the lock has a newer owner, or the row has another lock or was loaded under an earlier one. ' +
-    'Take the lock again, and load the row again before you write. If the message names an [old read](limits.md#old-reads), ' +
+    'Take the lock again, and load the row again before you write. If the message names an [old read](clusters.md#old-reads), ' +
     'send your reads to the primary. An outdated `expectedLockToken` in `save()` has the status 409.',
   IDEMPOTENCY_LEASE_LOST:
     'This attempt lost its claim on the record, for example in a pause longer than `leaseMs`. Another attempt may ' +
