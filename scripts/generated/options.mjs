@@ -122,7 +122,7 @@ const SHORTER_TYPES = /** @type {const} */ ([
 
 const HEAD = `# Options
 
-Your editor shows each option's details. An option that ends in \`Ms\` takes a \`Duration\`: a number of milliseconds, or a string such as \`'30s'\` or \`'5000'\`. Its unit is \`ms\`, \`s\`, \`m\`, \`h\` or \`d\`. For a setting, write \`config.get<Duration>('LOCK_TTL')\`. A flag also takes the strings \`'true'\`, \`'false'\`, \`'1'\` and \`'0'\`. An unknown option or an invalid value throws \`LOCK_CONFIG_INVALID\`.
+Your editor shows each option's details. An option that ends in \`Ms\` takes a \`Duration\`: a number of milliseconds, or a string such as \`'30s'\` or \`'5000'\`. Its unit is \`ms\`, \`s\`, \`m\`, \`h\` or \`d\`. For a setting, write \`config.get<Duration>('LOCK_TTL')\` or \`process.env.LOCK_TTL as Duration\`. At run time, a flag also takes the strings \`'true'\`, \`'false'\`, \`'1'\` and \`'0'\`. An unknown option or an invalid value throws \`LOCK_CONFIG_INVALID\`.
 `;
 
 /** @returns {string} the page: a heading for each function, and a paragraph for each of its options */
@@ -182,7 +182,7 @@ function section(heading, options, described) {
   const shared = new Map();
   for (const { option, type, isRequired, text } of options) {
     const shownType = SHORTER_TYPES.reduce((long, [pattern, short]) => long.replace(pattern, short), type);
-    const isDuration = option.endsWith('Ms') && type === 'number';
+    const isDuration = option.endsWith('Ms') && type === 'Duration';
     const notes = [!isDuration && inlineCode(shownType), isRequired && 'required'].filter(Boolean).join(', ');
     const entry = `- **\`${option}\`**${notes && ` (${notes})`}: ${text}`;
     const id = DESCRIBED_ONCE.includes(option) ? option : entry;
@@ -320,7 +320,8 @@ function definitionOf(checker, node) {
   const [declaration] = (symbol && resolved(checker, symbol).declarations) ?? [];
   if (!declaration || declaration.getSourceFile().isDeclarationFile) return undefined;
   if (ts.isTypeParameterDeclaration(declaration)) return declaration.constraint;
-  if (!ts.isTypeAliasDeclaration(declaration)) return undefined;
+  // The page's first paragraph explains `Duration`.
+  if (!ts.isTypeAliasDeclaration(declaration) || declaration.name.text === 'Duration') return undefined;
   return ts.isUnionTypeNode(declaration.type) || ts.isFunctionTypeNode(declaration.type)
     ? declaration.type
     : undefined;

@@ -16,6 +16,7 @@ describe('the rule of a numeric option', () => {
 
   it.each([
     ['waitMs', -1, 'waitMs is -1. Write a number of milliseconds, at least 0 (Infinity is allowed).'],
+    ['waitMs', '1h30m', "An option also takes a string with one unit, such as '500ms'"],
     ['waitMs', null, 'waitMs is null.'],
     ['attempts', 1.5, 'attempts is 1.5. Write a whole number, at least 1.'],
   ] as const)('rejects %s: %p, from the call or from the application', (name, value, message) => {

@@ -120,10 +120,13 @@ export class NumberRule<Default extends number | undefined> extends ValueRule<De
     const { atLeast, atMost = this.#isWhole ? Number.MAX_SAFE_INTEGER : Infinity } = range;
     const isWithin = typeof value === 'number' && value >= atLeast && value <= atMost;
     if (isWithin && (this.#isWhole ? Number.isInteger(value) : value < Infinity || range.infinite)) return;
-    const { advice } = this.spec;
-    throw new LockConfigInvalidError(
-      `${this.name} is ${shown(value)}. Write ${this.#expected(range)}.${advice ? ` ${advice}` : ''}`,
-    );
+    const sentences = [`${this.name} is ${shown(value)}.`, `Write ${this.#expected(range)}.`];
+    if (this.type === 'duration' && typeof value === 'string')
+      sentences.push(
+        "An option also takes a string with one unit, such as '500ms', '30s', '5m', '2h' or '7d'.",
+      );
+    if (this.spec.advice) sentences.push(this.spec.advice);
+    throw new LockConfigInvalidError(sentences.join(' '));
   }
 
   #expected({ atLeast, atMost = Infinity, infinite }: NumberRange): string {
