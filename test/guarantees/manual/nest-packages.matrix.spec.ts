@@ -4,7 +4,7 @@ import { stepsOf } from '../../architecture/document-code.js';
 import { loaderOf } from '../../architecture/document-programs.js';
 
 const [BLOCK] = stepsOf('docs/start/nest-packages.md').flat();
-const ADVANCE = 'await jest.advanceTimersByTimeAsync(120_000);';
+const ADVANCE = 'await vi.advanceTimersByTimeAsync(120_000);';
 
 /** Runs the page's test after these replacements, and returns the value that it checks. */
 async function runsAfter(...edits: [string | RegExp, string][]): Promise<unknown> {
@@ -12,7 +12,7 @@ async function runsAfter(...edits: [string | RegExp, string][]): Promise<unknown
   let run!: () => Promise<void>;
   const code = edits.reduce((text, [from, to]) => text.replace(from, to), BLOCK!.code);
   const globals = {
-    jest,
+    vi: jest,
     afterEach: () => undefined,
     it: (_name: string, body: typeof run) => (run = body),
     expect: (actual: unknown) => ({ toEqual: () => (runs = actual) }),
@@ -23,7 +23,7 @@ async function runsAfter(...edits: [string | RegExp, string][]): Promise<unknown
 }
 
 describe('the test of a job on three replicas', () => {
-  loaderOf([BLOCK!], { jest, afterEach, it, expect })(BLOCK!.name);
+  loaderOf([BLOCK!], { vi: jest, afterEach, it, expect })(BLOCK!.name);
 
   it('counts three runs without @Locked', async () => {
     expect(await runsAfter([/@Locked.*/, ''])).toHaveLength(3);
@@ -32,7 +32,7 @@ describe('the test of a job on three replicas', () => {
   it('counts three runs with fireOnTick()', async () => {
     const fire = `for (const replica of replicas)
       await replica.get(SchedulerRegistry).getCronJobs().values().next().value.fireOnTick();
-      await jest.advanceTimersByTimeAsync(1_000);`;
+      await vi.advanceTimersByTimeAsync(1_000);`;
     expect(await runsAfter(['{ Cron,', '{ Cron, SchedulerRegistry,'], [ADVANCE, fire])).toHaveLength(3);
   });
 

@@ -14,7 +14,11 @@ export interface Recipe {
 
 export type CrashPoint = 'beforeTransactionCommit' | 'afterTransactionCommit';
 
-export async function startReplica({ Wallet, Invoice, Debit, WalletPayments }: Recipe, url: string) {
+export async function startReplica(
+  { Wallet, Invoice, Debit, WalletPayments }: Recipe,
+  url: string,
+  waitMs = 60_000,
+) {
   @Module({
     imports: [
       TypeOrmModule.forRoot({ type: 'postgres', url, entities: [Wallet, Invoice, Debit] }),
@@ -22,7 +26,7 @@ export async function startReplica({ Wallet, Invoice, Debit, WalletPayments }: R
       DistributedLockModule.forRoot({
         store: url,
         namespace: 'shop',
-        defaults: { ttlMs: 600_000, waitMs: 60_000 },
+        defaults: { ttlMs: 600_000, waitMs },
         idempotency: { defaults: { leaseMs: 600_000, waitMs: 60_000 } },
       }),
     ],

@@ -62,8 +62,8 @@ describeOnDatabases(['postgres'], 'paying an invoice from a wallet', (start) => 
     [one, two] = [await replica(), await replica()];
   });
 
-  async function replica() {
-    const started = await startReplica(recipe, url);
+  async function replica(waitMs?: number) {
+    const started = await startReplica(recipe, url, waitMs);
     opened.atEnd(() => started.app.close());
     return started;
   }
@@ -161,6 +161,18 @@ describeOnDatabases(['postgres'], 'paying an invoice from a wallet', (start) => 
       );
 
       expect(await books()).toMatchObject({ balances: [70, 100], paid: ids });
+    });
+
+    it('reports not-started while the wallet stays busy, and books the retry', async () => {
+      const { payments } = await replica(0);
+      const wallet = await two.locks.acquire('wallet:1');
+      await expect(payments.pay(1, 'a')).rejects.toMatchObject({
+        code: 'LOCK_TIMEOUT',
+        outcome: 'not-started',
+      });
+      await wallet.release();
+
+      expect([await outcomeOf(payments.pay(1, 'a')), await books()]).toEqual(['ok', BOOKED_ONCE]);
     });
 
     it('times out a writer that holds the wallet and then asks for the invoice', async () => {
