@@ -251,7 +251,7 @@ describe('a new project', () => {
           paid: 100,
         });
         expect(project.audit('dist/app.module.js', {})).toContainEqual(
-          expect.objectContaining({ method: 'LoansService.book', warnings: [] }),
+          expect.objectContaining({ method: 'LoansService.book', guards: ['Loan'], unguarded: [] }),
         );
       });
 
