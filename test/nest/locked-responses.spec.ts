@@ -171,6 +171,24 @@ describeOnEachAdapter('a locked route that returns a Response', { controllers: [
     expect(await isFree(app())).toBe(true);
   });
 
+  it('keeps the lock to the end of its body if a job calls the handler', async () => {
+    respond = () => new Response(lines());
+    const response = await app().nest.get(Reports).locked();
+    expect(await isFree(app())).toBe(false);
+    third.resolve();
+    expect(await response.text()).toBe('012');
+  });
+
+  it('does not begin a body whose handler has lost the lock', async () => {
+    const pull = () => void log.push('worked');
+    respond = async () => {
+      await LockTesting.lose('report');
+      return new Response(new ReadableStream({ pull }, { highWaterMark: 0 }));
+    };
+    const response = await post(app(), 'locked');
+    expect([response.ok, log]).toEqual([false, []]);
+  });
+
   it('breaks the response off if the lock is lost, and takes no further step', async () => {
     async function* longer() {
       yield* lines();

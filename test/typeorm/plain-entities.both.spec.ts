@@ -35,7 +35,7 @@ for (const [guard, fenced] of [
   ['without a guard', []],
   ['beside fenced entities', [Invoice, InvoiceLine, Label]],
 ] as const)
-  describeOnEachDatabase(`A stale owner of a plain entity, ${guard}`, (start) => {
+  describeOnEachDatabase(`A stale owner of a plain entity, ${guard}`, (start, dialect) => {
     let database: TestDatabase;
     let dataSource: DataSource;
     let app: INestApplicationContext;
@@ -47,6 +47,7 @@ for (const [guard, fenced] of [
       database = await start();
       dataSource = await database.connect({ entities: [Wallet, Failure, ...fenced], synchronize: true });
       await createLockTables(dataSource);
+      await dataSource.query('CREATE TABLE note (wallet varchar(40))');
       jest.spyOn(dataSource.logger, 'logQuery').mockImplementation((sql) => void statements.push(sql));
       @Global()
       @Module({ providers: [{ provide: DataSource, useValue: dataSource }], exports: [DataSource] })
@@ -131,6 +132,17 @@ for (const [guard, fenced] of [
       expect(await play(books, deposit, books)).toMatchObject({ outcome: 'LEASE_LOST', row: { cents: 151 } });
     });
 
+    it('is rejected after a mark of its own in a text column', async () => {
+      const marks =
+        (status: string): Step =>
+        (row) =>
+          set(row, { status });
+      expect(await play(marks('PAYING'), marks('PAID'), marks('FAILED'))).toMatchObject({
+        outcome: 'LEASE_LOST',
+        row: { status: 'PAID' },
+      });
+    });
+
     it('is rejected after a booking of its own in a decimal column', async () => {
       const books =
         (fee: string): Step =>
@@ -155,6 +167,16 @@ for (const [guard, fenced] of [
         (row) => set(row, { status: 'FAILED', triedAt: new Date(9_000) }),
         150,
       ],
+      [
+        'a table that it has not read',
+        ({ id }) => dataSource.manager.update(Failure, { wallet: id }, { wallet: 'none' }),
+        150,
+      ],
+      [
+        'a table without an entity',
+        ({ id }) => dataSource.createQueryBuilder().update('note').set({ wallet: id }).execute(),
+        150,
+      ],
       ['increment()', ({ id }) => wallets().increment({ id }, 'cents', 1), 151],
       ['a row that it loads again', deposit, 200],
       ['a conditional update', (row) => wallets().update({ id: row.id, cents: 100 }, plusOne(row)), 150],
@@ -162,6 +184,45 @@ for (const [guard, fenced] of [
       ['a repair under unfenced()', (row) => unfenced('a repair', () => set(row, { cents: 7 })), 7],
     ])('still writes %s beside its successor', async (_, write, cents) => {
       expect(await play(nothing, deposit, write)).toMatchObject({ outcome: 'written', row: { cents } });
+    });
+
+    if (dialect === 'postgres')
+      it('leaves an upsert with a condition to that condition', async () => {
+        const overwriteCondition = { where: { cents: 100 } };
+        const upsert: Step = (row) =>
+          wallets()
+            .createQueryBuilder()
+            .insert()
+            .values({ id: row.id, iban: row.iban, ...plusOne(row) })
+            .orUpdate(['cents'], ['id'], { overwriteCondition })
+            .execute();
+        expect(await play(nothing, deposit, upsert)).toMatchObject({
+          outcome: 'written',
+          row: { cents: 150 },
+        });
+      });
+
+    it.each<[string, Step]>([
+      ['increment()', ({ id }) => wallets().increment({ id }, 'cents', 1)],
+      [
+        'an upsert whose key is SQL, which may have an effect',
+        ({ id }) => wallets().upsert({ id: `new-${id}`, iban: () => `'NL-${id}'`, cents: 1 }, ['iban']),
+      ],
+    ])('reads no row before %s', async (_, write) => {
+      await play(nothing, nothing, (row) => ((statements.length = 0), write(row)));
+      expect(statements[0]).toMatch(/^(?:UPDATE|INSERT)/);
+    });
+
+    it('does not take the values of a transaction that it has rolled back for what it has seen', async () => {
+      const rollsBack: Step = ({ id }) =>
+        dataSource
+          .transaction(async (manager) => {
+            await manager.update(Wallet, { id }, { cents: 77 });
+            await manager.findOneBy(Wallet, { id });
+            throw new Error('rolled back');
+          })
+          .catch(() => undefined);
+      expect(await play(rollsBack, nothing, OVERWRITES['update()']!)).toMatchObject({ outcome: 'written' });
     });
 
     it('never takes a write of its own for that of a successor', async () => {

@@ -1,7 +1,7 @@
 // A seeder inserts fenced rows without a lock at each boot, also after their keys have been locked.
-import { Column, Entity, PrimaryColumn, PrimaryGeneratedColumn, Unique } from 'typeorm';
+import { Column, Entity, PrimaryColumn, PrimaryGeneratedColumn, type QueryRunner, Unique } from 'typeorm';
 
-import { FencedBy, LockTokenColumn } from 'nestjs-distributed-lock/typeorm';
+import { FencedBy, LockTokenColumn, unfenced } from 'nestjs-distributed-lock/typeorm';
 
 import { describeOnEachDatabase } from '../support/databases.js';
 import { type Owner, Owners } from '../support/owners.js';
@@ -24,7 +24,7 @@ class Pocket {
   @LockTokenColumn() lockToken!: number;
 }
 
-describeOnEachDatabase('A seeder with orIgnore()', (start) => {
+describeOnEachDatabase('A seeder with orIgnore()', (start, dialect) => {
   let owners: Owners;
   let owner: Owner;
 
@@ -64,6 +64,31 @@ describeOnEachDatabase('A seeder with orIgnore()', (start) => {
     await seedPocket('EUR');
     await expect(seedPocket('USD')).rejects.toMatchObject({ code: 'UNFENCED_WRITE' });
     expect(await pockets.count()).toBe(1);
+  });
+
+  it('rejects a row whose unique key only the database knows', async () => {
+    await owner.repository(Pocket).insert({ accountId: 'safe', currency: 'EUR' });
+    await book('safe');
+    const values = { accountId: 'safe', currency: () => "'EUR'" };
+    const insert = owner.repository(Pocket).createQueryBuilder().insert().values(values).orIgnore();
+    await expect(insert.execute()).rejects.toMatchObject({ code: 'UNFENCED_WRITE' });
+  });
+
+  it.each([
+    ['in unfenced()', true, 0],
+    ['of a key that was never locked', false, 1],
+  ])('does not look for a row %s', async (_, isUnfenced, selects) => {
+    const logged = jest.spyOn(owner.dataSource.logger, 'logQuery').mockClear();
+    await (isUnfenced ? unfenced('a seeder', () => seed(['spare'])) : seed(['new']));
+    expect(logged.mock.calls.filter(([sql]) => sql.startsWith('SELECT'))).toHaveLength(selects);
+  });
+
+  it('gives its connection back', async () => {
+    const created = jest.spyOn(owner.dataSource, 'createQueryRunner');
+    await seed(['pooled']);
+    const runners = created.mock.results.map(({ value }) => value as QueryRunner);
+    created.mockRestore();
+    expect(new Set(runners.map(({ isReleased }) => isReleased))).toEqual(new Set([dialect !== 'sqlite']));
   });
 
   it('does not recreate a row that an owner has removed', async () => {

@@ -7,11 +7,20 @@
 export type AcceptedShortcuts = Readonly<Record<string, Readonly<Record<string, string>>>>;
 
 export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
+  'checks/stale-updates.ts': {
+    'if (watched.has(dataSource))':
+      'It saves a second wrapper of a DataSource. That would find the methods of each builder wrapped, and leave them.',
+    'if (notes.length === 0)': 'It saves searches in the SQL. There is no note to drop.',
+  },
   'locks/second-keys.ts': {
     'if (stored.length === 0 && !rendered)': 'It saves a set and some arrays. The list would be empty too.',
     'if (requests.every(':
       'It saves two maps. The requests have distinct keys, so they would come back in the same order.',
     'if (leases.length === 0)': 'It saves a search in an empty list.',
+  },
+  'idempotency/attempts/decline-notes.ts': {
+    'if (!procedure.declineError || local.waitingSinceMs === undefined)':
+      'It saves one read. Only a procedure with that error leaves a note, and no note counts for a call that has not waited.',
   },
   'idempotency/attempts/scheduled-calls.ts': {
     "if (event.type === 'claimed')":
@@ -56,9 +65,30 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     "if (typeof type !== 'function')":
       'It narrows a type. A call without its object was rejected before, and an instance has a constructor.',
   },
+  'nest/framework/golevelup-rabbitmq.ts': {
+    'if (connections.length === 0)':
+      'It saves a search in all providers. Without a connection, no handler is registered.',
+  },
+  'nest/requests/logins.ts': {
+    'if (id !== undefined && tenant !== undefined)':
+      'It saves the search in the credentials. The first user and tenant stay, and a known user has no secrets.',
+    'if (id !== undefined && !CREDENTIAL_NAMES':
+      'It saves parsing a JWT whose text names no tenant. The user is known, so nothing else in it counts.',
+  },
+  'nest/requests/named-values.ts': {
+    'if (value === undefined)': 'It saves the look-up of a name. The visit ignores that value too.',
+  },
+  'module/shutdown/only-callees.ts': {
+    'if (!body)':
+      'It narrows a type. Without a body the search throws, which its caller also takes for no proof.',
+  },
   'module/shutdown/queue-workers.ts': {
     'if (this.#stops.has(connection))':
       'It saves a second wrapper for a connection that two providers list. Each message would be tracked twice, for the same time.',
+  },
+  'module/shutdown/shutdown-hooks.ts': {
+    "if (typeof provider[name] !== 'function')":
+      'It saves the inspection of each provider without that hook. Only a method gets a wrapper.',
   },
   'sql/connections/several-servers.ts': {
     "if (database.dialect === 'sqlite')":
@@ -128,6 +158,11 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
   },
   'typeorm/guard/writes/entity-subscriber.ts': {
     'if (found) return found': 'It is a cache of the guards of an entity.',
+  },
+  'typeorm/guard/writes/existing-rows.ts': {
+    'if (unlocked.size === 0)':
+      'It saves a query runner, which would send nothing for an empty list of keys.',
+    'if (existing.size === 0)': 'It saves an equal copy of the rows.',
   },
   'typeorm/guard/writes/statement-check.ts': {
     'if (facts) return facts': 'It is a cache of what the text of a statement shows.',

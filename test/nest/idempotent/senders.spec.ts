@@ -1,10 +1,14 @@
 // Equal arguments from another request, user or tenant get no replay. senders.matrix.spec.ts has GraphQL and the other stores.
-import { Controller, Logger, Param, Post } from '@nestjs/common';
-import { Idempotent, memoryIdempotencyStore } from 'nestjs-distributed-lock';
+import { Controller, type ExecutionContext, Inject, Logger, Param, Post, UseGuards } from '@nestjs/common';
+import { ClientProxyFactory, MessagePattern, Transport } from '@nestjs/microservices';
+import { Test } from '@nestjs/testing';
+import { DistributedLockModule, Idempotent, memoryIdempotencyStore } from 'nestjs-distributed-lock';
+import { lastValueFrom } from 'rxjs';
 
 import { warningsIn } from '../../../libs/distributed-lock/test/spied-warnings.js';
 import { Opened } from '../../support/opened.js';
-import { BillingApp, EXPRESS, FASTIFY } from './billing-app.js';
+import { freePort } from '../../support/servers/free-port.js';
+import { Billing, BillingApp, EXPRESS, FASTIFY } from './billing-app.js';
 import { describeOnEachAdapter } from './http-adapters.js';
 import { ANN, describeEqualAmounts, describeSenders, LOGINS } from './sender-rules.js';
 
@@ -81,6 +85,39 @@ describe.each([
 
   describe('a bare @Idempotent()', () => describeEqualAmounts(() => app));
   describe('a service', () => describeSenders(() => app));
+});
+
+describe('a message with an amount', () => {
+  const opened = new Opened();
+  const logIn = (context: ExecutionContext) =>
+    Object.assign(context.getArgByIndex(1), { user: { id: 'ann' } });
+
+  @Controller()
+  @UseGuards({ canActivate: (context) => Boolean(logIn(context)) })
+  class TopUps {
+    @Inject(Billing) billing!: Billing;
+
+    @MessagePattern('top-up')
+    topUp() {
+      return this.billing.topUp('w', 50);
+    }
+  }
+
+  it('is replayed when it is delivered again, although it has a user', async () => {
+    const module = await Test.createTestingModule({
+      imports: [DistributedLockModule.forRoot({ store: 'memory:', namespace: 'billing' })],
+      controllers: [TopUps],
+      providers: [Billing],
+    }).compile();
+    const tcp = { transport: Transport.TCP, options: { host: '127.0.0.1', port: await freePort() } } as const;
+    const app = module.createNestMicroservice({ ...tcp, logger: false });
+    await app.listen();
+    opened.atEnd(() => app.close());
+    const client = ClientProxyFactory.create(tcp);
+    opened.atEnd(async () => client.close());
+    const deliver = () => lastValueFrom(client.send('top-up', {}));
+    expect([await deliver(), await deliver()]).toEqual([1, 1]);
+  });
 });
 
 @Controller('orders/:id')

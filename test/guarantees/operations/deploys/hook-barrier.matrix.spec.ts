@@ -2,6 +2,7 @@
 // take, so a hook that waits for all of it fails its test.
 import { once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { runInThisContext } from 'node:vm';
 
 import * as Bull from '@nestjs/bull';
 import { BullModule, getQueueToken, Processor, WorkerHost } from '@nestjs/bullmq';
@@ -253,6 +254,40 @@ describe('a loop that the application stops in onModuleDestroy', () => {
     const archive = app.get(Archive);
     await Promise.all([archive.run(), close()]);
     expect({ log, stops: archive.stops }).toEqual({ log: ['loop ended', 'closed', 'closed'], stops: 1 });
+  });
+
+  /** True if a hook with this body runs while a call is still running. */
+  async function runsAhead(body: string): Promise<boolean> {
+    const Poller = runInThisContext(`(class {
+      runs = 0;
+      pool = { stop() {}, sql() {}, Closer: class {}, [Symbol.dispose]() {} };
+      onModuleDestroy() { this.runs++; const { pool } = this; ${body} }
+      stop() {}
+    })`);
+    const poller = new Poller();
+    await boot({ providers: [hooks(poller), database()] });
+    poller.locks = locks;
+    const end = await closeBesideCall();
+    const hasRun = poller.runs > 0;
+    end();
+    await closed;
+    return hasRun;
+  }
+
+  it.each(['this.isStopping = !0;', 'this.stop(); clearTimeout(this.timer);'])(
+    'is stopped at once by: %s',
+    async (body) => expect(await runsAhead(body)).toBe(true),
+  );
+
+  it.each([
+    'pool.stop();',
+    'this.pool = null;',
+    'delete this.pool;',
+    'using last = pool;',
+    'new pool.Closer();',
+    'pool.sql`SHUTDOWN`;',
+  ])('keeps running if the hook may also take away what a call needs: %s', async (body) => {
+    expect(await runsAhead(body)).toBe(false);
   });
 
   it('ends if it consists of calls, and its hook awaits it before it closes the database', async () => {

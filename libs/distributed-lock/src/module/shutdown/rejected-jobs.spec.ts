@@ -72,6 +72,8 @@ describe('a rejected job whose processor calls a service', () => {
     `this.logger.log(\`Job \${job.id}\`); const result = await ${CALL}; return { result };`,
     `if (!job.data.id) throw new Error('No id.'); return ${CALL};`,
     `if (job.name === 'a') return ${CALL}; await this.handle(job);`,
+    `if (job.name === 'a') { return ${CALL}; } await this.handle(job);`,
+    `if (job.name === 'a') await ${CALL}; else await this.handle(job);`,
     `switch (job.name) { case 'a': await ${CALL}; break; case 'b': { return this.handle(job); } default: return; }`,
   ])('has run nothing: %s', (body) => {
     expect(goesBack(processorWith(body))).toBe(true);
@@ -93,6 +95,7 @@ describe('a rejected job whose processor calls a service', () => {
     `switch (job.name) { case 'a': await ${CALL}; case 'b': await ${CALL}; }`,
     `switch (job.name) { case 'a': await ${CALL}; break; } await ${CALL};`,
     `await this.process(job);`,
+    `await gateway.handle(job);`,
     `logger.log(job.id); await ${CALL};`,
     `const console = this.audit; console.log(job.id); await ${CALL};`,
   ])('may have had an effect: %s', (body) => {

@@ -52,6 +52,13 @@ describe('the search for a login', () => {
     expect(loginOf({ headers: { authorization: `Bearer ${token}` } }).secrets).toEqual([token]);
   });
 
+  it.each([
+    ['no header of a JWT', `v2.${encoded({ sub: 'ann' })}.signature`],
+    ['no claims', `${encoded({ alg: 'none' })}.${encoded(42)}.signature`],
+  ])('takes a token with dots and %s for an opaque one', (_, token) => {
+    expect(loginOf({ headers: { authorization: `Bearer ${token}` } }).secrets).toEqual([token]);
+  });
+
   it('ignores short cookies and those against CSRF', () => {
     const [token, session] = ['t'.repeat(20), `${'s'.repeat(20)}=`];
     const cookie = `auth=yes; XSRF-TOKEN=${token}; ${token}; connect.sid=${session}`;

@@ -1,6 +1,6 @@
 import { lockBench, outcomeOf, settled, type LockBench } from '../../../test/lock-bench.js';
 import { connectionRefused } from '../../../test/scripted-store.js';
-import { type Hold, nextSequenceNumber } from '../../core/index.js';
+import { type Hold, type LockRequest, nextSequenceNumber } from '../../core/index.js';
 import { RetainedLocks } from './retained-locks.js';
 
 const KEY = 'invoice:1';
@@ -78,6 +78,45 @@ describe('a lock that a transaction retains', () => {
     expect(await call()).toMatchObject({ code: 'LOCK_TIMEOUT' });
     await transaction.release();
     expect(await call()).toBe(hold.token);
+  });
+
+  it('counts as requested in the transaction, unless the application releases it', async () => {
+    const { hold } = await bench.locks.acquire(OTHER_KEY, { transaction });
+    expect([await write(), hold].map((one) => transaction.requested.has(one))).toEqual([true, false]);
+  });
+
+  /** Queues a call of the transaction. Only a wake-up or its signal ends its wait. */
+  function queued({ store, qualifiedKey }: Hold, signal?: AbortSignal) {
+    const acquire = jest.fn(
+      (waiting: LockRequest) =>
+        new Promise<Hold>((_, reject) => {
+          waiting.signal!.addEventListener('abort', () => reject(waiting.signal!.reason as Error));
+        }),
+    );
+    const candidates = [{ locks: transaction, evidence: 'passed' }] as const;
+    const request = { store, qualifiedKey, signal } as LockRequest;
+    const taken = RetainedLocks.take({ clock: bench.clock, request, candidates, local: undefined, acquire });
+    return { acquire, taken: outcomeOf(taken) };
+  }
+
+  it('goes to the next call if the first one gives up just as it is woken', async () => {
+    const hold = await write();
+    const lease = await bench.locks.acquire(KEY, { transaction });
+    const first = new AbortController();
+    const [, second] = [queued(hold, first.signal), queued(hold)];
+    const released = lease.release();
+    first.abort('gone');
+    await released;
+    expect(await Promise.race([second.taken, settled()])).toBe(hold);
+  });
+
+  it('leaves a call in its place in the queue while a body runs under it', async () => {
+    const hold = await write();
+    await bench.locks.acquire(KEY, { transaction });
+    const { acquire } = queued(hold);
+    await queued(hold, AbortSignal.abort('gone')).taken;
+    await settled();
+    expect(acquire).toHaveBeenCalledTimes(1);
   });
 
   it('counts the calls that have ended under it, and none that has never started', async () => {

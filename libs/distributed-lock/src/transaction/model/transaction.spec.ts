@@ -54,6 +54,21 @@ describe('an idempotent call in a transaction that commits', () => {
     expect(await commitAfter(call)).toEqual(['unknown']);
   });
 
+  it('has an unknown outcome if a failed text of several statements may have rolled it back', async () => {
+    const call = writingCall();
+    transaction.statementFailed({ savepoints: [], mayRollBackPartly: true }, new Error('syntax error'));
+    expect(await commitAfter(call)).toEqual(['unknown']);
+  });
+
+  it('is undone by the outer of two savepoints with one name, once the inner one is released', async () => {
+    send('set', 'nested');
+    const call = writingCall();
+    send('set', 'nested');
+    send('release', 'nested');
+    send('rollback', 'nested');
+    expect(await commitAfter(call)).toEqual(['rolled-back']);
+  });
+
   it.each(['release', 'rollback'] as const)(
     'is still undone by a known savepoint after a %s of one that was not seen',
     async (action) => {
@@ -67,6 +82,12 @@ describe('an idempotent call in a transaction that commits', () => {
 });
 
 describe('a response to BEGIN', () => {
+  it('opens the transaction', () => {
+    const begun = new Transaction();
+    begun.confirmBegin();
+    expect(begun.state).toBe('open');
+  });
+
   it('does not move the beginning of a transaction that is already open', () => {
     const later = nextSequenceNumber();
     transaction.confirmBegin();
@@ -79,6 +100,17 @@ describe('a response to BEGIN', () => {
     transaction.confirmBegin();
     expect([transaction.hasBegun, transaction.state]).toEqual([true, 'rolling-back']);
   });
+});
+
+it('a snapshot is older than only those locks that were taken after the first read', async () => {
+  const { locks } = lockBench();
+  const take = (key: string) =>
+    locks.withLock(key, (lease) => (transaction.retain(lease, nextSequenceNumber()), lease));
+  const earlier = await take('invoice:1');
+  transaction.noteRead();
+  const leases = [earlier, await take('invoice:2')];
+  const areNewer = leases.map((lease) => transaction.hasSnapshotBefore(lease, async () => true));
+  expect(await Promise.all(areNewer)).toEqual([false, true]);
 });
 
 describe('a failed savepoint statement', () => {
@@ -113,6 +145,15 @@ describe('after the session of a transaction has ended', () => {
     expect(await store.taken('invoice:1')).toBe(false);
   });
 
+  it('a lock whose call has returned is released, and does not count as lost', async () => {
+    const { locks, events } = lockBench();
+    await locks.withLock('invoice:1', (lease) => transaction.retain(lease, 0));
+    endSession();
+    await settled();
+    expect(events.map(({ type }) => type)).not.toContain('lease-lost');
+    expect(await transaction.unlessSessionEnds(Promise.resolve('done'))).toBe('done');
+  });
+
   it('a later caller gets the result of work that has ended, and does not wait for other work', async () => {
     endSession();
     expect(await transaction.unlessSessionEnds(Promise.resolve('done'))).toBe('done');
@@ -120,5 +161,55 @@ describe('after the session of a transaction has ended', () => {
       name: 'SessionEndedError',
       outcome: 'unknown',
     });
+  });
+});
+
+describe('the end of a transaction', () => {
+  const LOST = new SessionEndedError({ cause: new Error('terminating connection') });
+
+  it('is unknown if its session ends after COMMIT was sent', () => {
+    transaction.requestEnd('commit');
+    transaction.sessionEnded(LOST);
+    transaction.finish();
+    expect(transaction).toMatchObject({ state: 'unknown', sessionError: undefined });
+  });
+
+  it('stays as it was first reported', () => {
+    transaction.finish('committed');
+    transaction.finish();
+    expect(transaction.state).toBe('committed');
+  });
+
+  it('stays at the end of its session, although a ROLLBACK follows', () => {
+    transaction.sessionEnded(LOST);
+    const later = nextSequenceNumber();
+    transaction.finish();
+    expect(transaction.end.at).toBeLessThan(later);
+  });
+
+  it('proves a rollback if the server has answered COMMIT with ROLLBACK', () => {
+    transaction.requestEnd('commit');
+    transaction.finish('rolled-back');
+    expect(transaction.isCommitRejected).toBe(true);
+  });
+
+  it('is no crash if COMMIT fails before it is sent', () => {
+    const error = new Error('a listener has failed');
+    transaction.commitFailed(error);
+    expect(error).not.toHaveProperty('outcome');
+  });
+
+  it('is a rollback if the server has rejected COMMIT', () => {
+    transaction.requestEnd('commit');
+    transaction.commitFailed(new Error('could not serialize access'), '40001');
+    transaction.finish();
+    expect(transaction.state).toBe('rolled-back');
+  });
+
+  it('is a crash if COMMIT gets no response', () => {
+    const error = new Error('Connection terminated');
+    transaction.requestEnd('commit');
+    transaction.commitFailed(error);
+    expect(error).toMatchObject({ outcome: 'unknown' });
   });
 });

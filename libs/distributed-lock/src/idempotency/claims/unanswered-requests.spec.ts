@@ -1,0 +1,39 @@
+// test/guarantees/idempotency/unanswered-requests.both.spec.ts sends real requests.
+import { ManualClock } from '../../../test/lock-bench.js';
+import { UnansweredRequests } from './unanswered-requests.js';
+
+const CHARGE = { method: 'POST', origin: 'https://pay.example', path: '/charges' };
+
+let requests: UnansweredRequests;
+beforeEach(() => void (requests = new UnansweredRequests(new ManualClock())));
+
+function begin() {
+  const native = { ...CHARGE };
+  requests.begin(native, CHARGE);
+  return native;
+}
+
+describe('a request', () => {
+  it('has its answer if the server refuses it before its body is sent', () => {
+    const native = begin();
+    requests.answered(native, { statusCode: 413 });
+    requests.sent(native, []);
+    requests.failed(native);
+    expect(requests.all).toEqual([]);
+  });
+
+  it('may be answered although its idempotency key has ended its watch', () => {
+    const native = begin();
+    requests.sent(native, ['Idempotency-Key', 'order-1']);
+    requests.answered(native, { statusCode: 200 });
+    expect(requests.all).toEqual([]);
+  });
+
+  it('stays unanswered if its retry gets only an interim response', () => {
+    const first = begin();
+    requests.sent(first, []);
+    requests.failed(first);
+    requests.answered(begin(), { statusCode: 100 });
+    expect(requests.all).toMatchObject([CHARGE]);
+  });
+});
