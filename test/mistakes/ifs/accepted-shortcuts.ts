@@ -69,6 +69,10 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
     'if (connections.length === 0)':
       'It saves a search in all providers. Without a connection, no handler is registered.',
   },
+  'nest/idempotent/implied-key.ts': {
+    'if (numbers.length === 0)':
+      'It saves rendering the lock keys. Without a number there is no amount either.',
+  },
   'nest/requests/logins.ts': {
     'if (id !== undefined && tenant !== undefined)':
       'It saves the search in the credentials. The first user and tenant stay, and a known user has no secrets.',

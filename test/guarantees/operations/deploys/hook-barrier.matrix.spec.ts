@@ -435,6 +435,16 @@ describe('a request that arrives while a hook waits', () => {
     await closed;
     expect(log).toEqual(['booked 1', 'call ended', 'closed']);
   });
+
+  it('does not start in the second half of the grace period, in which it might not finish', async () => {
+    await boot({ providers: [database()] }, { shutdownGraceMs: 3_000 });
+    const end = await closeBesideCall();
+    const early = await post('1');
+    await early.status;
+    const status = await (await post('2')).status;
+    end();
+    expect([status, log.includes('booked 2')]).toEqual([503, false]);
+  });
 });
 
 describeWithServers(['redis'], 'a queue while a hook waits', () => {
