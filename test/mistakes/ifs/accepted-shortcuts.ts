@@ -87,6 +87,8 @@ export const ACCEPTED_SHORTCUTS: AcceptedShortcuts = {
       'It narrows a type. Without a body the search throws, which its caller also takes for no proof.',
   },
   'module/shutdown/queue-workers.ts': {
+    'if (this.#pauses.has(worker) || !worker.processFn)':
+      'It saves further wrappers of a worker. The innermost one decides how a job is treated, and a missing method gets none.',
     'if (this.#stops.has(connection))':
       'It saves a second wrapper for a connection that two providers list. Each message would be tracked twice, for the same time.',
   },
