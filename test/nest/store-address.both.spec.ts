@@ -75,7 +75,7 @@ describe('a store that is undefined', () => {
   it.each([{}, { store: undefined }])(
     'fails the boot, and the error names the choices: %p',
     async (options) => {
-      await expect(boot(options)).rejects.toThrow(/No store is set.*redis:\/\/localhost:6379.*memory:/);
+      await expect(boot(options)).rejects.toThrow(/No store is set.*postgres:\/\/localhost.*memory:/);
     },
   );
 });

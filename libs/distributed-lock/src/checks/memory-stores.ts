@@ -43,7 +43,7 @@ export function memoryUrlMistakes(urls: Readonly<Record<string, string | undefin
   if (!option) return [];
   return [
     `${evidence}, and ${option} is 'memory:'. No other process sees its locks and records, so each replica runs the same ` +
-      "work, and a retry runs again after a restart. Use a store that all processes share, such as 'redis://localhost:6379', " +
+      "work, and a retry runs again after a restart. Use a store that all processes share, such as 'postgres://localhost/shop', " +
       `or 'sqlite:locks.db' on a single machine. In development, set NODE_ENV=development. ` +
       `To accept the risk, write ${MEMORY_FACTORIES}.`,
   ];

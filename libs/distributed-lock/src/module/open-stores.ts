@@ -28,7 +28,7 @@ import {
 export const storeMistakes = globalSlot<string[]>('storeMistakes');
 
 const STORE_MISSING =
-  "No store is set. Write where to keep the locks, e.g. store: 'redis://localhost:6379'. If one process runs everything, " +
+  "No store is set. Write where to keep the locks, e.g. store: 'postgres://localhost/shop'. If one process runs everything, " +
   `write store: 'memory:', or in production ${MEMORY_FACTORIES}. ` +
   'If the address is in .env, read it in forRootAsync(), after ConfigModule has loaded it.';
 const NAMESPACE_UNDEFINED =

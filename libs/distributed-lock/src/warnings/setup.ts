@@ -103,7 +103,7 @@ export const SETUP_WARNINGS = {
     message: ({ evidence, options }: Values<'evidence' | 'options'>) =>
       `${evidence}, and these stores are in memory: ${options}. No other process sees their locks and records, so each ` +
       'replica runs the same work, and a retry runs again after a restart.',
-    fix: "Use a store that all processes share, such as 'redis://localhost:6379', or 'sqlite:locks.db' on a single machine.",
+    fix: "Use a store that all processes share, such as 'postgres://localhost/shop', or 'sqlite:locks.db' on a single machine.",
   },
   // The boot waits for an unavailable store or fenced database
   STORE_LATE: {
