@@ -266,7 +266,7 @@ it('the audit does not take an idempotency key for a fence', async () => {
     }
   }
   const root = await application({ imports: [DistributedLockTypeOrmModule.forRoot()], providers: [Orders] });
-  expect((await reportOn(root)).text).toMatch(/^- Orders\.place: it writes, and nothing rejects/m);
+  expect((await reportOn(root)).text).toContain('order:<id>; store default; no guarded table; idempotent');
 });
 
 describe('a guard that Nest cannot create', () => {

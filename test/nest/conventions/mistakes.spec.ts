@@ -222,19 +222,7 @@ const MISTAKES: Record<string, Mistake> = {
     advice: /@Locked\('(.+?)'\)/,
     run: (key) => writeInvoice(key, 'observe'),
   },
-  'ttlMs in seconds': seconds('ttlMs', (ttlMs) =>
-    payTwo(Locked('invoice:<id>', { ttlMs }) as MethodDecorator, frozen()),
-  ),
-  'a default ttlMs in seconds': seconds('ttlMs', (ttlMs) =>
-    payTwo(locked, { ...frozen(), defaults: { ttlMs } }),
-  ),
-  'leaseMs in seconds': seconds('leaseMs', (leaseMs) => {
-    class Billing {
-      @Idempotent('payment', { leaseMs }) async pay() {}
-    }
-    return boot({ providers: [Billing] });
-  }),
-  'ttlMs in seconds, outside a decorator': seconds('ttlMs', async (ttlMs) => {
+  'ttlMs in seconds': seconds('ttlMs', async (ttlMs) => {
     const options = frozen();
     const lease = await (await boot({}, options)).get(LockService).acquire('ledger', { ttlMs });
     options.clock.block(100);

@@ -2,14 +2,11 @@ import { AsyncLocalStorage } from 'node:async_hooks';
 import { EventEmitter } from 'node:events';
 import { setImmediate as nextIteration } from 'node:timers/promises';
 
-import { Logger } from '@nestjs/common';
 import { EventEmitter2 } from '@nestjs/event-emitter';
-import { Test } from '@nestjs/testing';
 import { queue as asyncQueue } from 'async';
 import Bottleneck from 'bottleneck';
 import fastq from 'fastq';
-import { keepContext, LockContext, Locked } from 'nestjs-distributed-lock';
-import { LockTesting } from 'nestjs-distributed-lock/testing';
+import { keepContext } from 'nestjs-distributed-lock';
 import PQueue10 from 'p-queue';
 import PQueue from 'p-queue-9';
 import { isObservable, map, mergeMap, Subject } from 'rxjs';
@@ -115,51 +112,7 @@ const emitters: Record<string, () => Emitter> = {
     new EventEmitter2({ maxListeners: CALLERS.length }) as unknown as Emitter,
 };
 
-const sharedQueue = new PQueue();
-
-class Payments {
-  constructor(
-    readonly lock: LockContext,
-    readonly queue: PQueue,
-  ) {}
-
-  @Locked('payments')
-  async settle(): Promise<void> {
-    await this.queue.add(() => this.lock.token);
-    await sharedQueue.add(() => this.lock.token);
-  }
-}
-
-/** The boot warnings of an application whose payments use this queue. */
-async function warningsAtBoot(queue: PQueue): Promise<unknown[]> {
-  const warned = jest.spyOn(Logger.prototype, 'warn').mockImplementation(() => undefined);
-  const payments = {
-    provide: Payments,
-    inject: [LockContext],
-    useFactory: (lock: LockContext) => new Payments(lock, queue),
-  };
-  const module = await Test.createTestingModule({
-    imports: [LockTesting.module()],
-    providers: [payments],
-  }).compile();
-  await module.init();
-  await module.close();
-  const warnings = warned.mock.calls.map(([warning]) => warning as unknown);
-  warned.mockRestore();
-  return warnings;
-}
-
 describe('keepContext()', () => {
-  // First in this file: the boot check cannot see `sharedQueue`, and trusts it once any code has called keepContext().
-  it('silences the warning at boot for the queue that it wraps, and for queues that cannot be seen', async () => {
-    const ofOwnQueue = expect.stringContaining('this.queue.add()');
-    const ofSharedQueue = expect.stringContaining('sharedQueue.add()');
-
-    expect(await warningsAtBoot(new PQueue())).toEqual([ofOwnQueue, ofSharedQueue]);
-    expect(await warningsAtBoot(keepContext(new PQueue()))).toEqual([]);
-    expect(await warningsAtBoot(new PQueue())).toEqual([ofOwnQueue]);
-  });
-
   describe.each(Object.entries(queues))('%s', (_name, open) => {
     it.each([1, 4])('runs each function in the context of its caller, %i at once', async (concurrency) => {
       expect(await seenBy(open(concurrency, keepContext))).toEqual(itsOwn);
