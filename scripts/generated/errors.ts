@@ -32,8 +32,8 @@ const ADVICE: Readonly<Record<Code, string>> = {
     'operator settles the call](../production/runbook.md#settle-a-stopped-call).',
   IDEMPOTENCY_RESULT_OMITTED: 'The work is done, but its result was not stored. Read it from your own data.',
   IDEMPOTENCY_KEY_INVALID:
-    "With status 400: the client's key is missing, malformed or sent twice in one request, or the data is beyond a " +
-    '[limit](../idempotency/methods.md#limits-of-a-fingerprint). With status 500: the data cannot be compared, so select a ' +
+    "With status 400: the client's key is missing, malformed or sent twice in one request, or the data is too large or too deep to " +
+    'compare. With status 500: the data cannot be compared, so select a ' +
     'part of it with the option `fingerprint`. A `perTick` method also fails with this code outside a scheduled run.',
   IDEMPOTENCY_KEY_REUSED:
     'The key was first used with other data, or by [another caller](../idempotency/methods.md#who-gets-a-result). To retry that request, send its original data. ' +

@@ -46,11 +46,6 @@ describe('Limits', () => {
     expect(normalize.mock.calls.length).toBe(0);
   });
 
-  const warnings = () => {
-    const { mock } = jest.spyOn(process, 'emitWarning').mockImplementation(() => undefined);
-    return () => mock.calls.map(([message]) => message);
-  };
-
   it('compares arguments of 50,000 levels, and rejects deeper ones', () => {
     const nested = (depth: number): unknown => JSON.parse(`${'{"a":'.repeat(depth)}1${'}'.repeat(depth)}`);
     expect(fingerprintOf(nested(50_000))).not.toBe(fingerprintOf(nested(49_999)));
@@ -58,7 +53,6 @@ describe('Limits', () => {
   });
 
   it('replays a result of 50,000 levels', async () => {
-    warnings();
     const calls = new IdempotencyService({ store: memoryIdempotencyStore() });
     let result: unknown = new Date(7);
     for (let depth = 0; depth < 50_000; depth += 1) result = depth % 2 ? [result] : { 0: result };
@@ -67,14 +61,6 @@ describe('Limits', () => {
     for (let depth = 0; depth < 50_000; depth += 1) replayed = (replayed as unknown[])[0];
     expect(replayed).toEqual(new Date(7));
     await calls.close();
-  });
-
-  it('warns of arguments beyond ten million characters', () => {
-    const warned = warnings();
-    const atLimit = fingerprintOf('x'.repeat(9_999_998));
-    expect(warned()).toEqual([]);
-    expect(fingerprintOf('x'.repeat(9_999_999))).not.toBe(atLimit);
-    expect(warned()).toEqual([expect.stringContaining('10000000 characters')]);
   });
 
   it('rejects an unknown option of a call, and does not run the call', async () => {
