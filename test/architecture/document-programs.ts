@@ -44,10 +44,15 @@ export function filesOf(document: string, root = REPOSITORY): DocumentFile[] {
   );
 }
 
+/** Vitest is not installed here. The pages use only those members of its global that Jest has too. */
+const VITEST_GLOBAL = 'declare const vi: typeof jest;';
+
 /** Each error begins with its document and line. */
 export function compilerErrorsIn(files: readonly DocumentFile[]): string[] {
   const places = new Map(files.map((one) => [join(REPOSITORY, '.documents', one.file), one]));
-  const program = programOf(new Map([...places].map(([path, { code }]) => [path, `${code}\nexport {};\n`])));
+  const program = programOf(
+    new Map([...places].map(([path, { code }]) => [path, `${code}\n${VITEST_GLOBAL}\nexport {};\n`])),
+  );
   const errors = [...places.keys()]
     .flatMap((file) => ts.getPreEmitDiagnostics(program, program.getSourceFile(file)))
     .map(({ file, start = 0, messageText }) => {
